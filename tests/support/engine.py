@@ -275,6 +275,12 @@ class SteppedStore:
         return await self.inner.instances()
 
     @returns_deferred
+    async def statistics(self) -> Any:
+        """See :meth:`IMetadataStore.statistics`."""
+        await self.steps.pass_by("statistics")
+        return await self.inner.statistics()
+
+    @returns_deferred
     async def get_content(self, blob_id: str) -> bytes | None:
         """See :meth:`IMetadataStore.get_content`."""
         await self.steps.pass_by("get_content")

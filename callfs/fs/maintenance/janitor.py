@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeVar
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
@@ -17,7 +18,7 @@ from callfs.fs.maintenance.abandoned_copies import remove_abandoned
 from callfs.fs.maintenance.garbage import GarbageQueue
 from callfs.fs.maintenance.orphans import Sweep
 from callfs.fs.placement import LOCAL_BACKEND
-from callfs.locks.interfaces import ILease, ILockService
+from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import PurgeLinks, TakeApart
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
@@ -26,6 +27,7 @@ from callfs.runtime.periodic_job import LeftToAnotherNode, PeriodicJob
 from callfs.telemetry.metrics import Metrics
 
 _log = Logger()
+T = TypeVar("T")
 
 _PURGE_LIMIT = 1000
 _STEP = 50
@@ -66,7 +68,7 @@ class Janitor(Service):
         self._now = now
         self._clock = clock
         self._metrics = metrics
-        self._awaited_turns: set[Deferred[tuple[ILease, ...]]] = set()
+        self._awaited: set[Deferred[Any]] = set()
         self._statistics = self._job("statistics", self._count, settings.statistics_interval_seconds)
         self._links = self._job("links", self._purge_links, settings.link_purge_interval_seconds)
         self._copies = self._job("copies", self._remove_copies, settings.copies_interval_seconds)
@@ -98,8 +100,8 @@ class Janitor(Service):
         jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
         jobs += (self._copies, *self._staging, *self._sweeps)
         stopped = [job.stop() for job in jobs]
-        for turn in list(self._awaited_turns):
-            turn.cancel()
+        for awaited in list(self._awaited):
+            awaited.cancel()
         await gatherResults(stopped)
 
     def backend_came(self) -> None:
@@ -179,16 +181,13 @@ class Janitor(Service):
 
         async def act() -> None:
             turn = locks.acquire((f"sweep:{name}",), self._settings.turn_wait_seconds)
-            self._awaited_turns.add(turn)
             try:
-                leases = await turn
+                leases = await self._until_stop(turn)
             except CancelledError:
                 return  # the node stops
             except ResourceLocked:
                 _log.info("another node is sweeping {backend}", event="sweep_left", backend=name)
                 raise LeftToAnotherNode from None
-            finally:
-                self._awaited_turns.discard(turn)
             try:
                 await work()
             finally:
@@ -197,8 +196,16 @@ class Janitor(Service):
 
         return act
 
+    async def _until_stop(self, awaited: Deferred[T]) -> T:
+        """Wait for what may take very long, and changes nothing: the node's stop cancels it."""
+        self._awaited.add(awaited)
+        try:
+            return await awaited
+        finally:
+            self._awaited.discard(awaited)
+
     async def _count(self) -> None:
-        counted = await self._metadata.statistics()
+        counted = await self._until_stop(self._metadata.statistics())
         self._metrics.stored(counted.files, counted.directories, counted.bytes)
         self._metrics.garbage_queue_length(counted.garbage)
         self._metrics.repairs_waiting(counted.repairs)

@@ -51,6 +51,17 @@ class JanitorCase(EngineCase):
             await turns(1)
 
 
+class TestCounting(JanitorCase):
+    async def test_a_stop_meanwhile(self) -> None:
+        """A stop doesn't wait until the files are counted: that has no time limit, and the store may be silent."""
+        self.store.steps.hold("statistics")
+        self.janitor.startService()
+        assert self.store.steps.passed["statistics"] == 1
+        stopped = self.janitor.stopService()
+        await settled(lambda: stopped.called)
+        assert self.metrics.of["error", "janitor", "CancelledError"] == 0
+
+
 class TestGarbage(JanitorCase):
     async def test_at_start(self) -> None:
         """What an earlier process left in the queue goes at once."""
