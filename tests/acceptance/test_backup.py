@@ -319,6 +319,26 @@ def test_no_backup(start_daemon: StartDaemon) -> None:
     assert daemon.fsck("--deep").returncode == 0
 
 
+def test_no_backup_of_small_files(start_daemon: StartDaemon) -> None:
+    """Their labels are short, and they come back all the same with their digests; damage is still found."""
+    daemon = start_daemon()
+    folder = "/photos/2026/holidays/thumbnails"
+    for name in ("intact", "spoilt"):
+        daemon.client().stored(f"{folder}/{name}", name.encode())
+    digest = daemon.client().get(f"{folder}/intact")["Repr-Digest"]
+    assert len(os.getxattr(daemon.blob_of(b"intact"), "user.callfs")) <= 64
+    assert daemon.terminate() == 0
+    daemon.blob_of(b"spoilt").write_bytes(b"SPOILT")
+    daemon.database.unlink()
+    assert daemon.fsck("--rebuild-metadata").returncode == 0
+    checked = daemon.fsck("--deep")
+    assert checked.returncode != 0
+    assert f"{folder}/spoilt" in checked.stdout
+    assert f"{folder}/intact" not in checked.stdout
+    answer = daemon.start().client().get(f"{folder}/intact")
+    assert (answer.body, answer["Repr-Digest"]) == (b"intact", digest)
+
+
 def test_written_elsewhere(start_daemon: StartDaemon) -> None:
     """What another node stores here carries the path, too, and the user there."""
     daemon = start_daemon()

@@ -73,8 +73,8 @@ class _Commit:
         return [self._faults[file] if file in self._faults else file.end() for file in self._files]
 
     @property
-    def _alive(self) -> list[StagedFile]:
-        return [file for file in self._files if file not in self._faults]
+    def _alive(self) -> Sequence[StagedFile]:
+        return [file for file in self._files if file not in self._faults] if self._faults else self._files
 
     def _each(self, step: Callable[[StagedFile], None]) -> None:
         for file in self._alive:

@@ -47,7 +47,7 @@ class DirectoryFsync:
         :raises OSError: the round that this call was part of failed.
         """
         with self._lock:
-            folder = self._folders.setdefault(path, _Folder())
+            folder = self._folders.get(path) or self._folders.setdefault(path, _Folder())
             joined = folder.gathering
             if joined is None:
                 folder.gathering = current = _Round()

@@ -17,6 +17,9 @@ from callfs.runtime.written_file import written_path
 from callfs.telemetry import tracing
 
 _ATTRIBUTE = "user.callfs"
+_IN_INODE_BYTES = 64
+"""So long a label has room in an inode of ext4. A longer one takes a block, as much as a small file's own bytes."""
+_SHORT_DIGEST_BYTES = 4
 
 
 class Label(msgspec.Struct, frozen=True, array_like=True):
@@ -25,6 +28,7 @@ class Label(msgspec.Struct, frozen=True, array_like=True):
 
     :param path: of its file when the blob was written; later renames aren't in it.
     :param user: who wrote it; empty for what a node did by itself.
+    :param sha256: the digest; of a small blob perhaps only its beginning, which still tells damage.
     """
 
     path: str
@@ -32,6 +36,7 @@ class Label(msgspec.Struct, frozen=True, array_like=True):
     sha256: bytes
 
 
+_encode = msgspec.msgpack.encode
 _decoder = msgspec.msgpack.Decoder(Label)
 
 
@@ -44,10 +49,17 @@ def current_file() -> tuple[str, str] | None:
     return path, "" if origin is None else origin.user
 
 
-def write_label(fd: int, file: tuple[str, str], sha256: bytes) -> None:
-    """Write a label beside the bytes; where the file system can't, or has no room for it, there is none."""
+def write_label(fd: int, file: tuple[str, str], sha256: bytes, is_small: bool = False) -> None:
+    """
+    Write a label beside the bytes; where the file system can't, or has no room for it, there is none.
+
+    :param is_small: whether the bytes are so few that their digest is quickly computed again.
+    """
+    label = _encode(Label(*file, sha256))
+    if is_small and 0 < len(label) - _IN_INODE_BYTES <= len(sha256) - _SHORT_DIGEST_BYTES:
+        label = _encode(Label(*file, sha256[:_SHORT_DIGEST_BYTES]))
     with suppress(OSError):
-        os.setxattr(fd, _ATTRIBUTE, msgspec.msgpack.encode(Label(*file, sha256)))
+        os.setxattr(fd, _ATTRIBUTE, label)
 
 
 def read_label(path: str) -> Label | None:

@@ -53,6 +53,10 @@ class BlobFolders:
 
     def make(self) -> None:
         """Make the three folders, durably, when called for the first time."""
+        if not self._made:
+            self._make()
+
+    def _make(self) -> None:
         with self._lock:
             if self._made:
                 return

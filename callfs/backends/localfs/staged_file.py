@@ -20,6 +20,7 @@ _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOL
 _ALLOCATED_FROM_BYTES = 1024 * 1024  # less is written as soon as the file is there, which finds its room as well
 _RESERVE_STEP_BYTES = 8 * 1024 * 1024
 _WRITE_OUT_STEP_BYTES = 8 * 1024 * 1024
+_SMALL_BYTES = 16 * 1024
 _MAX_VECTORS = 512  # IOV_MAX is 1024
 
 
@@ -59,6 +60,7 @@ class StagedFile:
         self._declared_size = declared_size or 0
         self._sha256 = hashlib.sha256()
         self._hashers: tuple[Hasher, ...] = (self._sha256, *hashers)
+        self._digest = b""
         self.path = disk.folders.staged_path(blob_id)
         self._fd: int | None = None
         self._size = 0
@@ -120,7 +122,7 @@ class StagedFile:
         missing = self._size + length - self._allowed_bytes
         if missing > 0:
             self._reserve_more(missing)
-        self._write(chunks)
+        self._write(chunks, length)
         self._size += length
         self._release(min(self._reserved_bytes, length))
         for chunk in chunks:
@@ -133,11 +135,12 @@ class StagedFile:
     def complete(self, chunks: Sequence[bytes]) -> None:
         """Write the last bytes, and beside them which file they are for."""
         self.append(chunks)
+        self._digest = self._sha256.digest()
         self._disk.failpoint("blob.written")
         if self._declared_size > self._size:
             os.ftruncate(self.fd, self._size)  # gives back what was allocated and not used
         if self._file is not None:
-            write_label(self.fd, self._file, self._sha256.digest())
+            write_label(self.fd, self._file, self._digest, self._size <= _SMALL_BYTES)
 
     def sync(self) -> None:
         """
@@ -151,7 +154,7 @@ class StagedFile:
         """Give the file its final name."""
         self._disk.failpoint("blob.fsynced")
         folders = self._disk.folders
-        if os.path.lexists(folders.blob_path(self._blob_id)):
+        if os.access(folders.blob_path(self._blob_id), os.F_OK):
             raise FileExistsError(17, "a blob of this id exists", self._blob_id)
         self.path = folders.publish(self.path, self._blob_id)
         self._disk.failpoint("blob.renamed")
@@ -172,7 +175,7 @@ class StagedFile:
         with contextlib.suppress(OSError):
             os.close(fd)
         self._disk.failpoint("blob.committed")
-        return CommittedBlob(size=self._size, sha256=self._sha256.digest())
+        return CommittedBlob(size=self._size, sha256=self._digest)
 
     def discard(self) -> None:
         """
@@ -190,8 +193,13 @@ class StagedFile:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.path)
 
-    def _write(self, chunks: Sequence[bytes]) -> None:
+    def _write(self, chunks: Sequence[bytes], length: int) -> None:
         """All of the chunks at the end of the file; a short write goes on where it stopped."""
+        if len(chunks) == 1:
+            written = os.write(self.fd, chunks[0])
+            if written == length:
+                return
+            chunks = [chunks[0][written:]]
         rest: list[bytes | memoryview] = [chunk for chunk in chunks if chunk]
         while rest:
             written = os.writev(self.fd, rest[:_MAX_VECTORS])

@@ -23,7 +23,7 @@ _FILE_SYSTEMS = frozenset({"ext4", "xfs"})
 _OLDEST_LINUX = (5, 8)
 """Before, it didn't tell that something couldn't be written."""
 
-_WAITING = re.compile(rb"^Dirty: +(\d+) kB\nWriteback: +(\d+) kB$", re.MULTILINE)
+_WAITING = re.compile(rb"\nDirty: +(\d+) kB\nWriteback: +(\d+) kB\n")
 _MOST_WAITING_BYTES = 32 << 20
 _SLOW_SECONDS = 0.25
 _REST_TIMES = 10.0

@@ -47,6 +47,7 @@ from callfs.paths import ancestors, canonical, name, parent
 
 _RECOVERED = "/recovered"
 """The folder for blobs of which no name is known."""
+_DIGEST_BYTES = 32
 _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 _TABLES = """
 CREATE TABLE files (path TEXT PRIMARY KEY, blob TEXT, size INTEGER, sha256 BLOB, owner TEXT, at INTEGER);
@@ -76,7 +77,7 @@ class Names:
             label = read_label(str(self._blobs.path(blob_id)))
             path = None if label is None else _usable(label.path)
             if label is None or path is None:
-                path, label = self._recovered(blob_id), Label("", "", self._digest(blob_id))
+                path, label = self._recovered(blob_id), Label("", "", b"")
             self._add(path, blob_id, label)
         # What is a folder for some can't be a file.
         both = self._database.execute("SELECT path, blob FROM files WHERE path IN (SELECT path FROM directories)")
@@ -86,9 +87,13 @@ class Names:
         count: int = self._database.execute("SELECT count(*) FROM files").fetchone()[0]
         return count
 
-    def _digest(self, blob_id: str) -> bytes:
+    def _digest(self, blob_id: str, known: bytes) -> bytes:
+        """The digest that a blob should have, of which its label has all, the beginning, or nothing."""
+        if len(known) == _DIGEST_BYTES:
+            return known
         with open(self._blobs.path(blob_id), "rb") as file:
-            return hashlib.file_digest(file, "sha256").digest()
+            # With the label's beginning damaged bytes don't match it, and fsck --deep says so.
+            return known + hashlib.file_digest(file, "sha256").digest()[len(known) :]
 
     def _add(self, path: str, blob_id: str, label: Label) -> None:
         """
@@ -106,7 +111,7 @@ class Names:
             self._database.execute("UPDATE files SET path = ? WHERE path = ?", (self._recovered(other[0]), path))
         self._database.execute(
             "INSERT INTO files VALUES (?, ?, ?, ?, ?, ?)",
-            (path, blob_id, found.st_size, label.sha256, owner, found.st_mtime_ns // 1000),
+            (path, blob_id, found.st_size, self._digest(blob_id, label.sha256), owner, found.st_mtime_ns // 1000),
         )
 
     def _recovered(self, blob_id: str) -> str:
