@@ -31,8 +31,8 @@ def visible(principal: Principal, chain: Sequence[Inode]) -> Sequence[Inode]:
 
     :param chain: what exists of the path and its ancestors, the root first.
     """
-    for position, inode in enumerate(chain[:-1], 1):
-        if not may_read(principal, inode):
+    for position, inode in enumerate(chain, 1):
+        if not inode.mode & OTHERS_MAY_READ and not may_read(principal, inode):
             return chain[:position]
     return chain
 

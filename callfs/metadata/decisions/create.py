@@ -75,8 +75,10 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
 
 def _counted(facts: Facts, place: PathLookup, owner: str) -> tuple[Effect, ...]:
     """Count what comes into the deepest directory that was there: a new entry, or the highest of new parents."""
+    if owner == place.above.owner:
+        return ()
     entries = ForeignEntries(facts)
-    entries.change(place.way, before=False, after=owner != place.above.owner)
+    entries.change(place.way, before=False, after=True)
     return entries.effects()
 
 

@@ -114,6 +114,8 @@ def new_parents(
     :return: the effects, and the id of the directory that shall hold the path itself.
     """
     parent_id = place.above.id
+    if not place.missing:
+        return (TouchDirectory(parent_id, at),), parent_id
     effects: list[Effect] = [TouchDirectory(parent_id, at)]
     for inode_id, path in zip(parent_ids, place.missing, strict=False):
         effects.append(AddInode(new_directory(path, inode_id, parent_id, owner, at)))

@@ -90,6 +90,8 @@ def _add_content(view: TransactionCache, group: Group, blob: BlobRef, content: b
 def _blob_values(view: TransactionCache, inode_id: str, blob: BlobRef) -> list[tuple[Any, ...]]:
     """A row for each copy or shard, in the order of ``statements.ADD_BLOB``."""
     stored_id = packed(inode_id)
+    if _has_one_row(blob):
+        return [(stored_id, 0, blob.id, view.place(blob.placement), blob.size, blob.sha256, None)]
     return [
         (
             stored_id,

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import takewhile
+from itertools import accumulate, takewhile
 from types import MappingProxyType
 from typing import Any
 
@@ -43,7 +44,7 @@ from callfs.metadata.sqlite.transaction_cache import MOST_KNOWN, TransactionCach
 
 PURGE_LINKS = f"DELETE FROM links WHERE token_hash IN ({sql.OLD_LINKS})"
 
-_MOST_EXPECTED = 2048
+_MOST_EXPECTED = 4096
 _CLEAR_INODE = (
     sql.unlink(sql.OF_INODE),
     sql.unqueue(sql.OF_INODE),
@@ -75,12 +76,9 @@ class Transaction:
 
     def expect(self, commands: Iterable[Command[Any]]) -> None:
         """Look up together what commands to come will ask for; they needn't come."""
-        asked = dict.fromkeys(
-            getattr(command, name) for command in commands for name in _PATHS.get(type(command), ())
-        )
-        folders = dict.fromkeys(map(paths.parent, asked))
-        above = dict.fromkeys(path for folder in folders for path in paths.ancestors(folder))
-        self._view.look_up([*(above | folders | asked)][:_MOST_EXPECTED])
+        asked = [getattr(command, name) for command in commands for name in _PATHS.get(type(command), ())]
+        # Each path brings its folders along.
+        self._view.look_up(asked[: bisect_right([*accumulate(map(paths.depth, asked))], _MOST_EXPECTED)])
 
     def apply(self, command: Command[Any]) -> Any:
         """

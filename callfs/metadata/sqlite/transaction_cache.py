@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import sqlite3
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
-from itertools import chain
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain, groupby
 from typing import Any
 
 import msgspec
@@ -168,6 +168,7 @@ class TransactionCache:
         self._group: Group = ()
         self._later: dict[str, list[tuple[Any, ...]]] = {}
         self._places: dict[tuple[str, str | None], int] | None = None
+        self._numbers: dict[Placement, int] = {}
         self._foreign: dict[str, int] = {}
 
     @property
@@ -210,6 +211,12 @@ class TransactionCache:
 
     def place(self, placement: Placement) -> int:
         """The number of a place, which gets one when a blob comes there first."""
+        number = self._numbers.get(placement)
+        if number is None:
+            number = self._numbers[placement] = self._find_place(placement)
+        return number
+
+    def _find_place(self, placement: Placement) -> int:
         columns = placement_columns(placement)
         if self._places is None:
             self._places = {(row[0], row[1]): row[2] for row in self._connection.execute(PLACES).fetchall()}
@@ -235,32 +242,35 @@ class TransactionCache:
 
     def look_up(self, wanted: Iterable[str]) -> None:
         """See to it that it is known what is at these paths, the folders above them included."""
-        levels: dict[int, dict[str, None]] = {}
+        # What is known isn't asked for again: the database doesn't have yet what was put off.
+        entries: dict[str, dict[str, str]] = {}
         for path in self.known.unknown(wanted):
-            depth = paths.depth(path)
-            # What is above a path that was met before was met with it.
-            while path not in levels.setdefault(depth, {}) and self.known.unknown((path,)):
-                levels[depth][path] = None
-                path, depth = paths.parent(path), max(depth - 1, 0)
-        for depth in sorted(depth for depth, level in levels.items() if level):
-            # What is known isn't asked for again: the database doesn't have yet what was put off.
-            if depth == 0:
-                self._look_up_root()
+            while path != paths.ROOT:
+                folder = paths.parent(path)
+                was_met = folder in entries
+                entries.setdefault(folder, {})[path] = paths.name(path)
+                # What is above a folder that was met before was met with it.
+                if was_met or not self.known.unknown((folder,)):
+                    break
+                path = folder
             else:
-                self._look_up_level(list(levels[depth]))
+                self._look_up_root()
+        for _, folders in groupby(sorted(entries, key=paths.depth), paths.depth):
+            self._look_up_level({folder: entries[folder] for folder in folders})
 
     def _look_up_root(self) -> None:
         row = self.connection.execute(BY_ID, (packed(ROOT_INODE_ID),)).fetchall()[0]
         self.known.learn(inode_from_row(row, paths.ROOT))
 
-    def _look_up_level(self, level: Sequence[str]) -> None:
-        """Look up paths whose folders are known."""
-        self.known.learn_nothing(level)
+    def _look_up_level(self, level: Mapping[str, Mapping[str, str]]) -> None:
+        """Look up entries of folders that are known: by folder, the name of each path."""
         inside: list[tuple[bytes | str, str, str]] = []
-        for path in level:
-            folder = self.known.at(paths.parent(path))
+        for above, names in level.items():
+            self.known.learn_nothing(names)
+            folder = self.known.at(above)
             if folder is not None and folder.is_directory:
-                inside.append((packed(folder.id), paths.name(path), path))
+                folder_id = packed(folder.id)
+                inside += [(folder_id, name, path) for path, name in names.items()]
         for start in range(0, len(inside), _TOGETHER[-1]):
             self._look_up_names(inside[start : start + _TOGETHER[-1]])
 
