@@ -8,13 +8,15 @@ from collections.abc import Callable
 from typing import Any
 
 import msgspec
-from twisted.internet.defer import Deferred, fail, maybeDeferred
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.errors import MetadataUnavailable
 from callfs.runtime.other_processes import Answers
+from callfs.runtime.tcp import send_now
 
 _LENGTH = struct.Struct("<I")
 _NOTE = 0
@@ -36,15 +38,16 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(_Message).decode
+_decode = msgspec.msgpack.Decoder(list[_Message]).decode
 
 
 class Channel(Protocol):
     """
-    One end. What is sent within one turn of the reactor goes out together.
+    One end. What is sent within one turn of the reactor goes out together, as one frame.
 
     :param answers: for the calls and notes of the other end.
     :param lost: called when the other end is gone.
+    :ivar reactor: whose turns those are; without one each message is a frame.
     """
 
     _log = Logger()
@@ -57,6 +60,8 @@ class Channel(Protocol):
         self._number = _NOTE
         self._waiting: dict[int, Deferred[bytes]] = {}
         self._is_open = False
+        self._output: list[_Message] = []
+        self.reactor: IReactorTime | None = None
 
     def connectionMade(self) -> None:
         self._is_open = True
@@ -86,8 +91,17 @@ class Channel(Protocol):
             self._send(_Message(_NOTE, kind, body))
 
     def _send(self, message: _Message) -> None:
-        data = _encode(message)
+        self._output.append(message)
+        if self.reactor is None:
+            self._flush()
+        elif len(self._output) == 1:
+            self.reactor.callLater(0, self._flush)
+
+    def _flush(self) -> None:
+        messages, self._output = self._output, []
+        data = _encode(messages)
         self.transport.writeSequence((_LENGTH.pack(len(data)), data))  # type: ignore[union-attr]
+        send_now(self.transport)
 
     def dataReceived(self, data: bytes) -> None:
         if self._input:
@@ -97,10 +111,11 @@ class Channel(Protocol):
                 return
             data = b"".join(self._input)
         start = 0
-        end = _end_of_message(data, start)
+        end = _end_of_frame(data, start)
         while len(data) >= end:
-            self._take(_decode(memoryview(data)[start + _LENGTH.size : end]))
-            start, end = end, _end_of_message(data, end)
+            for message in _decode(memoryview(data)[start + _LENGTH.size : end]):
+                self._take(message)
+            start, end = end, _end_of_frame(data, end)
         self._input = [data[start:]] if start < len(data) else []
         self._missing = end - len(data)
 
@@ -110,21 +125,23 @@ class Channel(Protocol):
             if waiting is not None:
                 waiting.callback(Failure(_gone()) if message.failed else message.body)
             return
-        work = maybeDeferred(self._answers[message.kind], message.body)
-        if message.number == _NOTE:
-            work.addErrback(self._failed, message.kind)
+        try:
+            outcome = self._answers[message.kind](message.body)
+        except Exception:
+            outcome = Failure()
+        if isinstance(outcome, Deferred):
+            outcome.addBoth(self._answer, message.kind, message.number)
         else:
-            work.addCallback(lambda body: self._answer(_Message(message.number, "", body or b"")))
-            work.addErrback(self._failed, message.kind, message.number)
+            self._answer(outcome, message.kind, message.number)
 
-    def _answer(self, message: _Message) -> None:
-        if self._is_open:
-            self._send(message)
-
-    def _failed(self, failure: Failure, kind: str, number: int = _NOTE) -> None:
-        self._log.failure("{kind} between the processes of this node failed", failure, kind=kind)
-        if number != _NOTE:
-            self._answer(_Message(number, "", failed=True))
+    def _answer(self, outcome: bytes | Failure | None, kind: str, number: int) -> None:
+        if isinstance(outcome, Failure):
+            self._log.failure("{kind} between the processes of this node failed", outcome, kind=kind)
+            answer = _Message(number, "", failed=True)
+        else:
+            answer = _Message(number, "", outcome or b"")
+        if number != _NOTE and self._is_open:
+            self._send(answer)
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         self._is_open = False
@@ -135,8 +152,8 @@ class Channel(Protocol):
             each.errback(_gone())
 
 
-def _end_of_message(data: bytes, start: int) -> int:
-    """Where the message ends that begins at ``start``; as far as is known, where not even its length is there."""
+def _end_of_frame(data: bytes, start: int) -> int:
+    """Where the frame ends that begins at ``start``; as far as is known, where not even its length is there."""
     begins = start + _LENGTH.size
     return begins + _LENGTH.unpack_from(data, start)[0] if len(data) >= begins else begins
 
@@ -155,6 +172,7 @@ class _Only(Factory):
 
 def connect(reactor: Any, connection: socket.socket, channel: Channel) -> None:
     """Have a channel speak over a connected UNIX socket, which is non-blocking and belongs to the reactor then."""
+    channel.reactor = reactor
     with connection:
         reactor.adoptStreamConnection(connection.fileno(), socket.AF_UNIX, _Only(channel))
 
