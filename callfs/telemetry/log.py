@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -55,6 +56,8 @@ class LogObserver:
     :param lost_events: how many events ``write`` has dropped so far.
     :param write_fields: takes events instead of ``write``, where there is use for more than a line: the fields, and
         the line.
+    :param write_access: takes the lines of access events instead of ``write``.
+    :ivar gather: see :meth:`callfs.telemetry.log_stream.LogStream.gather`.
     :ivar descriptor: where it all goes.
     :ivar share: see :meth:`callfs.telemetry.log_stream.LogStream.share`.
     """
@@ -70,9 +73,13 @@ class LogObserver:
         secrets: Iterable[str] = (),
         lost_events: Callable[[], int] = lambda: 0,
         write_fields: Callable[[Mapping[str, Any], str], object] | None = None,
+        write_access: Callable[[str], object] | None = None,
     ) -> None:
         self._write = write
         self._write_fields = write_fields or (lambda _fields, line: write(line))
+        write_line = write_access or write
+        self._write_access_fields = write_fields or (lambda _fields, line: write_line(line))
+        self.gather: Callable[[IReactorTime | None], None] = lambda _reactor: None
         self.lost_events = lost_events
         self.set_format(format)
         self.set_level(level)
@@ -118,7 +125,7 @@ class LogObserver:
     def _write_access(self, event: LogEvent) -> None:
         try:
             fields = access_record(event, self._redaction)
-            self._write_fields(fields, self._render_access(fields))
+            self._write_access_fields(fields, self._render_access(fields))
         except Exception as error:
             self._write_unloggable(error)
 
@@ -175,7 +182,7 @@ def access_record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
     """
     second, fraction = divmod(round(event["log_time"] * 1_000_000), 1_000_000)
     result: dict[str, Any] = {
-        "time": f"{_second(second)}.{fraction:06}Z",
+        "time": f"{_second(second)}.{str(fraction).zfill(6)}Z",
         "level": "info",
         "namespace": event["log_namespace"],
         "message": event["log_format"],
@@ -184,7 +191,7 @@ def access_record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
     for name in _TWISTED_FIELDS:
         result.pop(name, None)
     for name in _FROM_OUTSIDE:
-        if value := result.get(name):
+        if name in result and (value := result[name]):
             result[name] = redaction.text(value)
     if "path" in result:
         result["path"] = redaction.known(result["path"])

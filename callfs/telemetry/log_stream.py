@@ -14,11 +14,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from threading import RLock
 
+from twisted.internet.interfaces import IReactorTime
+
 from callfs.telemetry.journal import Journal, leads_to_journal
 from callfs.telemetry.log import LogObserver, timestamp
 from callfs.telemetry.shared_output import SharedOutput
 
 _STDOUT = 1
+_JOINED_BYTES = select.PIPE_BUF - 256
+"""Lines share a write up to this: a pipe takes it whole, also with the notice of lost events before it."""
+_MOST_HELD = 64
 
 
 class LogStream:
@@ -38,7 +43,9 @@ class LogStream:
         # What it logs then must neither wait for the lock, which would be for ever, nor come into another line.
         self._lock = RLock()
         self._writing = False
-        self._interrupting: deque[bytes] = deque()
+        self._lines: deque[bytes] = deque()
+        self._is_flush_due = False
+        self._clock: IReactorTime | None = None
         self._rest = b""
         self._lost = 0
         self._told = 0
@@ -60,42 +67,63 @@ class LogStream:
             if self._rest:
                 self._shared.write(self._rest)
 
-    def write(self, text: str) -> None:
-        """Write the lines of one event."""
-        line = text.encode("utf-8", "backslashreplace")
-        with self._lock:
-            if self._writing:
-                self._interrupting.append(line)
-                return
-            self._writing = True
-            try:
-                self._write(line)
-                while self._interrupting:
-                    self._write(self._interrupting.popleft())
-            finally:
-                self._writing = False
-
-    def _write(self, line: bytes) -> None:
-        if self._shared is not None:
-            self._write_shared(self._shared, line)
-            return
-        if self._rest and not self._flush():
-            self._lost += 1
-            return
-        if self._lost > self._told:
-            self._rest = _notice(self._lost - self._told)
-            self._told = self._lost
-        self._rest += line
+    def gather(self, reactor: IReactorTime | None) -> None:
+        """Let :meth:`write_soon` wait for the end of a reactor's turn; ``None``: no more, the process ends."""
+        self._clock = reactor
         self._flush()
 
-    def _write_shared(self, output: SharedOutput, line: bytes) -> None:
+    def write(self, text: str) -> None:
+        """Write the lines of one event."""
+        self._lines.append(text.encode("utf-8", "backslashreplace"))
+        self._flush()
+
+    def write_soon(self, text: str) -> None:
+        """On the reactor's thread: write the lines of one event, together with the others of this turn."""
+        self._lines.append(text.encode("utf-8", "backslashreplace"))
+        if self._clock is None or len(self._lines) >= _MOST_HELD:
+            self._flush()
+        elif not self._is_flush_due:
+            self._is_flush_due = True
+            self._clock.callLater(0, self._turn_ended)
+
+    def _turn_ended(self) -> None:
+        self._is_flush_due = False
+        self._flush()
+
+    def _flush(self) -> None:
+        """Write what waits, in its order."""
+        with self._lock:
+            while self._lines and not self._writing:
+                self._writing = True
+                try:
+                    self._write(self._next_lines())
+                finally:
+                    self._writing = False
+
+    def _next_lines(self) -> list[bytes]:
+        """As many events as one write takes."""
+        lines, taken, size = self._lines, list[bytes](), 0
+        while lines and ((size := size + len(lines[0])) <= _JOINED_BYTES or not taken):
+            taken.append(lines.popleft())
+        return taken
+
+    def _write(self, events: Sequence[bytes]) -> None:
         untold = self._lost - self._told
-        if output.write(_notice(untold) + line if untold else line):
+        data = b"".join((_notice(untold), *events) if untold else events)
+        if self._write_alone(data) if self._shared is None else self._shared.write(data):
             self._told += untold
         else:
-            self._lost += 1
+            self._lost += len(events)
 
-    def _flush(self) -> bool:
+    def _write_alone(self, data: bytes) -> bool:
+        """Write, or keep what has no room; false where something is kept already."""
+        if self._rest and not self._send_rest():
+            return False
+        self._rest = data
+        self._send_rest()
+        return True
+
+    def _send_rest(self) -> bool:
         """Whether all that was waiting is written."""
         while self._rest:
             try:
@@ -127,8 +155,9 @@ def standard_output() -> LogObserver:
 def observer_on(fd: int) -> LogObserver:
     """An observer that writes to a file descriptor."""
     stream = LogStream(fd)
-    observer = LogObserver(stream.write, lost_events=stream.lost_events)
+    observer = LogObserver(stream.write, lost_events=stream.lost_events, write_access=stream.write_soon)
     observer.descriptor = fd
+    observer.gather = stream.gather
     observer.share = stream.share
     return observer
 

@@ -110,6 +110,9 @@ class Metrics(MetricRegistry):
             LOCK_BUCKETS,
             "operation",
         )
+        for operation in ("acquire", "release"):  # shown from the start: small files may take no lock
+            self._lock_operations[operation, "success"].inc(0)
+            self._lock_seconds[operation,].collected()
         self._active_locks = 0
         self._gauge("callfs_active_locks", "Locks held by this node.").set_function(lambda: self._active_locks)
         self._file_operations = self._counters(
@@ -206,8 +209,10 @@ class Metrics(MetricRegistry):
     def request_ended(self, received_bytes: int, sent_bytes: int) -> None:
         """A started request is over, with the bytes of its two bodies."""
         self._open_requests -= 1
-        self._received_bytes.inc(received_bytes)
-        self._sent_bytes.inc(sent_bytes)
+        if received_bytes:
+            self._received_bytes.inc(received_bytes)
+        if sent_bytes:
+            self._sent_bytes.inc(sent_bytes)
 
     def connections(self, count: int) -> None:
         """How many client connections are open."""

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 from threading import Lock
 
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector, CollectorRegistry
 from prometheus_client.utils import floatToGoString
+
+_MOST_NEW = 256
+"""So many values are only noted, and then counted together: that takes the lock once."""
 
 
 class Count:
@@ -33,37 +37,39 @@ class Distribution:
     :param bounds: ascending.
     """
 
-    __slots__ = ("_bounds", "_counts", "_lock", "_sum")
+    __slots__ = ("_bounds", "_counts", "_lock", "_new", "_sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
-        self._bounds = bounds
-        self._counts = [0] * (len(bounds) + 1)
+        self._bounds = (*bounds, inf)
+        self._counts = [0] * len(self._bounds)
         self._sum = 0.0
+        self._new: list[float] = []
         self._lock = Lock()
 
     def observe(self, value: float) -> None:
         """Add a value, from any thread."""
-        place = bisect_left(self._bounds, value)
+        self._new.append(value)
+        if len(self._new) >= _MOST_NEW:
+            self._counted()
+
+    def _counted(self) -> tuple[list[int], float]:
         with self._lock:
-            self._counts[place] += 1
-            self._sum += value
+            new = sorted(self._new)
+            del self._new[: len(new)]  # other threads only add behind these
+            counts = zip(self._counts, self._bounds, strict=True)
+            self._counts = [count + bisect_right(new, bound) for count, bound in counts]
+            self._sum += sum(new)
+            return self._counts, self._sum
 
     @property
     def count(self) -> int:
         """How many values there were."""
-        with self._lock:
-            return sum(self._counts)
+        return self._counted()[0][-1]
 
     def collected(self) -> tuple[list[tuple[str, float]], float]:
         """How many values lie up to each bound, by the bound as Prometheus writes it, and the sum of all."""
-        with self._lock:
-            counts, total = list(self._counts), self._sum
-        buckets = []
-        below = 0
-        for bound, count in zip((*self._bounds, float("inf")), counts, strict=True):
-            below += count
-            buckets.append((floatToGoString(bound), float(below)))  # type: ignore[no-untyped-call]
-        return buckets, total
+        counts, total = self._counted()
+        return list(zip(map(floatToGoString, self._bounds), map(float, counts), strict=True)), total
 
 
 class _Collector(Collector):

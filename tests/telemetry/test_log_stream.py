@@ -13,11 +13,58 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from twisted.internet.task import Clock
 
 from callfs.telemetry.log_stream import LogStream, standard_output
 from tests.support.waiting import eventually
 
 LINE = json.dumps({"x": "y" * 997}) + "\n"
+
+
+class TestTogether:
+    @pytest.fixture(autouse=True)
+    def output(self) -> Iterator[None]:
+        """An output that keeps writes apart."""
+        ours, self.theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with ours, self.theirs:
+            self.theirs.setblocking(False)
+            self.clock, self.stream = Clock(), LogStream(ours.fileno())
+            self.stream.gather(self.clock)
+            yield
+
+    def writes(self) -> list[bytes]:
+        return list(_pieces(self.theirs.fileno()))
+
+    def test_one_turn(self) -> None:
+        """The lines of a turn share writes, each of which a pipe would take whole."""
+        for _ in range(7):
+            self.stream.write_soon(LINE)
+        assert self.writes() == []
+        self.clock.advance(0)
+        assert self.writes() == [count * LINE.encode() for count in (3, 3, 1)]
+
+    def test_order(self) -> None:
+        """An event that can't wait takes those before it along."""
+        self.stream.write_soon("first\n")
+        self.stream.write("second\n")
+        assert self.writes() == [b"first\nsecond\n"]
+
+    def test_the_end(self) -> None:
+        """Nothing waits when the process is about to end."""
+        self.stream.write_soon("first\n")
+        self.stream.gather(None)
+        self.stream.write_soon("second\n")
+        assert self.writes() == [b"first\n", b"second\n"]
+
+    def test_no_room(self) -> None:
+        """Each event is written or counted as lost."""
+        for _ in range(3000):
+            self.stream.write_soon(LINE)
+        self.clock.advance(0)
+        written = self.writes()
+        self.stream.write("last\n")
+        assert self.stream.lost_events() > 0
+        assert b"".join(written + self.writes()).count(LINE.encode()) + self.stream.lost_events() == 3000
 
 
 class TestStream:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
 
 from callfs.telemetry.series import Counters, Histograms
@@ -33,6 +35,23 @@ def test_histograms() -> None:
         measured.observe(value)
         expected.observe(value)
     assert lines(ours) == lines(theirs)
+
+
+def test_many_values_from_threads() -> None:
+    """Each is counted once, also while others look."""
+    measured = Histograms("seconds", "Time.", BOUNDS, (), CollectorRegistry())[()]
+
+    def observe(value: float) -> None:
+        for _ in range(50):
+            for _ in range(1000):
+                measured.observe(value)
+            measured.collected()
+
+    with ThreadPoolExecutor(3) as threads:
+        list(threads.map(observe, (0.25, 1.0, 2000.0)))
+    buckets, total = measured.collected()
+    assert [count for _, count in buckets] == [0, 50_000, 100_000, 100_000, 150_000]
+    assert total == 50_000 * 2001.25
 
 
 def test_histograms_that_are_also_counted() -> None:
