@@ -1,4 +1,4 @@
-"""Makes random identifiers from ``token_bytes``, which is ``os.urandom`` in the daemon."""
+"""Makes random identifiers from ``token_bytes``, which in the daemon are the kernel's."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ TokenBytes = Callable[[int], bytes]
 
 _CROCKFORD = "0123456789abcdefghjkmnpqrstvwxyz"
 _PAIRS = [first + second for first in _CROCKFORD for second in _CROCKFORD]
-_SHIFTS = range(70, -1, -10)
+_DIGIT_OF_BYTE = _CROCKFORD.encode() * 8
+"""Takes five of the bits of a byte."""
+_RANDOM_DIGITS = 16
 _RANDOM_BYTES = 10
 _BLOB_ID_LENGTH = 26
 _COMMON_LENGTH = 18
@@ -28,9 +30,9 @@ def new_inode_id(now: int, token_bytes: TokenBytes) -> str:
 
 
 def new_inode_ids(now: int, token_bytes: TokenBytes, count: int) -> tuple[str, ...]:
-    """Several of them that follow each other, from one draw: that is a system call."""
+    """Several of them that follow each other, from one draw."""
     first = _milliseconds(now) << 80 | int.from_bytes(token_bytes(_RANDOM_BYTES))
-    return tuple([f"{number:032x}" for number in range(first, first + count)])
+    return tuple([number.to_bytes(16).hex() for number in range(first, first + count)])
 
 
 def new_content_id(token_bytes: TokenBytes) -> str:
@@ -49,8 +51,7 @@ def new_blob_id(now: int, token_bytes: TokenBytes) -> str:
 
     :param now: an instant; ids sort by it, which keeps lists of new blobs together.
     """
-    number = int.from_bytes(token_bytes(_RANDOM_BYTES))
-    return _beginning(_milliseconds(now)) + "".join([_PAIRS[(number >> shift) & 1023] for shift in _SHIFTS])
+    return _beginning(_milliseconds(now)) + token_bytes(_RANDOM_DIGITS).translate(_DIGIT_OF_BYTE).decode()
 
 
 def new_small_blob_id(now: int, token_bytes: TokenBytes) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -16,7 +15,7 @@ from callfs.config.schema import Config
 from callfs.daemon.http3 import alternative_service
 from callfs.daemon.links import link_resources
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_room
-from callfs.daemon.process import wall_clock
+from callfs.daemon.process import random_source, wall_clock
 from callfs.daemon.settings import encoded, engine_settings, use_keys
 from callfs.daemon.shards import ShardCare, shard_care
 from callfs.daemon.storage import LocalDisk, OtherNodes, SharedBucket, local_disk, other_nodes, shared_bucket
@@ -221,7 +220,7 @@ def build(
         settings=settings,
         now=wall_clock,
         clock=reactor,
-        token_bytes=os.urandom,
+        token_bytes=random_source(),
         metrics=metrics,
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
@@ -234,7 +233,7 @@ def build(
         settings=settings,
         now=wall_clock,
         clock=reactor,
-        token_bytes=os.urandom,
+        token_bytes=random_source(),
         metrics=metrics,
         link_secrets=encoded(config.auth.single_use_link_secret),
         peers=others.peers,
@@ -305,7 +304,7 @@ def build(
             reactor=reactor,
             now=wall_clock,
             pool=pools.sendfile,
-            token_bytes=os.urandom,
+            token_bytes=random_source(),
             upgrade=upgrade,
             tls=tls,
         )

@@ -1,19 +1,25 @@
-"""Sets up the process: file limit, clocks, signals, and sockets left by an earlier one."""
+"""Sets up the process: file limit, clocks, random bytes, signals, and sockets left by an earlier one."""
 
 from __future__ import annotations
 
 import errno
+import os
 import resource
 import signal
 import socket
 import time
 from collections.abc import Callable
+from io import BytesIO
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.python import log
+
+from callfs.ids import TokenBytes
+
+_DRAWN_BYTES = 4096
 
 
 def raise_file_limit() -> int:
@@ -44,6 +50,23 @@ def dual_stack() -> bool:
 def wall_clock() -> int:
     """Return the time in microseconds since 1970."""
     return time.time_ns() // 1000
+
+
+def random_source() -> TokenBytes:
+    """
+    Make what gives the kernel's random bytes, drawn ahead: a write needs some four times, each a system call.
+
+    It is for any thread. A process that has used it must not fork: both would get the same bytes.
+    """
+    drawn = BytesIO()
+
+    def token_bytes(count: int) -> bytes:
+        nonlocal drawn
+        while len(token := drawn.read(count)) < count:
+            drawn = BytesIO(os.urandom(max(count, _DRAWN_BYTES)))
+        return token
+
+    return token_bytes
 
 
 def prepare_reactor(reactor: Any) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,7 +13,7 @@ from typing import Any
 import pytest
 from twisted.python import log
 
-from callfs.daemon.process import prepare_reactor, remove_stale_socket
+from callfs.daemon.process import prepare_reactor, random_source, remove_stale_socket
 
 
 def lock_of(path: Path) -> Path:
@@ -71,3 +72,12 @@ def test_the_reactor(monkeypatch: pytest.MonkeyPatch) -> None:
     assert log.callWithLogger(object(), divmod, 7, 2) == (3, 1)
     assert log.callWithLogger(object(), divmod, 7, 0) is None
     assert faults == ["logged"]
+
+
+def test_random_bytes_drawn_ahead() -> None:
+    """They are as many as asked for, and never the same, also for threads that ask at once."""
+    counts = [16, 10, 23] * 2000 + [10_000]
+    with ThreadPoolExecutor(4) as threads:
+        tokens = list(threads.map(random_source(), counts))
+    assert list(map(len, tokens)) == counts
+    assert len({token[:10] for token in tokens}) == len(counts)
