@@ -10,6 +10,7 @@ of the directories above: it is for people to read, and nothing is found by it.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from urllib.parse import unquote_to_bytes
 
@@ -28,6 +29,9 @@ _FORBIDDEN = frozenset(
     + ["\\"]
     + [chr(code) for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))]
 )
+
+_PLAIN = re.compile(rb"(?:[\w-][\w.-]*+/)*+[\w-][\w.-]*+")
+"""Names with nothing to decode, to refuse or to leave out, as most are."""
 
 
 def canonical(raw: str, longest_bytes: int = MAX_PATH_BYTES) -> str:
@@ -77,6 +81,8 @@ def from_url(encoded: bytes) -> tuple[str, bool]:
         (the empty path and the root always do).
     :raises InvalidPath: as :func:`canonical`; and for bytes that are no UTF-8.
     """
+    if len(encoded) <= MAX_SEGMENT_BYTES and _PLAIN.fullmatch(encoded):
+        return "/" + encoded.decode(), False
     try:
         decoded = unquote_to_bytes(encoded).decode("utf-8")
     except UnicodeDecodeError:

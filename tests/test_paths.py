@@ -165,3 +165,16 @@ class TestParts:
     def test_what_says_directory(self, raw: str, says: bool) -> None:
         """A last segment that is empty or dots."""
         assert says_directory(raw) is says
+
+
+@given(st.text("aZ0_-./\n\\ ", max_size=12) | st.integers(250, 260).map("a".__mul__))
+def test_encoding_makes_no_difference(raw: str) -> None:
+    """A path means the same, or is refused alike, with each of its bytes percent-encoded and with none."""
+
+    def meaning(encoded: str) -> object:
+        try:
+            return from_url(encoded.encode())
+        except InvalidPath as error:
+            return error.message
+
+    assert meaning(raw) == meaning("".join(f"%{ord(sign):02x}" for sign in raw))

@@ -20,7 +20,7 @@ from callfs.web.query import CHANGING_METHODS, ParameterCheck
 from callfs.web.routing import PATH, Access, RouteEntry, entries_of, route_table
 
 _NO_METHOD = "-"
-
+_NOTHING: Mapping[str, str] = MappingProxyType({})
 
 _REMEMBERED = 2048
 _MAX_REMEMBERED_LENGTH = 256
@@ -78,9 +78,13 @@ class Match:
             path, directory_expected = ROOT, False
             if PATH in self.entry.captures:
                 path, directory_expected = from_url(self.raw.get(PATH, "").encode("latin-1"))
-            captured = {name: _decoded(value) for name, value in self.raw.items() if name != PATH}
-            self._target = Target(path, directory_expected, MappingProxyType(captured))
+            captured = _NOTHING if len(self.raw) == 1 and PATH in self.raw else _besides_path(self.raw)
+            self._target = Target(path, directory_expected, captured)
         return self._target
+
+
+def _besides_path(raw: Mapping[str, str]) -> Mapping[str, str]:
+    return MappingProxyType({name: _decoded(value) for name, value in raw.items() if name != PATH})
 
 
 def _decoded(raw: str) -> str:
@@ -131,8 +135,9 @@ class Application:
         match = self._recent.get((method, raw_path))
         if match is None:
             match = self._match(method, raw_path)
-            # Clients come back to what they asked for. A link's token isn't kept.
-            if len(raw_path) <= _MAX_REMEMBERED_LENGTH and match.entry.access is not Access.PUBLIC:
+            # Clients come back to what they read, and seldom to what they write. A link's token isn't kept.
+            is_kept = method != "PUT" and match.entry.access is not Access.PUBLIC
+            if is_kept and len(raw_path) <= _MAX_REMEMBERED_LENGTH:
                 if len(self._recent) >= _REMEMBERED:
                     self._recent.clear()
                 self._recent[method, raw_path] = match

@@ -53,7 +53,7 @@ class ApiKeys:
         admins: Iterable[str] = (),
         internal_secrets: Sequence[str] = (),
     ) -> None:
-        self._pepper = pepper
+        self._keyed = hashlib.blake2b(key=pepper, digest_size=32)
         self.sessions = BrowserSessions()
         self.replace(users, legacy, admins, internal_secrets)
 
@@ -91,7 +91,9 @@ class ApiKeys:
 
     def _digest(self, key: str) -> bytes:
         # Not HMAC: Python gives up its lock for that, and a busy server waits long to get it back.
-        return hashlib.blake2b(key.encode("utf-8", "surrogatepass"), key=self._pepper, digest_size=32).digest()
+        hasher = self._keyed.copy()
+        hasher.update(key.encode("utf-8", "surrogatepass"))
+        return hasher.digest()
 
 
 class FailureMetrics(Protocol):

@@ -73,7 +73,7 @@ def report(context: Context, ended: RequestSummary) -> None:
         "status": ended.status,
         "bytes_in": ended.bytes_in,
         "bytes_out": ended.bytes_out,
-        "duration_seconds": round(ended.duration_seconds, 6),
+        "duration_seconds": round(ended.duration_seconds * 1e6) / 1e6,
         "request_id": ended.request_id,
         "user": ended.user,
         "client_address": ended.client_address,

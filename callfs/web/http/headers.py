@@ -87,10 +87,11 @@ def header_lines(headers: Mapping[str, str]) -> bytes:
 
 
 def _lines(headers: Mapping[str, str]) -> bytes:
-    text = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-    if text.count("\r\n") != len(headers) or _UNSAFE.search(text.replace("\r\n", "")) is not None:
+    lines = [f"{name}: {value}" for name, value in headers.items()]
+    if _UNSAFE.search("".join(lines)) is not None:
         raise ValueError("a response header has a control character")
-    return text.encode("latin-1")
+    lines.append("")
+    return "\r\n".join(lines).encode("latin-1")
 
 
 def header_fields(headers: Mapping[str, str]) -> list[Field]:

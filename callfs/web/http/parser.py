@@ -77,7 +77,9 @@ def find_head(data: bytes, searched: int) -> int | None:
     :return: the number of bytes of the head with its empty line; ``None`` when it isn't complete.
     :raises callfs.errors.CallFSError: it is over its limits already, or its first line ends in a bare line feed.
     """
-    end = data.find(HEAD_END, max(0, searched - 3))
+    end = data.find(HEAD_END, searched - 3 if searched > 3 else 0)
+    if 0 <= end <= MAX_HEADER_LINE_BYTES:
+        return end + len(HEAD_END)  # below every limit
     if end < 0 and len(data) <= MAX_HEADER_LINE_BYTES:
         line_feed = data.find(b"\n")
         if line_feed >= 0 and data[line_feed - 1 : line_feed] != b"\r":
@@ -98,13 +100,14 @@ def _check_sizes(data: bytes, head_size: int) -> None:
 
 def parse_head(raw: bytes) -> HTTP1Head:
     """
-    Parse a complete head. Clients ask again for what they asked for: the last short heads are remembered.
+    Parse a complete head. Clients ask again for what they read: the last short heads are remembered.
 
     :raises callfs.errors.BadRequest: it is malformed or ambiguous.
     :raises callfs.errors.UriTooLong: the request target is over its limit.
     :raises callfs.errors.HeadersTooLarge: a header is too long, or there are too many.
     """
-    return _remembered_head(raw) if len(raw) <= _MOST_REMEMBERED_BYTES else _parse_head(raw)
+    is_remembered = len(raw) <= _MOST_REMEMBERED_BYTES and not raw.startswith(b"PUT")
+    return _remembered_head(raw) if is_remembered else _parse_head(raw)
 
 
 def _parse_head(raw: bytes) -> HTTP1Head:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import starmap
 from urllib.parse import urlsplit
 
 import msgspec
@@ -130,11 +131,12 @@ class FileResource:
             raise NotAFile("PUT writes a file, but the path ends like a directory")
         place = self._placements.of_creation(request)
         conditions = conditional.for_writing(request.headers)
-        if not parse_boolean("overwrite", request.query("overwrite"), default=True):
-            conditions = msgspec.structs.replace(conditions, if_none_match=conditional.ANY)
-        source = request.query("copy_from")
-        if source is not None:
-            return self._written(await self._copy(request, source, conditions, place, replace=True))
+        if request.parameters:
+            if not parse_boolean("overwrite", request.query("overwrite"), default=True):
+                conditions = msgspec.structs.replace(conditions, if_none_match=conditional.ANY)
+            source = request.query("copy_from")
+            if source is not None:
+                return self._written(await self._copy(request, source, conditions, place, replace=True))
         upload = self._upload(request, conditions, place)
         return self._written(await self._filesystem.put_file(request.principal, request.path, upload))
 
@@ -234,7 +236,7 @@ class FileResource:
 
     def _upload(self, request: Request, conditions: Preconditions, place: NewPlace) -> Upload:
         refuse_form(request)
-        if request.header("content-range") is not None:
+        if "content-range" in request.headers:
             # RFC 9110, section 14.5: whoever doesn't know partial PUT must not take the part for the whole.
             raise BadRequest("Content-Range isn't supported here: send the whole file")
         declared = request.body.declared_length
@@ -247,7 +249,7 @@ class FileResource:
             declared_size=declared,
             content_type=storable_content_type(request.header("content-type")),
             headers=kept_headers(request.headers),
-            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected(request.headers)),
+            digests=tuple(starmap(ExpectedDigest, digests.expected(request.headers))),
             preconditions=conditions,
             backend=place[0],
             coding=place[1],

@@ -29,6 +29,14 @@ PARAMETERS = (
     Parameter("parity_shards", "Of an erasure-coded file.", integer(minimum=1, maximum=MOST_SHARDS)),
     Parameter("instances", "The nodes for the shards, with commas between them.", text()),
 )
+_HEADER_OF = {
+    "backend": "x-callfs-backend",
+    "erasure": "x-callfs-erasure",
+    "data_shards": "x-callfs-erasure-data-shards",
+    "parity_shards": "x-callfs-erasure-parity-shards",
+    "instances": "x-callfs-erasure-instances",
+}
+_HEADERS = frozenset(_HEADER_OF.values())
 
 
 class Placements:
@@ -52,8 +60,10 @@ class Placements:
         :return: ``None`` for what is as configured.
         :raises BadRequest: an option that is given can't be used.
         """
+        if not request.parameters and _HEADERS.isdisjoint(request.headers):
+            return None, None
         coding = self._coding(request)
-        backend = _option(request, "backend", "X-CallFS-Backend")
+        backend = _option(request, "backend")
         if backend is None:
             return None, coding
         self._available(backend, BACKENDS)
@@ -104,13 +114,13 @@ class Placements:
 
     def _coding(self, request: Request) -> Coding | None:
         """The options are checked one by one, so that a client learns first what would be wrong anywhere."""
-        said = _option(request, "erasure", "X-CallFS-Erasure")
+        said = _option(request, "erasure")
         wanted = parse_boolean("erasure", said)
-        data_shards = _shards(request, "data_shards", "X-CallFS-Erasure-Data-Shards")
-        parity_shards = _shards(request, "parity_shards", "X-CallFS-Erasure-Parity-Shards")
+        data_shards = _shards(request, "data_shards")
+        parity_shards = _shards(request, "parity_shards")
         if (data_shards or 0) + (parity_shards or 0) > MOST_SHARDS:
             raise BadRequest(f"data_shards and parity_shards may be at most {MOST_SHARDS} together")
-        instances = _option(request, "instances", "X-CallFS-Erasure-Instances")
+        instances = _option(request, "instances")
         options = (data_shards, parity_shards, instances)
         if not wanted and options == (None, None, None):
             return None if said is None else NOT_CODED
@@ -122,11 +132,11 @@ class Placements:
         return Coding(data_shards=data_shards, parity_shards=parity_shards, instances=named)
 
 
-def _shards(request: Request, parameter: str, header: str) -> int | None:
-    given = _option(request, parameter, header)
+def _shards(request: Request, parameter: str) -> int | None:
+    given = _option(request, parameter)
     return None if given is None else parse_integer(parameter, given, 1, MOST_SHARDS)
 
 
-def _option(request: Request, parameter: str, header: str) -> str | None:
-    given = request.header(header)
+def _option(request: Request, parameter: str) -> str | None:
+    given = request.header(_HEADER_OF[parameter])
     return request.query(parameter) if given is None else given.strip()

@@ -13,7 +13,7 @@ import re
 from collections.abc import Mapping
 
 from callfs.errors import BadRequest, PreconditionFailed
-from callfs.model import Preconditions
+from callfs.model import NO_PRECONDITIONS, Preconditions
 from callfs.web.semantics.dates import parse_http_date, whole_seconds
 
 ANY = ("*",)
@@ -63,6 +63,8 @@ def for_writing(headers: Mapping[str, str]) -> Preconditions:
     :param headers: by lower-case name.
     :raises BadRequest: ``If-None-Match`` is no list of entity tags: without it the request would overwrite.
     """
+    if _CONDITIONS.isdisjoint(headers) and "if" not in headers:
+        return NO_PRECONDITIONS
     if_match = headers.get("if-match")
     if_none_match = headers.get("if-none-match")
     if_unmodified_since = headers.get("if-unmodified-since")

@@ -37,6 +37,8 @@ def expected(headers: Mapping[str, str]) -> tuple[tuple[str, bytes], ...]:
     :return: algorithms, as ``hashlib`` calls them, with the digests.
     :raises BadRequest: a header is malformed, or a digest hasn't the length of its algorithm.
     """
+    if "content-digest" not in headers and "repr-digest" not in headers and "content-md5" not in headers:
+        return ()
     digests = [
         found
         for name in ("content-digest", "repr-digest")

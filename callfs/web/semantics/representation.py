@@ -36,6 +36,7 @@ _QUOTED = r'"(?:[\t !#-\[\]-~]|\\[\t -~])*"'
 _MEDIA_TYPE = re.compile(rf"{_NAME}/{_NAME}(?:[ \t]*;(?:[ \t]*{_NAME}=(?:{_NAME}|{_QUOTED}))?)*[ \t]*", re.ASCII)
 _ATTR_CHARS = "!#$&+-.^_`|~"  # besides letters and digits what RFC 8187 leaves as it is
 _PATH_CHARS = "/-._~!$&'()*+,;=:@"  # what RFC 3986 allows in a path
+_NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
 
 
 # Some clients decode what looks like percent-encoding, and all disagree on what a backslash means.
@@ -121,11 +122,14 @@ def storable_content_type(text: str | None) -> str | None:
 
 KEPT_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control")
 """Besides the content type: what an upload says of the file, and every download repeats."""
+_KEPT_NAMES = frozenset(name.lower() for name in KEPT_HEADERS)
 MOST_KEPT_CHARACTERS = 1024
 
 
 def kept_headers(request: Mapping[str, str]) -> dict[str, str] | None:
     """Those headers of an upload that are kept with the file; what can't be served again is none of them."""
+    if _KEPT_NAMES.isdisjoint(request):
+        return None
     found = {name.lower(): request.get(name.lower(), "").strip() for name in KEPT_HEADERS}
     return {name: value for name, value in found.items() if value and servable(value)} or None
 
@@ -193,7 +197,7 @@ def attachment(name: str) -> str:
 
 def file_location(path: str) -> str:
     """The URL path of a file."""
-    return f"/v1/files{quote(path, safe=_PATH_CHARS)}"
+    return f"/v1/files{quote(path, safe=_PATH_CHARS) if _NEEDS_QUOTING.search(path) else path}"
 
 
 def shard_location(path: str, index: int) -> str:
