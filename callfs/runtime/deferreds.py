@@ -5,11 +5,11 @@ Helps with coroutines and Deferreds: await in a straight line, return a Deferred
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults, succeed
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -31,37 +31,48 @@ def returns_deferred(function: Callable[P, Coroutine[Deferred[Any], Any, T]]) ->
     return wrapper
 
 
-def begin(work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T] | None:
+class Task(Generic[T]):
     """
-    Start a coroutine as :meth:`Deferred.fromCoroutine` does, in a context of its own; ``None`` when it has ended.
+    Runs a coroutine in a context of its own, as :meth:`Deferred.fromCoroutine` does, but has no Deferred for it.
 
-    Most requests end at once, and a Deferred for them would be a twentieth of their time.
+    It is for what every request passes: those Deferreds would be a tenth of a small write.
+
+    :param ended: takes what the coroutine returns, or a Failure.
     """
-    context = copy_context()
-    try:
-        awaited = context.run(work.send, None)
-    except StopIteration:
-        return None
-    except Exception:
-        return fail()
-    return context.run(Deferred.fromCoroutine, _rest(work, awaited))
 
+    __slots__ = ("_awaited", "_context", "_ended", "_work")
 
-def _rest(work: Coroutine[Deferred[Any], Any, T], awaited: Deferred[Any]) -> Generator[Deferred[Any], Any, T]:
-    """The rest of a coroutine that waits for something."""
-    try:
-        while True:
-            try:
-                result = yield awaited
-            except Exception as error:
-                awaited = work.throw(error)
+    def __init__(self, work: Coroutine[Deferred[Any], Any, T], ended: Callable[[T | Failure], object]) -> None:
+        self._work: Any = work
+        self._ended = ended
+        self._context = copy_context()
+        self._awaited: Deferred[Any] | None = None
+        self._resume(None)
+
+    def cancel(self) -> None:
+        """Cancel what the coroutine waits for; nothing happens while it runs, or after its end."""
+        if self._awaited is not None:
+            self._awaited.cancel()
+
+    def _resume(self, result: object) -> None:
+        self._awaited = None
+        try:
+            if isinstance(result, Failure):
+                awaited = self._context.run(result.throwExceptionIntoGenerator, self._work)
             else:
-                awaited = work.send(result)
-    except StopIteration as end:
-        ended: T = end.value
-        return ended
-    finally:
-        work.close()
+                awaited = self._context.run(self._work.send, result)
+        except StopIteration as end:
+            outcome = end.value
+        except BaseException:
+            outcome = Failure()
+        else:
+            # Only a Deferred without a result is waited for, so this doesn't call back at once.
+            self._awaited = awaited
+            awaited.addBoth(self._resume)
+            return
+        # Whatever keeps this task is often what ``ended`` belongs to: a circle that only the collector would free.
+        ended, self._ended = self._ended, _dropped
+        ended(outcome)
 
 
 def is_settled(deferred: Deferred[Any]) -> bool:
@@ -198,14 +209,21 @@ class BackgroundTasks:
         """
         self._under_way += 1
         outer: Deferred[T] = Deferred()
-        work.addBoth(self._over, outer)
+        work.addBoth(functools.partial(self._over, outer))
+        return outer
+
+    def run(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
+        """Start a coroutine, and :meth:`shield` it."""
+        self._under_way += 1
+        outer: Deferred[T] = Deferred()
+        Task(work, functools.partial(self._over, outer))
         return outer
 
     def ended(self) -> Deferred[None]:
         """Return a Deferred that fires when nothing is under way."""
         return self._idle.wait() if self._under_way else succeed(None)
 
-    def _over(self, result: T | Failure, outer: Deferred[T]) -> None:
+    def _over(self, outer: Deferred[T], result: T | Failure) -> None:
         """Hand a result on: one callback for all, because each write comes this way."""
         if not outer.called:
             outer.callback(result)  # a Failure becomes one

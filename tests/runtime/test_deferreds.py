@@ -7,16 +7,17 @@ from contextvars import ContextVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.runtime.deferreds import Signal, begin, release_if_cancelled
+from callfs.runtime.deferreds import BackgroundTasks, Signal, Task, release_if_cancelled
 
 _place: ContextVar[str] = ContextVar("place", default="outside")
 
 
-class TestBegun(SynchronousTestCase):
-    """``begin``."""
+class TestTask(SynchronousTestCase):
+    """A coroutine without a Deferred of its own."""
 
     def setUp(self) -> None:
         self.awaited: list[Deferred[str]] = [Deferred(), Deferred()]
+        self.ended: Deferred[list[str]] = Deferred()
 
     async def work(self) -> list[str]:
         """Waits twice; a failure counts as a result."""
@@ -30,17 +31,17 @@ class TestBegun(SynchronousTestCase):
         return [*found, _place.get()]
 
     def test_at_once(self) -> None:
-        """Work that waits for nothing has no Deferred, and its context is its own."""
+        """Work that waits for nothing has ended at once, and its context is its own."""
         for each in self.awaited:
             each.callback("there")
-        assert begin(self.work()) is None
+        Task(self.work(), self.ended.callback)
+        assert self.successResultOf(self.ended) == ["there", "there", "inside"]
         assert _place.get() == "outside"
 
     def test_failure_at_once(self) -> None:
-        """Work that fails before it waits has one that says so."""
-        failed = begin(self.failing())
-        assert failed is not None
-        self.failureResultOf(failed, ZeroDivisionError)
+        """Work that fails before it waits says so."""
+        Task(self.failing(), self.ended.callback)
+        self.failureResultOf(self.ended, ZeroDivisionError)
 
     async def failing(self) -> None:
         """Fails."""
@@ -48,20 +49,30 @@ class TestBegun(SynchronousTestCase):
 
     def test_later(self) -> None:
         """What is waited for comes, or fails, and the work goes on where it was."""
-        running = begin(self.work())
-        assert running is not None
+        Task(self.work(), self.ended.callback)
         self.awaited[0].errback(ZeroDivisionError())
-        self.assertNoResult(running)
+        self.assertNoResult(self.ended)
         self.awaited[1].callback("late")
-        assert self.successResultOf(running) == ["ZeroDivisionError", "late", "inside"]
+        assert self.successResultOf(self.ended) == ["ZeroDivisionError", "late", "inside"]
 
     def test_cancelled(self) -> None:
         """A cancellation reaches what is waited for."""
-        running = begin(self.work())
-        assert running is not None
-        running.cancel()
+        Task(self.work(), self.ended.callback).cancel()
         self.awaited[1].callback("late")
-        assert self.successResultOf(running) == ["CancelledError", "late", "inside"]
+        assert self.successResultOf(self.ended) == ["CancelledError", "late", "inside"]
+
+    def test_in_the_background(self) -> None:
+        """No cancellation reaches it there, and its end can be waited for."""
+        background = BackgroundTasks()
+        running = background.run(self.work())
+        running.cancel()
+        self.failureResultOf(running, CancelledError)
+        ended = background.ended()
+        for each in self.awaited:
+            assert not each.called
+            self.assertNoResult(ended)
+            each.callback("late")
+        self.successResultOf(ended)
 
 
 class TestClaimed(SynchronousTestCase):

@@ -13,6 +13,7 @@ Serves HTTP: from a connection to a request, and from a response to a connection
 ``request_body.py``   Hands a body to the route, with back-pressure
 ``response_body.py``  Sends a body, with back-pressure
 ``writer.py``         Writes a response, and watches whether the client takes it
+``stages.py``         Takes small requests through their steps together
 ``headers.py``        Status line and headers
 ``sendfile.py``       Files straight from the kernel to a connection
 ``splice.py``         Another connection straight through the kernel

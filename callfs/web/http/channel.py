@@ -57,6 +57,10 @@ class State(enum.Enum):
     CLOSED = enum.auto()
 
 
+# A request asks for the state some twenty times, and a member of an enum is slow to look up.
+_HEAD, _BODY, _BUSY, _LINGER, _UPGRADED, _CLOSED = State
+
+
 @implementer(IHalfCloseableProtocol)
 class Channel(ResponseWriter):
     """
@@ -70,7 +74,7 @@ class Channel(ResponseWriter):
         super().__init__(context)
         self.secure = secure
         self._ended = ended
-        self._state = State.HEAD
+        self._state = _HEAD
         self._input = b""
         self._searched = 0
         self._advancing = False
@@ -91,7 +95,7 @@ class Channel(ResponseWriter):
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         super().connectionLost(reason)
-        self._state = State.CLOSED
+        self._state = _CLOSED
         self._read_timer.close()
         self._input = b""
         exchange, self._exchange = self._exchange, None
@@ -110,11 +114,11 @@ class Channel(ResponseWriter):
         """
         self._client_finished = True
         self._reading = False
-        if self._state is State.BODY and self._exchange is not None:
+        if self._state is _BODY and self._exchange is not None:
             self._exchange.body_cut_short()
-        elif self._state is State.UPGRADED:
+        elif self._state is _UPGRADED:
             self._upgraded_read_lost()
-        elif self._state is not State.BUSY:
+        elif self._state is not _BUSY:
             self._close()
 
     def _upgraded_read_lost(self) -> None:
@@ -132,7 +136,7 @@ class Channel(ResponseWriter):
     @property
     def is_idle(self) -> bool:
         """Whether no request has begun, and the last one is answered."""
-        return self._state is State.HEAD and not self._input
+        return self._state is _HEAD and not self._input
 
     def finish_soon(self) -> None:
         """The site is stopping: an idle connection ends now, another after its exchange."""
@@ -142,19 +146,19 @@ class Channel(ResponseWriter):
     # What arrives.
 
     def dataReceived(self, data: bytes) -> None:
-        if self._state is State.BODY:
+        if self._state is _BODY:
             self._feed(data)
-        elif self._state is State.UPGRADED:
+        elif self._state is _UPGRADED:
             assert self._upgraded is not None
             self._upgraded.protocol.dataReceived(data)
-        elif self._state in (State.HEAD, State.BUSY):
-            is_first = self._state is State.HEAD and not self._input
+        elif self._state in (_HEAD, _BUSY):
+            is_first = self._state is _HEAD and not self._input
             if is_first and data.startswith(TLS_RECORD):
                 self._refuse_tls()
                 return
             self._input += data
             self._advance()
-            if is_first and self._state is State.HEAD and self._input:
+            if is_first and self._state is _HEAD and self._input:
                 # The rest of this head has so long from now on.
                 self._read_timer.start(self._context.settings.read_timeout_seconds)
 
@@ -164,11 +168,11 @@ class Channel(ResponseWriter):
             return
         self._advancing = True
         try:
-            while self._state is State.HEAD and self._input and not self.blocked and self._take_head():
+            while self._state is _HEAD and self._input and not self.blocked and self._take_head():
                 pass
         finally:
             self._advancing = False
-        if self._state is State.HEAD and self._client_finished and not self.blocked:
+        if self._state is _HEAD and self._client_finished and not self.blocked:
             self._close()
         self._update_reading()
 
@@ -197,17 +201,24 @@ class Channel(ResponseWriter):
         body = BodyStream(head.body_length, self)
         exchange = self._exchange = Exchange(self._context, self, head, body)
         if body.complete:
-            self._state = State.BUSY
+            self._state = _BUSY
             self._input = rest
+        elif head.body_length == len(rest):
+            # A small body comes with its head.
+            self._state = _BUSY
+            body.received(rest, True)
         else:
-            self._state = State.BODY
+            self._state = _BODY
             self._body_paused = False
             self._decoder = decoder(head.body_length)
             if head.body_length is None or head.body_length > _READ_BYTES:
                 transport_below(self.transport).bufferSize = _BODY_READ_BYTES
             if rest:
                 self._feed(rest)
-        exchange.start()
+        if body.complete and self._plain is not None:
+            self._context.stages.begin(exchange.start)
+        else:
+            exchange.start()
 
     def _feed(self, data: bytes) -> None:
         assert self._exchange is not None
@@ -225,23 +236,22 @@ class Channel(ResponseWriter):
             return
         complete = self._decoder.complete
         if complete:
-            self._state = State.BUSY
+            self._state = _BUSY
             self._decoder = None
             self._input = rest
             transport_below(self.transport).bufferSize = _READ_BYTES
         body.received(content, complete)
 
     def _update_reading(self) -> None:
-        if self._state is State.HEAD:
+        if self._state is _HEAD:
             wanted = not self.blocked
-        elif self._state is State.BODY:
+        elif self._state is _BODY:
             wanted = not self._body_paused
-        elif self._state is State.BUSY:
+        elif self._state is _BUSY:
             wanted = len(self._input) < _KEPT_BYTES
         else:
-            wanted = self._state is State.LINGER
-        leave_alone = self._client_finished or self._state in (State.CLOSED, State.UPGRADED)
-        if wanted != self._reading and not leave_alone:
+            wanted = self._state is _LINGER
+        if wanted != self._reading and not self._client_finished and self._state not in (_CLOSED, _UPGRADED):
             self._reading = wanted
             if wanted:
                 self.transport.resumeProducing()
@@ -272,7 +282,7 @@ class Channel(ResponseWriter):
 
     def wait_for_body(self, waiting: bool) -> None:
         """The idle limit of reading runs while the route waits."""
-        if waiting and self._state is State.BODY:
+        if waiting and self._state is _BODY:
             self._read_timer.start(self._context.settings.read_timeout_seconds)
         else:
             self._read_timer.stop()
@@ -289,7 +299,7 @@ class Channel(ResponseWriter):
         exchange, self._exchange = self._exchange, None
         head, self._head = self._head, None
         self._decoder = None
-        if self._state is State.CLOSED or exchange is None or head is None:
+        if self._state is _CLOSED or exchange is None or head is None:
             return
         if not self.complete:
             self.cut()
@@ -302,7 +312,7 @@ class Channel(ResponseWriter):
             self._linger()
 
     def _next_request(self) -> None:
-        self._state = State.HEAD
+        self._state = _HEAD
         self._read_timer.start(self._context.settings.read_timeout_seconds)
         self._advance()
         if self._context.closing:
@@ -318,7 +328,7 @@ class Channel(ResponseWriter):
 
     def hand_over(self, upgraded: Upgraded) -> None:
         assert self._head is not None
-        self._state = State.UPGRADED
+        self._state = _UPGRADED
         self._upgraded = upgraded
         self._read_timer.stop()
         self.leave_transport()
@@ -355,7 +365,7 @@ class Channel(ResponseWriter):
         Throw away what still arrives for a while: closing with unread bytes resets the connection, and a reset
         destroys the answer on its way (RFC 9112, section 9.6).
         """
-        self._state = State.LINGER
+        self._state = _LINGER
         self._input = b""
         self.half_close()
         self._update_reading()
@@ -363,18 +373,18 @@ class Channel(ResponseWriter):
 
     def _close(self) -> None:
         """End the connection when all is sent."""
-        if self._state is not State.CLOSED:
-            self._state = State.CLOSED
+        if self._state is not _CLOSED:
+            self._state = _CLOSED
             self._read_timer.stop()
             self.close_when_sent()
 
     def _read_expired(self) -> None:
-        if self._state is State.BODY and self._exchange is not None:
+        if self._state is _BODY and self._exchange is not None:
             self._exchange.body.fail(RequestTimeout("nothing of the body arrived for too long"))
-        elif self._state is State.HEAD and self._input and self.blocked:
+        elif self._state is _HEAD and self._input and self.blocked:
             # Nothing is read, because the client doesn't take what it has coming: the write timeout runs for that.
             self._read_timer.start(self._context.settings.read_timeout_seconds)
-        elif self._state is State.HEAD and self._input:
+        elif self._state is _HEAD and self._input:
             self._refuse(RequestTimeout("the request's headers took too long"))
         else:
             self._close()

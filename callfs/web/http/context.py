@@ -21,6 +21,7 @@ from callfs.web.cors import CrossOrigin
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.idle_timer import SLOWEST_READER
 from callfs.web.http.request_head import RequestHead
+from callfs.web.http.stages import Stages
 from callfs.web.messages import Request
 from callfs.web.routing import Access, RouteEntry
 
@@ -127,6 +128,9 @@ class Context:
     _date_second: int = -1
     _date: str = ""
     _date_line: bytes = b""
+
+    def __post_init__(self) -> None:
+        self.stages = Stages(self.clock)
 
     async def started(self) -> None:
         """

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress
+from functools import partial
 from types import MappingProxyType
 from typing import Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from callfs.errors import AuthenticationFailed, BadRequest, CallFSError, MethodNotAllowed, NotFound
 from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import from_url
-from callfs.runtime.deferreds import begin
+from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
 from callfs.web.application import Target, open_before_ready
 from callfs.web.cors import METHODS
@@ -97,16 +98,14 @@ class Exchange:
         self._status = 0
         self._gone = False
         self._cut_short = False
-        self._running: Deferred[None] | None = None
+        self._running: Task[None] | None = None
         self._cancellable = False
         self._upgraded: Upgraded | None = None
 
     def start(self) -> None:
         """Begin; the headers are there, the body may still be on its way."""
         self._context.metrics.request_started()
-        self._running = begin(self._run())
-        if self._running is not None:
-            self._running.addErrback(self._lost_track)
+        self._running = Task(self._run(), self._ran)
 
     def connection_lost(self) -> None:
         """The client went away: a route that waits for the body is told by the body, another is cancelled."""
@@ -126,7 +125,10 @@ class Exchange:
 
     async def _run(self) -> None:
         at_hand = self.body.complete
-        response = await self._respond()
+        try:
+            response = await self._answer()
+        except Exception as error:
+            response = self._instead(error)
         if self._upgraded is not None:
             return
         if at_hand:
@@ -156,24 +158,20 @@ class Exchange:
         except CancelledError:
             return False
 
-    async def _respond(self) -> Response | None:
-        """The route's answer, or an error's; ``None`` when nobody is there to get it, or after an upgrade."""
-        try:
-            return await self._answer()
-        except CallFSError as error:
+    def _instead(self, error: Exception) -> Response | None:
+        """The answer to what was just raised; ``None`` when nobody is there to get it."""
+        if isinstance(error, CallFSError):
             return None if self._gone else error_as_response(as_told(self._head.path, self._head.method, error))
-        except CancelledError:
-            return None if self._gone else self._failed()
-        except Exception:
-            return self._failed()
+        return None if self._gone and isinstance(error, CancelledError) else self._failed()
 
     async def _answer(self) -> Response | None:
+        """The route's answer; ``None`` after an upgrade."""
         context, head = self._context, self._head
         if head.method == "OPTIONS":
             return self._options()
         if not context.ready and not open_before_ready(head.path):
             await self._waiting_for(context.started())
-        if self._asks_for_upgrade():
+        if "upgrade" in head.headers and self._asks_for_upgrade():
             await self._upgrade()
             return None
         try:
@@ -194,8 +192,7 @@ class Exchange:
             raise
         request = self._request(principal, route.target())
         # What comes with a link has a path of the link's folder.
-        is_whole_path = PATH in route.entry.captures and route.entry.access is not Access.PUBLIC
-        if head.method in CHANGING_METHODS and is_whole_path:
+        if head.method in CHANGING_METHODS and PATH in route.entry.captures and principal is not _NOBODY:
             self._changed_path = request.path
         if request.parameters:
             context.application.check_parameters(route.entry, head.method, request.parameters)
@@ -337,10 +334,11 @@ class Exchange:
     def _log_failure(self) -> None:
         self._context.log.failure("request {request_id} failed", request_id=self.request_id)
 
-    def _lost_track(self, failure: Failure) -> None:
-        """A fault in this module: nothing may stay open because of it."""
-        self._context.log.failure("request {request_id} failed", failure, request_id=self.request_id)
-        self._carrier.cut()
+    def _ran(self, failure: Failure | None) -> None:
+        """A failure is a fault in this module: nothing may stay open because of it."""
+        if failure is not None:
+            self._context.log.failure("request {request_id} failed", failure, request_id=self.request_id)
+            self._carrier.cut()
 
     def upgrade_ended(self) -> None:
         """The connection that was handed over has ended."""
@@ -369,7 +367,7 @@ class Exchange:
             path=self._changed_path,
             link_of=self._link_of,
         )
-        report(self._context, ended)
+        self._context.stages.report(partial(report, self._context, ended))
         self._carrier.exchange_ended()
 
 

@@ -27,6 +27,7 @@ CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
 
 _NO_LENGTH = 204
+_MOST_HELD_BYTES = 16 * 1024
 
 
 def wire_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunked: bool, close: bool) -> bytes:
@@ -97,6 +98,7 @@ class ResponseWriter(Protocol):
         self._socket: socket.socket | None = None
         self._on_transport = False
         self._empty = True
+        self._held = b""
         self._given = 0
         self._flushed = 0
         self._write_timer = ReaderTimer(
@@ -115,6 +117,7 @@ class ResponseWriter(Protocol):
         self._write_timer.close()
         self._on_transport = False
         self._plain = self._socket = None
+        self._held = b""
 
     def _join_transport(self) -> None:
         self._on_transport = True
@@ -122,6 +125,7 @@ class ResponseWriter(Protocol):
 
     def leave_transport(self) -> None:
         """From now on the transport may close as soon as it is empty."""
+        self._send_held()
         if self._on_transport:
             self._on_transport = False
             self.transport.unregisterProducer()
@@ -136,6 +140,7 @@ class ResponseWriter(Protocol):
 
     def begin_answers(self, http_1_1: bool) -> None:
         """A new request: nothing of its response is out."""
+        self._send_held()
         self._http_1_1 = http_1_1
         self.begun = self.complete = self.was_cut = self.close_after = False
         self.bytes_sent = 0
@@ -162,8 +167,21 @@ class ResponseWriter(Protocol):
             self.write(first)
             return
         self._sent(len(first))
-        if self._owed or not self._empty or not self._sent_directly(data + first):
+        if self._owed != 0 or not self._empty or self._plain is None:
             self.put(data, first)
+            return
+        self._held = data + first
+        if len(first) > _MOST_HELD_BYTES:
+            self._send_held()
+        else:
+            self._context.stages.answer(self._send_held)
+
+    def _send_held(self) -> None:
+        """Send the whole response that waits for others, if any: before all else that the connection does."""
+        if self._held:
+            whole, self._held = self._held, b""
+            if not self._sent_directly(whole):
+                self.put(whole)
 
     def write(self, data: bytes) -> None:
         """Send more of the body."""
@@ -272,6 +290,7 @@ class ResponseWriter(Protocol):
     @returns_deferred
     async def taken_whole(self) -> bool:
         """Fires when the client's system has acknowledged the last byte, or, with false, when it won't any more."""
+        self._send_held()
         self._wait_for_client(True)
         try:
             return await all_taken(self.transport, self._context.clock)
@@ -325,6 +344,7 @@ class ResponseWriter(Protocol):
     def cut(self) -> None:
         """End the connection at once, so that the client can't take what it got for the whole."""
         self.was_cut = True
+        self._send_held()
         self.transport.abortConnection()
 
     def half_close(self) -> None:
