@@ -219,24 +219,21 @@ async def publish_content(
     return written
 
 
-async def publish_small_content(
-    context: FileContext, path: str, blob: BlobRef, content: bytes, command: Callable[[BlobRef], PublishCommand]
-) -> Written:
+async def publish_unlocked(context: FileContext, publishing: PublishCommand) -> Written:
     """
-    Bring content into the metadata store, together with its name. Not to be cancelled.
+    Give small content its name without a lock; what is refused takes its bytes along. Not to be cancelled.
 
-    Without a lock: the command decides, and what is refused leaves nothing behind.
-
-    :param blob: of the content, which no place has yet.
-    :param command: from the blob to the command that names it.
+    :param publishing: names a committed blob, or has the content itself.
     :raises callfs.errors.ContentMoved: the file's content is elsewhere.
     """
-    context.failpoint("write.before_command")
-    publishing = msgspec.structs.replace(command(blob), content=content)
     try:
-        written = await apply_publishing(context, path, [blob.id], publishing)
+        context.failpoint("write.before_command")
+        written = await apply_publishing(context, publishing.path, (publishing.blob.id,), publishing)
     except CommandOutcomeUnknown as unknown:
         raise unknown.error from unknown.__cause__
+    except Exception:
+        await discard_all(context, [publishing.blob])
+        raise
     _report_published(context, publishing, written)
     return written
 

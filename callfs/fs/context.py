@@ -87,6 +87,8 @@ class EngineSettings:
     :param require_replica_success: ``ha.require_replica_success``: a write makes the second copy itself, and fails
         when it can't.
     :param erasure: how new content is coded.
+    :param has_one_writer: whether the metadata store carries out one command after the other, as SQLite and raft
+        do. In the others two commands for one path get into each other's way, which a lock spares them.
     """
 
     instance_id: str
@@ -97,6 +99,7 @@ class EngineSettings:
     replica_backend: str | None = None
     require_replica_success: bool = False
     erasure: ErasureSettings = ErasureSettings()
+    has_one_writer: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -39,8 +39,7 @@ class Coding:
 NOT_CODED = Coding(wanted=False)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Upload:
+class Upload(msgspec.Struct, frozen=True, kw_only=True):
     """
     The content of a file that is being written, and what the client says of it.
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
 
+import msgspec
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
 from callfs.backends.interfaces import Hasher, IBlobBackend
@@ -28,7 +29,7 @@ from callfs.fs.commit import (
     PublishCommand,
     StagedContent,
     publish_content,
-    publish_small_content,
+    publish_unlocked,
     stage_content,
     write_placements,
 )
@@ -42,19 +43,18 @@ from callfs.fs.new_placement import (
     new_file_placement,
     placement_of_content,
 )
-from callfs.fs.placement import LOCAL_BACKEND, order_for_new
+from callfs.fs.placement import LOCAL_BACKEND, order_for_new, placement_for
 from callfs.fs.types import Upload
 from callfs.fs.write_checks import check_create, check_put, check_upload, too_large
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.model import INLINE, NO_PRECONDITIONS, BlobRef, ErasurePlacement, Placement, Principal, ReplicationTask
-from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.written_file import next_blob_is_for
 
 
-async def create_file(
+def create_file(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None = None
-) -> Written:
+) -> Awaitable[Written]:
     """
     A new file; see :meth:`callfs.fs.filesystem.Filesystem.create_file`.
 
@@ -65,7 +65,7 @@ async def create_file(
         await check_create(context, principal, path, upload)
         return new_file_placement(context, upload)
 
-    return await _write(context, path, upload, decide, creation(context, principal, path, upload, content_id))
+    return _write(context, path, upload, decide, creation(context, principal, path, upload, content_id))
 
 
 def creation(
@@ -74,20 +74,20 @@ def creation(
     """From a blob to the command that makes a new file of it."""
 
     def command(blob: BlobRef) -> CreateFile:
-        inode_id, *parent_ids = context.new_ids(path)
+        ids = context.new_ids(path)
         return CreateFile(
             at=context.now(),
             principal=principal,
             path=path,
-            inode_id=inode_id,
+            inode_id=ids[0],
             content_id=content_id or new_content_id(context.token_bytes),
             blob=blob,
             content_type=upload.content_type,
-            headers=upload.headers if context.metadata.keeps_headers else None,
-            parent_ids=tuple(parent_ids),
+            headers=upload.headers if upload.headers is not None and context.metadata.keeps_headers else None,
+            parent_ids=ids[1:],
             preconditions=upload.preconditions,
             replicate=_order(context, blob),
-            mode=upload.mode if context.metadata.knows_copies else None,
+            mode=upload.mode if upload.mode is not None and context.metadata.knows_copies else None,
         )
 
     return command
@@ -95,14 +95,16 @@ def creation(
 
 def _order(context: FileContext, blob: BlobRef) -> ReplicationTask | None:
     """What is to be queued with new content."""
+    if context.settings.replica_backend is None and not blob.shards:
+        return None
     order = order_for_new(blob, context.settings.replica_backend, context.home_id)
     can_be_queued = context.metadata.queues_repairs or not blob.shards
     return order if can_be_queued else None
 
 
-async def put_file(
+def put_file(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None = None
-) -> Written:
+) -> Awaitable[Written]:
     """
     A new file or new content; see :meth:`callfs.fs.filesystem.Filesystem.put_file`.
 
@@ -113,7 +115,7 @@ async def put_file(
         existing = await check_put(context, principal, path, upload)
         return placement_of_content(context, existing, upload)
 
-    return await _write(context, path, upload, decide, replacement(context, principal, path, upload, content_id))
+    return _write(context, path, upload, decide, replacement(context, principal, path, upload, content_id))
 
 
 def replacement(
@@ -123,21 +125,21 @@ def replacement(
 
     def command(blob: BlobRef) -> PutFile:
         at = context.now()
-        inode_id, *parent_ids = context.new_ids(path)
+        ids = context.new_ids(path)
         return PutFile(
             at=at,
             principal=principal,
             path=path,
-            inode_id=inode_id,
+            inode_id=ids[0],
             content_id=content_id or new_content_id(context.token_bytes),
             blob=blob,
             content_type=upload.content_type,
-            headers=upload.headers if context.metadata.keeps_headers else None,
-            parent_ids=tuple(parent_ids),
+            headers=upload.headers if upload.headers is not None and context.metadata.keeps_headers else None,
+            parent_ids=ids[1:],
             garbage_not_before_at=context.garbage_not_before(at),
             preconditions=upload.preconditions,
             replicate=_order(context, blob),
-            mode=upload.mode if context.metadata.knows_copies else None,
+            mode=upload.mode if upload.mode is not None and context.metadata.knows_copies else None,
         )
 
     return command
@@ -161,7 +163,8 @@ async def _write(
     :param decide: the decision before the body; it says where the bytes belong.
     """
     write = _Write(context, path, upload, command)
-    if not _is_guess_cheap(context, upload):
+    is_inline = may_be_inline(context, upload)
+    if not isinstance(upload.body, bytes) or not (is_inline or _is_guess_cheap(context, upload)):
         return await write.store(await decide())
     guessed: Placement | None = None
     asked = False
@@ -173,10 +176,11 @@ async def _write(
 
     try:
         check_upload(context, upload)
-        guessed = new_file_placement(context, upload)
-        if guessed != INLINE:
+        if is_inline:
+            guessed = INLINE
+        else:
             await find_home(context)
-            guessed = new_file_placement(context, upload)
+            guessed = placement_for(LOCAL_BACKEND, context.home_id)
         return await _Write(context, path, upload, guess, follows=False).store(guessed)
     except (CancelledError, OutcomeUnknown, MetadataUnavailable):
         raise
@@ -192,16 +196,12 @@ async def _write(
 
 def _is_guess_cheap(context: FileContext, upload: Upload) -> bool:
     """
-    Whether little is lost when the command is refused that comes before any question; nothing is by small content.
+    Whether little is lost with the blob when the command is refused that comes before any question.
 
     With preconditions a refusal is nothing unusual, and would cost a blob each time: they are decided before. So is
     what goes elsewhere than to this node's disk: there a question costs little beside the blob, and a wrong guess
     would wait in vain for storage that the file may have nothing to do with.
     """
-    if not isinstance(upload.body, bytes):
-        return False
-    if may_be_inline(context, upload):
-        return True
     return upload.preconditions == NO_PRECONDITIONS and not _goes_far(context, upload)
 
 
@@ -213,8 +213,7 @@ def _goes_far(context: FileContext, upload: Upload) -> bool:
     return is_coded(context, upload) or (upload.backend or settings.default_backend) != LOCAL_BACKEND
 
 
-@dataclass(frozen=True)
-class _Write:
+class _Write(msgspec.Struct, frozen=True):
     """
     Stores a body and publishes it. From the end of the body on nothing can interrupt that.
 
@@ -228,27 +227,25 @@ class _Write:
     command: Callable[[BlobRef], PublishCommand]
     follows: bool = True
 
-    async def store(self, placement: Placement) -> Written:
+    def store(self, placement: Placement) -> Awaitable[Written]:
         """Store the content in a place, and in a second one if the write has to make the second copy itself."""
         next_blob_is_for(None if isinstance(placement, ErasurePlacement) else self.path)
-        if placement == INLINE:
-            return await self._store_small()
         context, body = self.context, self.upload.body
+        if placement == INLINE:
+            return context.background.run(self._put_inline(body)) if isinstance(body, bytes) else self._collect()
         backend = context.own_blobs(placement)
         placements = write_placements(context, placement)
         if isinstance(body, bytes) and backend is not None and len(placements) == 1:
-            return await context.background.shield(self._put_small(placement, backend, body))
-        return await self._stream(placements)
+            return context.background.run(self._put_small(placement, backend, body))
+        return self._stream(placements)
 
-    async def _store_small(self) -> Written:
-        """Store small content with its name; what turns out to be longer becomes a blob."""
+    async def _collect(self) -> Written:
+        """Store content that is on its way with its name; what turns out not to be small becomes a blob."""
         context, upload = self.context, self.upload
-        if isinstance(upload.body, bytes):
-            return await context.background.shield(self._put_inline(upload.body))
         pieces = upload.pieces()
         begin = await self._beginning(pieces, context.settings.inline_max_size)
         if len(begin) <= context.settings.inline_max_size:
-            return await context.background.shield(self._put_inline(begin))
+            return await context.background.run(self._put_inline(begin))
         return await self._with_body(_joined(begin, pieces)).store(blob_placement(context, upload))
 
     async def _beginning(self, pieces: AsyncIterator[bytes], limit_bytes: int) -> bytes:
@@ -267,7 +264,6 @@ class _Write:
     def _with_body(self, body: bytes | AsyncIterator[bytes]) -> _Write:
         return replace(self, upload=replace(self.upload, body=body))
 
-    @returns_deferred
     async def _put_inline(self, data: bytes) -> Written:
         """Store small content by the command that names it."""
         context = self.context
@@ -276,7 +272,7 @@ class _Write:
         blob = BlobRef(blob_id, len(data), hashlib.sha256(data).digest(), INLINE)
         self._verify(blob, len(data), hashers)
         try:
-            return await publish_small_content(context, self.path, blob, data, self.command)
+            return await publish_unlocked(context, replace(self.command(blob), content=data))
         except ContentMoved:
             if not self.follows:
                 raise
@@ -286,14 +282,17 @@ class _Write:
             placement = blob_placement(context, self.upload)
         return await self._with_body(data).store(placement)
 
-    @returns_deferred
     async def _put_small(self, placement: Placement, backend: IBlobBackend, data: bytes) -> Written:
         """Store a body that is in memory: one job of the backend, then one command."""
         context = self.context
         hashers = self._hashed(data)
         blob_id = new_small_blob_id(context.now(), context.token_bytes)
         stored = await backend.store(blob_id, data)
-        return await self._publish(NewContent.committed(blob_id, placement, stored), len(data), hashers)
+        blob = BlobRef(blob_id, stored.size, stored.sha256, placement)
+        await self._keep_if_right(blob, len(data), hashers)
+        if context.settings.has_one_writer and not self.follows:
+            return await publish_unlocked(context, self.command(blob))
+        return await publish_content(context, self.path, NewContent(blob), self.command, self.follows)
 
     async def _stream(self, placements: Sequence[Placement]) -> Written:
         """Stream the body into a staged blob in each place."""
@@ -315,9 +314,8 @@ class _Write:
             raise
         finally:
             context.metrics.upload_ended()
-        return await context.background.shield(self._commit(staged, size, hashers))
+        return await context.background.run(self._commit(staged, size, hashers))
 
-    @returns_deferred
     async def _commit(self, staged: StagedContent, size: int, hashers: Mapping[str, Hasher]) -> Written:
         try:
             self.context.failpoint("write.body_complete")
@@ -325,22 +323,22 @@ class _Write:
         except Exception:
             await staged.abort()
             raise
-        return await self._publish(content, size, hashers)
+        await self._keep_if_right(content.blob, size, hashers)
+        return await publish_content(self.context, self.path, content, self.command, self.follows)
 
-    async def _publish(self, content: NewContent, size: int, hashers: Mapping[str, Hasher]) -> Written:
-        """Give the blob its name if it is what was sent; whatever fails, no blob stays that nothing names."""
+    async def _keep_if_right(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
+        """Check that a committed blob is what was sent; one that isn't doesn't stay."""
         try:
             self.context.failpoint("write.committed")
-            self._verify(content.blob, size, hashers)
+            self._verify(blob, size, hashers)
         except Exception:
-            await discard_all(self.context, [content.blob])
+            await discard_all(self.context, [blob])
             raise
-        return await publish_content(self.context, self.path, content, self.command, self.follows)
 
     def _hashed(self, data: bytes) -> dict[str, Hasher]:
         """Check a whole body's length, and compute the announced digests."""
         self._check_size(len(data))
-        hashers = self._hashers()
+        hashers = self._hashers() if self.upload.digests else {}
         for hasher in hashers.values():
             hasher.update(data)
         self.context.failpoint("write.body_complete")

@@ -318,3 +318,34 @@ class TestBytesElsewhere(EngineCase):
         await self.refused(PeerUnavailable, other.put_file(ALICE, "/local", at_hand(b"new")))
         assert await self.content("/local") == b"old"
         await self.nothing_left()
+
+
+class OneWriter(EngineCase):
+    """A store that is known to carry out one command after the other."""
+
+    def make_filesystem(self, **changes: Any) -> Any:
+        settings = EngineSettings(instance_id=NODE, has_one_writer=True)
+        return super().make_filesystem(**{"settings": settings, **changes})
+
+
+class TestWithoutLock(OneWriter, TestWithoutAsking):
+    async def test_many_at_once(self) -> None:
+        """No write of a path waits for a lock; one creates the file, and it has the content of the last."""
+        writes = [started(self.filesystem.put_file(ALICE, "/f", at_hand(b"%d" % each))) for each in range(20)]
+        written = [await write for write in writes]
+        assert self.locks.steps.passed["acquire"] == 0
+        assert sum(each.created for each in written) == 1
+        assert await self.content("/f") == b"%d" % max(range(20), key=lambda each: written[each].inode.generation)
+        await self.nothing_left()
+
+    async def test_refused(self) -> None:
+        """What the command refuses takes its blob along."""
+        await self.put("/f", b"old")
+        await self.refused(PermissionDenied, self.filesystem.put_file(BOB, "/f", at_hand(b"new")))
+        await self.refused(FileAlreadyExists, self.filesystem.create_file(ALICE, "/f", at_hand(b"new")))
+        assert await self.content("/f") == b"old"
+        await self.nothing_left()
+
+
+class TestFaultsWithoutLock(OneWriter, TestFaults):
+    """Faults come to the same."""
