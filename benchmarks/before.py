@@ -60,8 +60,9 @@ def measure_raft(folder: Path, scale: Scale) -> Iterator[Figure]:
     seconds = max(1, round(2 * scale.load_seconds))
     released = {"PYTHONPATH": str(released_code(folder))}
     with _cluster(folder / "old", {}, released) as old:
-        for where, settings in (("", {}), (" kept in the metadata", _INLINE)):
-            with _cluster(folder / f"new{len(settings)}", settings, {}) as new:
+        kinds = {"": {}, ", 2 workers": {"server": {"workers": 2}}, " kept in the metadata": _INLINE}
+        for number, (where, settings) in enumerate(kinds.items()):
+            with _cluster(folder / f"new{number}", settings, {}) as new:
                 yield from _raft_puts(where, new, old, scale.rounds, seconds)
 
 

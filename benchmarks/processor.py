@@ -1,7 +1,7 @@
 """
 CPU time of a request, today's version against the released one: ``python -m benchmarks.processor [ROUNDS]``.
 
-Each version serves a store of its own, with the configuration as it comes, to ``wrk`` (``apt-get install -y wrk``),
+Each version serves a store of its own, in one process unless a line says otherwise, to ``wrk``,
 which asks over 32 connections. What counts is the CPU time that the kernel booked for the server's processes, so
 other work on the machine matters little. Both take turns. Needs a git checkout.
 """
@@ -11,13 +11,15 @@ from __future__ import annotations
 import contextlib
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from statistics import median
 
+from benchmarks.figures import in_turns
 from benchmarks.released import released_code
 from benchmarks.servers import daemon
-from benchmarks.wrk import Load, Run, require_wrk
+from benchmarks.wrk import Load, require_wrk
 
 _SECONDS = 2
 
@@ -32,13 +34,16 @@ def main(rounds: str = "9") -> None:
         old = stack.enter_context(_load(place / "old", environment=released))
         new = stack.enter_context(_load(place / "new"))
         kept = stack.enter_context(_load(place / "kept", settings=inline))
-        for what, today in (("", new), (" kept in the metadata", kept)):
-            for name, at_most, ours, theirs in (
-                ("GET", 0.5, today.get, old.get),
-                ("PUT", 0.25, today.put, old.put),
-            ):
-                found = [(_took(ours), _took(theirs)) for _ in range(int(rounds))]
-                _compare(f"{name} of 1 KiB{what}", at_most, found)
+        workers = stack.enter_context(_load(place / "workers", settings={"server": {"workers": 2}}))
+        todays = {"": new, " kept in the metadata": kept, ", 2 workers": workers}
+        for name, at_most, ask in (("GET", 0.5, Load.get), ("PUT", 0.25, Load.put)):
+            runs = in_turns(int(rounds), {load: partial(ask, load, _SECONDS) for load in (old, *todays.values())})
+            for what, load in todays.items():
+                pairs = list(zip(runs[load], runs[old], strict=True))
+                took = [(ours.server_microseconds, theirs.server_microseconds) for ours, theirs in pairs]
+                _compare(f"{name} of 1 KiB{what}", at_most, took)
+                slowest = [(1e3 * ours.slowest_ms, 1e3 * theirs.slowest_ms) for ours, theirs in pairs]
+                _compare("  99th percentile of the answers", 1, slowest)
 
 
 @contextlib.contextmanager
@@ -48,11 +53,6 @@ def _load(
     """Start a server for the length of a block; gives what sends requests to it."""
     with daemon(folder, settings, environment) as (node, _):
         yield Load(node)
-
-
-def _took(request: Callable[[int], Run]) -> float:
-    """Microseconds of the server's CPU time for each of such requests."""
-    return request(_SECONDS).server_microseconds
 
 
 def _compare(what: str, at_most: float, rounds: list[tuple[float, float]]) -> None:

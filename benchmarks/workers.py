@@ -9,7 +9,6 @@ another worker, another core brings as many requests more, whatever the number o
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
@@ -17,6 +16,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from benchmarks.clients import CONNECTIONS
 from benchmarks.figures import MIB, Figure, Scale, compared, in_turns
 from benchmarks.servers import daemon
 from benchmarks.small import create_and_fsync
@@ -31,24 +31,21 @@ _LOOP = 0
 
 _INLINE = {"backend": {"inline_max_size": "16KiB"}}
 
+_MANY_CONNECTIONS = 256
+"""Of 32 each of four workers has only eight, and so fewer requests that share a turn or a commit."""
+
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """GET, then PUT of files on the disk, then PUT of such that are kept in the metadata."""
-    seconds = max(1, round(2 * scale.load_seconds))
-    with _nodes(folder / "disk", {}, (1, 2, 4)) as nodes:
-        loads = {workers: Load(node) for workers, node in nodes.items()}
-        gets = in_turns(scale.rounds, {workers: partial(load.get, seconds) for workers, load in loads.items()})
-        yield _rates("GET of 1 KiB, 2 workers, of one process", 1.6, gets, 1, "one process")
-        yield from _costs("GET", gets)
-        puts = _puts(loads, folder / "loop", scale.rounds, seconds)
-        yield _rates("PUT of 1 KiB, 2 workers, of create + fsync", 1.5, puts, _LOOP, "the loop")
-        yield from _costs("PUT", puts)
-        yield _memory(nodes)
-    with _nodes(folder / "metadata", _INLINE, (1, 2)) as nodes:
-        loads = {workers: Load(node) for workers, node in nodes.items()}
-        puts = _puts(loads, folder / "loop", scale.rounds, seconds)
-        yield _rates("PUT kept in the metadata, of create + fsync", 1.5, puts, _LOOP, "the loop")
-        yield from _costs("PUT kept in the metadata", puts)
+    """With files on the disk, then with such that are kept in the metadata; each over few and many connections."""
+    for place, settings in (("disk", {}), ("metadata", _INLINE)):
+        with _nodes(folder / place, settings, (1, 2, 4)) as nodes:
+            loads = {workers: Load(node) for workers, node in nodes.items()}
+            for connections in (CONNECTIONS, _MANY_CONNECTIONS):
+                if not settings:
+                    yield from _gets(loads, scale, connections)
+                yield from _puts(loads, scale, connections, folder / place)
+            if not settings:
+                yield _memory(nodes)
 
 
 @contextlib.contextmanager
@@ -64,15 +61,27 @@ def _nodes(folder: Path, settings: Mapping[str, Any], counts: Sequence[int]) -> 
         }
 
 
-def _puts(loads: Mapping[int, Load], folder: Path, rounds: int, seconds: int) -> dict[int, list[Run]]:
-    folder.mkdir()
+def _gets(loads: Mapping[int, Load], scale: Scale, connections: int) -> Iterator[Figure]:
+    name = f"GET, {connections} connections"
+    runs = in_turns(scale.load_rounds, {each: partial(load.get, 1, connections) for each, load in loads.items()})
+    yield _rates(f"{name}, 2 workers, of one process", 1.6, runs, 1, "one process")
+    yield from _costs(name, runs)
+
+
+def _puts(loads: Mapping[int, Load], scale: Scale, connections: int, folder: Path) -> Iterator[Figure]:
+    # The loop's files stay until the end: ext4 is slow to make new ones where many have just been deleted.
+    plain = folder / f"loop-{connections}"
+    plain.mkdir()
+    seconds = max(1, round(2 * scale.load_seconds))
 
     def loop() -> Run:
-        return Run(create_and_fsync(folder, seconds), 0, 0, 0)
+        return Run(create_and_fsync(plain, seconds), 0, 0, 0)
 
-    found = in_turns(rounds, {_LOOP: loop, **{each: partial(load.put, seconds) for each, load in loads.items()}})
-    shutil.rmtree(folder)
-    return found
+    name = f"PUT to the {folder.name}, {connections} connections"
+    puts = {each: partial(load.put, seconds, connections) for each, load in loads.items()}
+    runs = in_turns(scale.rounds, {_LOOP: loop, **puts})
+    yield _rates(f"{name}, 2 workers, of create + fsync", 1.5, runs, _LOOP, "the loop")
+    yield from _costs(name, runs)
 
 
 def _rates(name: str, target: float, runs: Mapping[int, Sequence[Run]], other: int, what: str) -> Figure:

@@ -1,5 +1,5 @@
 """
-Load by ``wrk`` (``apt-get install -y wrk``), a client in C that costs little: one thread, 32 connections.
+Load by ``wrk`` (``apt-get install -y wrk``), a client in C that costs little: one thread, as a rule 32 connections.
 """
 
 from __future__ import annotations
@@ -21,18 +21,27 @@ _CONTENT = b"x" * 1024
 _FILES = 1000
 _TICKS = os.sysconf("SC_CLK_TCK")
 
+# The client shares the cores with the node, so it puts together beforehand what it can.
 _GET = """
-local number = 0
+local requests, number = {}, 0
+function init()
+  for each = 1, FILES do
+    requests[each] = wrk.format("GET", string.format("/v1/files/read/%04d", each - 1))
+  end
+end
 function request()
-  number = (number + 1) % FILES
-  return wrk.format("GET", string.format("/v1/files/read/%04d", number))
+  number = number % FILES + 1
+  return requests[number]
 end
 """
 _PUT = """
-local number, body = 0, string.rep("x", 1024)
+local form, number = nil, 0
+function init()
+  form = wrk.format("PUT", "/v1/files/written/ROUND/%08d", nil, string.rep("x", 1024))
+end
 function request()
   number = number + 1
-  return wrk.format("PUT", string.format("/v1/files/written/ROUND/%08d", number), nil, body)
+  return string.format(form, number)
 end
 """
 _DONE = """
@@ -69,26 +78,26 @@ class Load:
         self._rounds = 0
         self._has_files = False
 
-    def get(self, seconds: int) -> Run:
+    def get(self, seconds: int, connections: int = CONNECTIONS) -> Run:
         """GET of 1,000 different files, one after the other."""
         if not self._has_files:
             with ThreadPoolExecutor(CONNECTIONS) as threads:
                 list(threads.map(self._store, range(_FILES)))
             self._has_files = True
-        return self._run(_GET.replace("FILES", str(_FILES)), seconds)
+        return self._run(_GET.replace("FILES", str(_FILES)), seconds, connections)
 
     def _store(self, number: int) -> None:
         answered(server_of(self._node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
 
-    def put(self, seconds: int) -> Run:
+    def put(self, seconds: int, connections: int = CONNECTIONS) -> Run:
         """PUT of new files."""
         self._rounds += 1
-        return self._run(_PUT.replace("ROUND", f"{self._node.port}-{self._rounds}"), seconds)
+        return self._run(_PUT.replace("ROUND", f"{self._node.port}-{self._rounds}"), seconds, connections)
 
-    def _run(self, script: str, seconds: int) -> Run:
+    def _run(self, script: str, seconds: int, connections: int) -> Run:
         file = self._node.folder / "load.lua"
         file.write_text(script + _DONE)
-        options = ["-t1", f"-c{CONNECTIONS}", f"-d{seconds}", "-s", str(file)]
+        options = ["-t1", f"-c{connections}", f"-d{seconds}", "-s", str(file)]
         headers = ["-H", f"Authorization: Bearer {self._node.keys[USER]}"]
         began, clients_began = _cpu_seconds(self._node.pid), _client_seconds()
         said = subprocess.run(
