@@ -339,6 +339,20 @@ def test_no_backup_of_small_files(start_daemon: StartDaemon) -> None:
     assert (answer.body, answer["Repr-Digest"]) == (b"intact", digest)
 
 
+def test_no_backup_and_an_unreadable_blob(start_daemon: StartDaemon) -> None:
+    """It is named, and the other files get their names back."""
+    daemon = start_daemon()
+    daemon.client().stored("/kept", b"kept")
+    daemon.client().stored("/lost", b"lost")
+    assert daemon.terminate() == 0
+    blob = daemon.blob_of(b"lost")
+    blob.unlink()
+    blob.mkdir()
+    daemon.database.unlink()
+    assert f"{blob.name} can't be read" in daemon.fsck("--rebuild-metadata").stderr
+    assert daemon.start().client().content("/kept") == b"kept"
+
+
 def test_written_elsewhere(start_daemon: StartDaemon) -> None:
     """What another node stores here carries the path, too, and the user there."""
     daemon = start_daemon()

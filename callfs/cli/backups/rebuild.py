@@ -91,9 +91,16 @@ class Names:
         """The digest that a blob should have, of which its label has all, the beginning, or nothing."""
         if len(known) == _DIGEST_BYTES:
             return known
-        with open(self._blobs.path(blob_id), "rb") as file:
-            # With the label's beginning damaged bytes don't match it, and fsck --deep says so.
-            return known + hashlib.file_digest(file, "sha256").digest()[len(known) :]
+        try:
+            with open(self._blobs.path(blob_id), "rb") as file:
+                found = hashlib.file_digest(file, "sha256").digest()
+        except OSError as error:
+            click.echo(
+                f"The blob {blob_id} can't be read ({error.strerror}): its file counts as damaged.", err=True
+            )
+            found = bytes(_DIGEST_BYTES)
+        # With the label's beginning damaged bytes don't match it, and fsck --deep says so.
+        return known + found[len(known) :]
 
     def _add(self, path: str, blob_id: str, label: Label) -> None:
         """
