@@ -92,7 +92,6 @@ class NodeService(Service):
         prepare_reactor(reactor)
         self.failed = False
         self.observer = observer
-        observer.gather(reactor)
         self._config = loaded.config
         self._warnings = loaded.warnings
         self._reactor = reactor
@@ -359,7 +358,6 @@ class NodeService(Service):
 
     @returns_deferred
     async def _stop(self) -> None:
-        self.observer.gather(None)
         self._log.info("stopping", event="stopping")
         self._supervisor.stopping(self._config.server.shutdown_timeout)
         self._is_ending = True

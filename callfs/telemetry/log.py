@@ -11,7 +11,6 @@ from functools import lru_cache
 from typing import Any
 
 import msgspec
-from twisted.internet.interfaces import IReactorTime
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -20,6 +19,8 @@ from callfs.telemetry.redaction import MASK, SHORT_TEXT, Redaction, hides
 
 ACCESS_EVENT = "request"
 """The event that each HTTP request leaves when it has ended."""
+MORE_FOLLOW = "log_more_follow"
+"""Set in an access event that another follows at once: their lines can share a write."""
 
 LEVELS = {"debug": LogLevel.debug, "info": LogLevel.info, "warn": LogLevel.warn, "error": LogLevel.error}
 FORMATS = ("json", "console")
@@ -56,8 +57,7 @@ class LogObserver:
     :param lost_events: how many events ``write`` has dropped so far.
     :param write_fields: takes events instead of ``write``, where there is use for more than a line: the fields, and
         the line.
-    :param write_access: takes the lines of access events instead of ``write``.
-    :ivar gather: see :meth:`callfs.telemetry.log_stream.LogStream.gather`.
+    :param hold: takes the line of an access event that another follows at once, to be written with that one.
     :ivar descriptor: where it all goes.
     :ivar share: see :meth:`callfs.telemetry.log_stream.LogStream.share`.
     """
@@ -73,13 +73,11 @@ class LogObserver:
         secrets: Iterable[str] = (),
         lost_events: Callable[[], int] = lambda: 0,
         write_fields: Callable[[Mapping[str, Any], str], object] | None = None,
-        write_access: Callable[[str], object] | None = None,
+        hold: Callable[[str], object] | None = None,
     ) -> None:
         self._write = write
         self._write_fields = write_fields or (lambda _fields, line: write(line))
-        write_line = write_access or write
-        self._write_access_fields = write_fields or (lambda _fields, line: write_line(line))
-        self.gather: Callable[[IReactorTime | None], None] = lambda _reactor: None
+        self._hold = hold
         self.lost_events = lost_events
         self.set_format(format)
         self.set_level(level)
@@ -125,7 +123,10 @@ class LogObserver:
     def _write_access(self, event: LogEvent) -> None:
         try:
             fields = access_record(event, self._redaction)
-            self._write_access_fields(fields, self._render_access(fields))
+            if fields.pop(MORE_FOLLOW, False) and self._hold is not None:
+                self._hold(self._render_access(fields))
+            else:
+                self._write_fields(fields, self._render_access(fields))
         except Exception as error:
             self._write_unloggable(error)
 

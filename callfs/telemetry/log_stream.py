@@ -14,8 +14,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from threading import RLock
 
-from twisted.internet.interfaces import IReactorTime
-
 from callfs.telemetry.journal import Journal, leads_to_journal
 from callfs.telemetry.log import LogObserver, timestamp
 from callfs.telemetry.shared_output import SharedOutput
@@ -23,7 +21,6 @@ from callfs.telemetry.shared_output import SharedOutput
 _STDOUT = 1
 _JOINED_BYTES = select.PIPE_BUF - 256
 """Lines share a write up to this: a pipe takes it whole, also with the notice of lost events before it."""
-_MOST_HELD = 64
 
 
 class LogStream:
@@ -44,8 +41,6 @@ class LogStream:
         self._lock = RLock()
         self._writing = False
         self._lines: deque[bytes] = deque()
-        self._is_flush_due = False
-        self._clock: IReactorTime | None = None
         self._rest = b""
         self._lost = 0
         self._told = 0
@@ -67,31 +62,13 @@ class LogStream:
             if self._rest:
                 self._shared.write(self._rest)
 
-    def gather(self, reactor: IReactorTime | None) -> None:
-        """Let :meth:`write_soon` wait for the end of a reactor's turn; ``None``: no more, the process ends."""
-        self._clock = reactor
-        self._flush()
+    def hold(self, text: str) -> None:
+        """Take the lines of an event that another follows at once; they are written with that one."""
+        self._lines.append(text.encode("utf-8", "backslashreplace"))
 
     def write(self, text: str) -> None:
-        """Write the lines of one event."""
-        self._lines.append(text.encode("utf-8", "backslashreplace"))
-        self._flush()
-
-    def write_soon(self, text: str) -> None:
-        """On the reactor's thread: write the lines of one event, together with the others of this turn."""
-        self._lines.append(text.encode("utf-8", "backslashreplace"))
-        if self._clock is None or len(self._lines) >= _MOST_HELD:
-            self._flush()
-        elif not self._is_flush_due:
-            self._is_flush_due = True
-            self._clock.callLater(0, self._turn_ended)
-
-    def _turn_ended(self) -> None:
-        self._is_flush_due = False
-        self._flush()
-
-    def _flush(self) -> None:
-        """Write what waits, in its order."""
+        """Write the lines of one event, after those that are held."""
+        self.hold(text)
         with self._lock:
             while self._lines and not self._writing:
                 self._writing = True
@@ -155,9 +132,8 @@ def standard_output() -> LogObserver:
 def observer_on(fd: int) -> LogObserver:
     """An observer that writes to a file descriptor."""
     stream = LogStream(fd)
-    observer = LogObserver(stream.write, lost_events=stream.lost_events, write_access=stream.write_soon)
+    observer = LogObserver(stream.write, lost_events=stream.lost_events, hold=stream.hold)
     observer.descriptor = fd
-    observer.gather = stream.gather
     observer.share = stream.share
     return observer
 

@@ -9,7 +9,7 @@ import select
 import signal
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -106,3 +106,17 @@ def test_lines_of_several_processes(unread: tuple[Daemon, int]) -> None:
             pass
         eventually(whole_lines, what="all lines")
         daemon.terminate()
+
+
+def test_logged_before_the_answer(tmp_path: Path) -> None:
+    """Small requests that come together have their lines, and no further field, when their answers are there."""
+    with closing(Daemon(tmp_path)) as daemon, ExitStack() as stack:
+        client = daemon.start().client()
+        wires = [stack.enter_context(client.connect()) for _ in range(40)]
+        for wire in wires:
+            wire.send_request("GET", "/health", {})
+        ids = {wire.read_answer()["X-Request-ID"] for wire in wires}
+        daemon.kill()
+        events = [json.loads(line) for line in daemon.log_text().splitlines()]
+    fields = [tuple(event) for event in events if event.get("request_id") in ids]
+    assert (len(fields), len(set(fields))) == (len(wires), 1)

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from twisted.internet.task import Clock
 
 from callfs.telemetry.log_stream import LogStream, standard_output
 from tests.support.waiting import eventually
@@ -28,8 +27,7 @@ class TestTogether:
         ours, self.theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with ours, self.theirs:
             self.theirs.setblocking(False)
-            self.clock, self.stream = Clock(), LogStream(ours.fileno())
-            self.stream.gather(self.clock)
+            self.stream = LogStream(ours.fileno())
             yield
 
     def writes(self) -> list[bytes]:
@@ -37,30 +35,23 @@ class TestTogether:
 
     def test_one_turn(self) -> None:
         """The lines of a turn share writes, each of which a pipe would take whole."""
-        for _ in range(7):
-            self.stream.write_soon(LINE)
+        for _ in range(6):
+            self.stream.hold(LINE)
         assert self.writes() == []
-        self.clock.advance(0)
+        self.stream.write(LINE)
         assert self.writes() == [count * LINE.encode() for count in (3, 3, 1)]
 
     def test_order(self) -> None:
         """An event that can't wait takes those before it along."""
-        self.stream.write_soon("first\n")
+        self.stream.hold("first\n")
         self.stream.write("second\n")
         assert self.writes() == [b"first\nsecond\n"]
 
-    def test_the_end(self) -> None:
-        """Nothing waits when the process is about to end."""
-        self.stream.write_soon("first\n")
-        self.stream.gather(None)
-        self.stream.write_soon("second\n")
-        assert self.writes() == [b"first\n", b"second\n"]
-
     def test_no_room(self) -> None:
         """Each event is written or counted as lost."""
-        for _ in range(3000):
-            self.stream.write_soon(LINE)
-        self.clock.advance(0)
+        for _ in range(2999):
+            self.stream.hold(LINE)
+        self.stream.write(LINE)
         written = self.writes()
         self.stream.write("last\n")
         assert self.stream.lost_events() > 0

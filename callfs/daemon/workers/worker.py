@@ -45,6 +45,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import no_failpoint
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.audit import AuditLog
+from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import standard_output
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.processes import encode_samples
@@ -145,7 +146,7 @@ class MainProcess(Processes):
 
     def _submit(self, command: Command[Any]) -> Deferred[Any]:
         answer = self._channel.call("apply", encode_command(command))
-        return answer.addCallback(partial(decode_answer, command))
+        return answer.addCallback(lambda data: decode_answer(command, data))
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
         """See :class:`Processes`."""
@@ -183,7 +184,7 @@ class Worker:
         self._clients = clients
         self._config: Config
         self._node: Node | None = None
-        self._observer = standard_output()
+        self._observer: LogObserver
         self._audit: AuditLog | None = None
         answers: dict[str, Callable[[bytes], Any]] = {
             "begin": self._begin,
@@ -198,7 +199,7 @@ class Worker:
             WITHDRAW: lambda number: self._requests.withdraw(number),
         }
         # Without the main process nothing can be acknowledged, and another one may be starting.
-        self.channel = Channel(answers, lambda: self._exit(1))
+        self.channel = Channel(answers, lambda: os._exit(1))
         self._requests = RequestsToMain(self.channel)
 
     @returns_deferred
@@ -206,8 +207,8 @@ class Worker:
         workers, config, bucket_news, store = unpacked(order)
         limits, activity, *output = self._shared
         self._config = config
+        self._observer = standard_output()
         self._observer.share(output)
-        self._observer.gather(self._reactor)
         self._use_log_settings(config)
         globalLogBeginner.beginLoggingTo([self._observer], redirectStandardIO=False)
         raise_file_limit()
@@ -250,13 +251,7 @@ class Worker:
 
     def _unable(self, reason: str) -> None:
         _log.critical("a worker process can't go on: {reason}", reason=reason)
-        self._exit(1)
-
-    def _exit(self, status: int) -> None:
-        try:
-            self._observer.gather(None)
-        finally:
-            os._exit(status)
+        os._exit(1)
 
     def _connection_ended(self, number: int) -> None:
         self.channel.note("ended", str(number).encode())
@@ -296,7 +291,7 @@ class Worker:
     async def _stop(self, patience_seconds: bytes) -> None:
         if self._node is not None and self._node.site.ready:
             await Shutdown(self._node, self._reactor, float(patience_seconds)).run(None)
-        self._exit(0)
+        os._exit(0)
 
 
 def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequence[int]) -> None:

@@ -7,7 +7,7 @@ from time import time
 import msgspec
 from twisted.logger import LogEvent, LogLevel
 
-from callfs.telemetry.log import ACCESS_EVENT
+from callfs.telemetry.log import ACCESS_EVENT, MORE_FOLLOW
 from callfs.telemetry.tracing import Origin
 from callfs.web.http.context import Context
 
@@ -54,8 +54,8 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
     link_of: str = ""
 
 
-def report(context: Context, ended: RequestSummary) -> None:
-    """Write the access event and count the request."""
+def report(context: Context, ended: RequestSummary, more_follow: bool = False) -> None:
+    """Write the access event and count the request; ``more_follow``: another is reported right after it."""
     method = ended.method if ended.method in _KNOWN_METHODS else _OTHER_METHOD
     log = context.log
     # What Logger.info makes, which would take longer for it than all the rest of this event. A text without fields:
@@ -88,6 +88,8 @@ def report(context: Context, ended: RequestSummary) -> None:
         event["origin_user"] = ended.origin.user
     if ended.trace_id:
         event["trace_id"] = ended.trace_id
+    if more_follow:
+        event[MORE_FOLLOW] = True
     log.observer(event)
     metrics = context.metrics
     metrics.request_ended(ended.bytes_in, ended.bytes_out)

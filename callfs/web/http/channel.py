@@ -215,6 +215,8 @@ class Channel(ResponseWriter):
                 transport_below(self.transport).bufferSize = _BODY_READ_BYTES
             if rest:
                 self._feed(rest)
+            if self._client_finished and not body.complete:
+                exchange.body_cut_short()
         if body.complete and self._plain is not None:
             self._context.stages.begin(exchange.start)
         else:
@@ -338,6 +340,8 @@ class Channel(ResponseWriter):
         data, self._input = self._head.raw + self._input, b""
         upgraded.protocol.makeConnection(self.transport)
         upgraded.protocol.dataReceived(data)
+        if self._client_finished:
+            self._upgraded_read_lost()
 
     def _refuse_tls(self) -> None:
         """Programs show this, or say at least that the answer came in plain HTTP."""

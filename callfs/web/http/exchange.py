@@ -105,7 +105,10 @@ class Exchange:
     def start(self) -> None:
         """Begin; the headers are there, the body may still be on its way."""
         self._context.metrics.request_started()
-        self._running = Task(self._run(), self._ran)
+        if self._gone:
+            self._finish()  # while it waited for its turn
+        else:
+            self._running = Task(self._run(), self._ran)
 
     def connection_lost(self) -> None:
         """The client went away: a route that waits for the body is told by the body, another is cancelled."""

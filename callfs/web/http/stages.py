@@ -8,7 +8,7 @@ processor's caches. And a proxy on the same machine is woken once for many answe
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -17,6 +17,8 @@ MOST_ANSWERS = 16
 """So many wait at most: the first of a long turn isn't held up by all of it."""
 
 Step = Callable[[], None]
+Report = Callable[[bool], None]
+"""Is told whether another report follows at once."""
 
 _log = Logger()
 
@@ -27,7 +29,7 @@ class Stages:
     def __init__(self, reactor: IReactorTime) -> None:
         self._reactor = reactor
         self._beginnings: list[Step] = []
-        self._reports: list[Step] = []
+        self._reports: list[Report] = []
         self._answers: list[Step] = []
         self._is_due = False
 
@@ -45,12 +47,12 @@ class Stages:
         if not self._is_due:
             self._schedule()
 
-    def report(self, step: Step) -> None:
+    def report(self, step: Report) -> None:
         """Log and count a request before the answers that wait leave; at once where none do."""
         if self._answers:
             self._reports.append(step)
         else:
-            step()
+            step(False)
 
     def _schedule(self) -> None:
         self._is_due = True
@@ -66,14 +68,21 @@ class Stages:
             self._schedule()
 
     def _send(self) -> None:
-        steps = self._reports + self._answers
-        self._reports, self._answers = [], []
-        _run(steps)
+        self.write_reports()
+        answers, self._answers = self._answers, []
+        _run(answers)
+
+    def write_reports(self) -> None:
+        """Log and count what waits for it: an answer is about to leave."""
+        if self._reports:
+            reports, self._reports = self._reports, []
+            _run(reports[:-1], True)
+            _run(reports[-1:], False)
 
 
-def _run(steps: list[Step]) -> None:
+def _run(steps: Sequence[Callable[..., None]], *arguments: object) -> None:
     for step in steps:
         try:
-            step()
+            step(*arguments)
         except Exception:
             _log.failure("a step of a request failed")

@@ -179,6 +179,7 @@ class ResponseWriter(Protocol):
     def _send_held(self) -> None:
         """Send the whole response that waits for others, if any: before all else that the connection does."""
         if self._held:
+            self._context.stages.write_reports()
             whole, self._held = self._held, b""
             if not self._sent_directly(whole):
                 self.put(whole)

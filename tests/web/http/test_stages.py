@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import socket
+import struct
 from functools import partial
 
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.web.http.stages import MOST_ANSWERS, Stages
+from callfs.web.messages import Request, Response
+from tests.support.site import SiteCase, echo
+
+GET = b"GET /v1/files/x HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer user\r\n\r\n"
 
 
 class TestStages(SynchronousTestCase):
@@ -19,14 +25,14 @@ class TestStages(SynchronousTestCase):
     def serve(self, name: object) -> None:
         self.seen.append(f"begin {name}")
         self.stages.answer(partial(self.seen.append, f"answer {name}"))
-        self.stages.report(partial(self.seen.append, f"report {name}"))
+        self.stages.report(lambda more: self.seen.append(f"report {name}" + "," * more))
 
     def test_step_by_step(self) -> None:
         """All begin, then all are reported, then all are answered."""
         for name in "ab":
             self.stages.begin(partial(self.serve, name))
         self.clock.advance(0)
-        assert self.seen == ["begin a", "begin b", "report a", "report b", "answer a", "answer b"]
+        assert self.seen == ["begin a", "begin b", "report a,", "report b", "answer a", "answer b"]
         assert self.clock.getDelayedCalls() == []
 
     def test_a_long_turn(self) -> None:
@@ -46,7 +52,7 @@ class TestStages(SynchronousTestCase):
 
     def test_a_report_alone(self) -> None:
         """It waits for nothing."""
-        self.stages.report(partial(self.seen.append, "report"))
+        self.stages.report(lambda more: self.seen.append("report" + "," * more))
         assert self.seen == ["report"]
 
     def test_a_fault(self) -> None:
@@ -56,3 +62,36 @@ class TestStages(SynchronousTestCase):
         self.clock.advance(0)
         assert self.seen[-1] == "answer a"
         assert len(self.flushLoggedErrors(ZeroDivisionError)) == 1
+
+
+class TestOnAConnection(SiteCase):
+    """What a client does while its request waits behind another one."""
+
+    async def test_reset(self) -> None:
+        """A request whose client has gone by its turn doesn't begin."""
+        begun = []
+
+        async def reset(request: Request) -> Response:
+            begun.append(request)
+            client.close()
+            return Response()
+
+        await self.serve(reset)
+        with socket.create_connection(self.address) as client:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            # The reset first reads as the end of what the client sends; the next write finds it out.
+            client.sendall(GET * 10)
+            while not any(event["aborted"] for event in self.ended()):
+                await self.moment()
+        assert [event["status"] for event in self.ended()] == [200] * len(begun) + [499]
+        assert self.metrics.under_way == 0
+
+    async def test_a_body_that_ends_early(self) -> None:
+        """It is refused without waiting for the rest, after the answers before it."""
+        await self.serve(echo)
+        with socket.create_connection(self.address) as client:
+            client.sendall(GET * 2 + b"PUT" + GET[3:-2] + b"Content-Length: 9\r\n\r\nab")
+            client.shutdown(socket.SHUT_WR)
+            while len(self.ended()) < 3:
+                await self.moment()
+        assert [event["status"] for event in self.ended()] == [200, 200, 400]
