@@ -16,6 +16,9 @@ from twisted.logger import Logger
 MOST_ANSWERS = 16
 """So many wait at most: the first of a long turn isn't held up by all of it."""
 
+TRIAL_TURNS = 16
+"""After so many turns with a single request, only one request in so many still waits to see whether others come."""
+
 Step = Callable[[], None]
 Report = Callable[[bool], None]
 """Is told whether another report follows at once."""
@@ -32,11 +35,18 @@ class Stages:
         self._reports: list[Report] = []
         self._answers: list[Step] = []
         self._is_due = False
+        self._lone_turns = 0
 
     def begin(self, step: Step) -> None:
-        """Begin a request when all of this turn have been read."""
+        """Begin a request when all of this turn have been read; at once while requests come alone."""
         self._beginnings.append(step)
-        if not self._is_due:
+        if self._is_due:
+            return
+        if self._lone_turns > TRIAL_TURNS and self._lone_turns % TRIAL_TURNS:
+            # The timer would be a good part of the time of a request that comes alone.
+            self._is_due = True
+            self._end_turn()
+        else:
             self._schedule()
 
     def answer(self, step: Step) -> None:
@@ -60,6 +70,7 @@ class Stages:
 
     def _end_turn(self) -> None:
         beginnings, self._beginnings = self._beginnings, []
+        self._lone_turns = self._lone_turns + len(beginnings) if len(beginnings) < 2 else 0
         _run(beginnings)
         self._send()
         self._is_due = False
