@@ -30,7 +30,7 @@ _FORBIDDEN = frozenset(
     + [chr(code) for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))]
 )
 
-_PLAIN = re.compile(rb"(?:[\w-][\w.-]*+/)*+[\w-][\w.-]*+")
+_PLAIN = re.compile(rb"[\w-][\w.-]*(?:/[\w-][\w.-]*)*")
 """Names with nothing to decode, to refuse or to leave out, as most are."""
 
 
