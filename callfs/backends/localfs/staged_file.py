@@ -154,7 +154,7 @@ class StagedFile:
         """Give the file its final name."""
         self._disk.failpoint("blob.fsynced")
         folders = self._disk.folders
-        if os.access(folders.blob_path(self._blob_id), os.F_OK):
+        if os.path.lexists(folders.blob_path(self._blob_id)):
             raise FileExistsError(17, "a blob of this id exists", self._blob_id)
         self.path = folders.publish(self.path, self._blob_id)
         self._disk.failpoint("blob.renamed")
