@@ -289,7 +289,7 @@ class _Locks(AbstractAsyncContextManager[None]):
     """
     Holds locks during an ``async with``.
 
-    Not an ``asynccontextmanager``: each write takes a lock, and the generator would cost it as much as that does.
+    Not an ``asynccontextmanager``: many writes take a lock, and the generator would cost as much as that does.
     """
 
     __slots__ = ("_context", "_leases", "_paths")

@@ -40,7 +40,7 @@ class _Lease:
 @implementer(ILockService)
 class InstrumentedLocks:
     """
-    Locks that report their operations. Each write takes one, mostly a free one of this process: what is settled at
+    Locks that report their operations. Many writes take one, mostly a free one of this process: what is settled at
     once takes no callback, which would cost as much as the lock.
 
     :param active: called with how many leases are held whenever that changes.
