@@ -344,6 +344,7 @@ def test_change_by_keyboard(page: Page, alice: Client, home: str) -> None:
     page.click("#new-folder")
     page.keyboard.type("box")
     page.keyboard.press("Enter")
+    page.wait_for_selector(row("box"))
     page.wait_for_selector(row("old.txt"))
     page.focus("#list")
     page.keyboard.press("End")
@@ -372,6 +373,83 @@ def test_change_by_keyboard(page: Page, alice: Client, home: str) -> None:
     page.click("dialog button.danger")
     page.wait_for_selector("text=This folder is empty")
     assert not alice.exists(f"{home}/box/new.txt")
+
+
+def reopen(page: Page, dialog: str, button: str, key: str) -> None:
+    """Close a dialog by a button, and press a key in the list before the browser has sent the event ``close``."""
+    page.evaluate(
+        """([id, button, key]) => new Promise((done) => {
+          const dialog = document.querySelector(id);
+          dialog.addEventListener("close", () => done(), { once: true });
+          dialog.querySelector(button).click();
+          document.getElementById("list").dispatchEvent(new KeyboardEvent("keydown", { key, bubbles: true }));
+        })""",
+        [dialog, button, key],
+    )
+
+
+def test_asked_again_at_once(page: Page, alice: Client, home: str) -> None:
+    """The end of a question doesn't answer the one that follows it."""
+    path = alice.stored(f"{home}/a.txt", b"text")
+    page.reload()
+    page.wait_for_selector(row("a.txt"))
+    page.keyboard.press("Delete")
+    reopen(page, "#ask", "button", "Delete")
+    assert alice.exists(path)
+    page.click("dialog button.danger")
+    page.wait_for_selector("text=This folder is empty")
+    assert not alice.exists(path)
+
+
+def test_answer_outlasts_the_next_question(page: Page, alice: Client, home: str) -> None:
+    """An answer is carried out although another question follows it at once."""
+    path = alice.stored(f"{home}/a.txt", b"text")
+    page.reload()
+    page.wait_for_selector(row("a.txt"))
+    page.keyboard.press("Delete")
+    reopen(page, "#ask", "button.danger", "F2")
+    page.wait_for_selector("text=This folder is empty")
+    assert not alice.exists(path)
+
+
+def test_look_again_at_once(page: Page, alice: Client, home: str) -> None:
+    """The end of one look at a file doesn't take away what the next one shows."""
+    alice.stored(f"{home}/a.png", a_picture())
+    page.reload()
+    page.click(row("a.png"))
+    reopen(page, "#view", "button", "Enter")
+    assert page.locator("#view[open] img").count() == 1
+
+
+def test_nothing_is_offered_before_the_folder_is_known(page: Page, alice: Client, home: str) -> None:
+    """On a slow line, too, the first thing that is made goes to the folder of the address."""
+    held: list[Route] = []
+    page.route("**/v1/session", held.append, times=1)
+    page.reload()
+    wait_for(page, lambda: bool(held))
+    assert not page.is_visible("#new-folder")
+    held[0].continue_()
+    page.click("#new-folder")
+    page.keyboard.type("box\n")
+    page.wait_for_selector(row("box"))
+    assert alice.exists(f"{home}/box")
+
+
+def test_work_while_a_folder_loads(page: Page, alice: Client, home: str) -> None:
+    """What is made before the listing has come is shown once, and the listing leaves the focus where it is."""
+    alice.stored(f"{home}/a.txt", b"text")
+    held: list[Route] = []
+    page.route("**/v1/directories/**", held.append, times=1)
+    page.reload()
+    wait_for(page, lambda: bool(held))
+    page.click("#new-folder")
+    page.keyboard.type("box\n")
+    page.wait_for_selector(row("box"))
+    page.focus("#filter")
+    held[0].continue_()
+    page.wait_for_selector(row("a.txt"))
+    assert page.locator(".row .name").all_inner_texts() == ["box", "a.txt"]
+    assert page.evaluate("document.activeElement.id") == "filter"
 
 
 def test_look_elsewhere_while_things_move(page: Page, alice: Client, home: str) -> None:

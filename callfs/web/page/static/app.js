@@ -39,7 +39,8 @@ async function load() {
   try {
     for await (const entries of api.entriesOf(folder, signal)) {
       if (signal.aborted) return;
-      list.add(entries);
+      // What was made or renamed since the listing began is in the list already.
+      list.update(entries);
       note(list.summary());
     }
   } catch (error) {
@@ -305,16 +306,17 @@ get("sign-in").addEventListener("submit", async (event) => {
 });
 
 async function start() {
+  // No button is shown before this: until `load` has read the address, it would act on the root.
+  if (api.isSignedIn()) await api.openSession().catch(failed);
   get("files").hidden = !api.isSignedIn();
   get("sign-in").hidden = api.isSignedIn();
   if (!api.isSignedIn()) {
     get("key").focus();
     return;
   }
-  await api.openSession().catch(failed);
-  if (api.isSignedIn()) await load();
-  showUploads();
   list.box.focus();
+  await load();
+  showUploads();
 }
 
 start();

@@ -7,12 +7,23 @@ import { kindOf } from "./kinds.js";
 const MOST_TEXT_BYTES = 2_000_000;
 const MOST_PDF_BYTES = 64 * 1024 * 1024;
 
+/** Run `job` when a dialog is closed. The event comes late, and means nothing once the dialog is open again. */
+function whenClosed(dialog, job) {
+  dialog.onclose = () => {
+    if (!dialog.open) job();
+  };
+}
+
+let settleQuestion;
+
 /**
  * Ask something; what the answer's button stands for, or null.
  * `buttons` are `[text, value, class]`; the last one is the ordinary one.
  */
 export function question(title, content, buttons) {
   const dialog = get("ask");
+  // The question before may still wait for its event, and its answer is about to be cleared.
+  settleQuestion?.();
   dialog.querySelector("h2").textContent = title;
   dialog.querySelector("div").replaceChildren(...content);
   dialog.querySelector(".buttons").replaceChildren(
@@ -30,7 +41,8 @@ export function question(title, content, buttons) {
   dialog.showModal();
   (dialog.querySelector("input, select, button.main") ?? dialog.querySelector("button")).focus();
   return new Promise((done) => {
-    dialog.onclose = () => done(dialog.returnValue || null);
+    settleQuestion = () => done(dialog.returnValue || null);
+    whenClosed(dialog, settleQuestion);
   });
 }
 
@@ -53,7 +65,7 @@ export async function view(entry, next) {
   const download = dialog.querySelector("a");
   download.href = urlOf(entry.path, { download: true });
   dialog.querySelector("button").onclick = () => dialog.close();
-  dialog.onclose = () => place.replaceChildren();
+  whenClosed(dialog, () => place.replaceChildren());
   dialog.onkeydown = (event) => {
     const step = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
     const other = step && !/^(VIDEO|AUDIO|PRE)$/.test(event.target.tagName) && next(step);

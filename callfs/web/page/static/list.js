@@ -40,13 +40,8 @@ export class FileList {
     this.arrange();
   }
 
-  add(entries) {
-    this.entries.push(...entries);
-    this.arrange();
-  }
-
   /** Take over entries that are new or different, and leave out names that are gone. */
-  update(changed, gone) {
+  update(changed, gone = []) {
     const names = new Set([...gone, ...changed.map((entry) => entry.name)]);
     this.entries = this.entries.filter((entry) => !names.has(entry.name)).concat(changed);
     for (const name of gone) this.selected.delete(name);
