@@ -96,10 +96,10 @@ class _Upload:
 
     def _send(self, part: bytes, offset: int, more: Mapping[str, str] | None = None) -> Answer:
         """Send a part until the server has all of it."""
-        end = offset + len(part)
+        begin, end = offset, offset + len(part)
 
         def attempt() -> Answer:
-            begin = offset
+            nonlocal begin
             if self._is_unsure:
                 answer = _done(self._ask, Call(method="HEAD", target=self._url))
                 begin = int(answer.headers["Upload-Offset"])
@@ -116,7 +116,7 @@ class _Upload:
             body = body_of(memoryview(part)[begin - offset :])
             return _done(self._ask, Call(method="PATCH", target=self._url, headers=headers, body=body))
 
-        answer = self._retries.run(attempt, passes)
+        answer = self._retries.run(attempt, passes, lambda: begin)
         self._is_unsure = False
         return answer
 

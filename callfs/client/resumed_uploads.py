@@ -61,8 +61,11 @@ class Sender:
         replaces = self._retries.run(lambda: etag_of(self._ask, target), passes) is not None
         metadata = {"path": path, "overwrite": "true" if overwrite else "false", **said}
         source = os.path.abspath(os.fsdecode(file.name))
-        with _memory((self._url, source, *metadata.values())) as memory:
-            upload = _Upload(self._ask, self._retries, file, metadata, memory, self._progress)
+        file.seek(0)
+        # Size and time can stay while the content changes, and the server checks the digest that it was told first.
+        digest = b64encode(body_of(file).digest()).decode()
+        with _memory((self._url, source, digest, *metadata.values())) as memory:
+            upload = _Upload(self._ask, self._retries, file, digest, metadata, memory, self._progress)
             try:
                 if memory.url:
                     self._retries.run(lambda: self._forget_replaced(memory, target), passes)
@@ -155,6 +158,7 @@ class _Upload:
         ask: Ask,
         retries: Retries,
         file: BinaryIO,
+        digest: str,
         said: Mapping[str, str],
         memory: _Memory,
         progress: Progress,
@@ -163,32 +167,20 @@ class _Upload:
         self._retries = retries
         self._file = file
         self._size = os.fstat(file.fileno()).st_size
+        self._digest = digest
         self._said = said
         self._memory = memory
-        self._is_resumed = bool(memory.url)
         self._progress = progress
         self._reported = 0
-        self._offset = self._before = 0
+        self._offset = 0
 
     def run(self) -> Answer:
         """Send until all is there; patience begins anew whenever something has arrived."""
-        while True:
-            self._before = self._offset
-            try:
-                return self._retries.run(self._attempt, lambda error: not self._has_moved() and passes(error))
-            except ChecksumMismatch:
-                # What an earlier program sent may be of other content with the same time.
-                self._memory.forget()
-                if not self._is_resumed:
-                    raise
-                self._is_resumed = False
-            except CallFSError as error:
-                if not self._has_moved() or not passes(error):
-                    raise
-
-    def _has_moved(self) -> bool:
-        """Whether more has arrived since patience began."""
-        return self._offset != self._before
+        try:
+            return self._retries.run(self._attempt, passes, lambda: self._offset)
+        except ChecksumMismatch:
+            self._memory.forget()
+            raise
 
     def _attempt(self) -> Answer:
         """Find out how much is there, and send the rest."""
@@ -212,12 +204,10 @@ class _Upload:
         return answer
 
     def _begin(self) -> Answer:
-        self._file.seek(0)
-        digest = b64encode(body_of(self._file).digest()).decode()
         headers = {
             "Upload-Length": str(self._size),
             "Upload-Metadata": encoded_metadata(self._said),
-            "Repr-Digest": f"sha-256=:{digest}:",
+            "Repr-Digest": f"sha-256=:{self._digest}:",
         }
         answer = self._done(Call(method="POST", target=UPLOADS, headers=headers))
         # The path that a proxy puts before it is added to each request anyway.

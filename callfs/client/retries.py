@@ -49,19 +49,28 @@ class Retries:
         self._seconds = seconds
         self._sleep = sleep
 
-    def run(self, attempt: Callable[[], T], repeatable: Callable[[CallFSError], bool]) -> T:
+    def run(
+        self,
+        attempt: Callable[[], T],
+        repeatable: Callable[[CallFSError], bool],
+        offset: Callable[[], int] = lambda: 0,
+    ) -> T:
         """
         Call ``attempt`` until it succeeds.
 
         :param repeatable: whether it may be called again after this error.
+        :param offset: how far a transfer has come; patience begins anew whenever that has changed.
         :raises CallFSError: the last one, when it may not, or patience is at its end.
         """
         delay = FIRST_DELAY_SECONDS
         end: float | None = None
+        reached = offset()
         while True:
             try:
                 return attempt()
             except CallFSError as error:
+                if offset() != reached:
+                    reached, delay, end = offset(), FIRST_DELAY_SECONDS, None
                 wait = max(delay, getattr(error, "retry_after_seconds", None) or 0.0)
                 end = self._seconds() + self._patience_seconds if end is None else end
                 if not repeatable(error) or self._seconds() + wait > end:

@@ -6,7 +6,10 @@ import os
 import random
 import threading
 from collections.abc import Iterator
+from contextlib import closing, nullcontext
+from email.message import Message
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,6 +23,7 @@ from callfs.client import (
     ServiceUnavailable,
     piped_uploads,
 )
+from callfs.client.bodies import body_of
 from callfs.client.connections import Answer, Call, Connections
 from callfs.client.errors import CallFSError, refusal
 from callfs.client.retries import Retries, may_repeat
@@ -83,6 +87,30 @@ def test_pipe(files: Client, shaky: Client, line: TcpSwitch, home: str, cut_afte
     assert files.read(f"{home}/f.jpg") == CONTENT
     assert files.stat(f"{home}/f.jpg").content_type == "image/jpeg"
     assert sum(sent) == len(CONTENT)
+
+
+@pytest.mark.parametrize("arrives", [4_000_000, 0])
+def test_pipe_on_a_slow_line(files: Client, home: str, daemon: Daemon, arrives: int) -> None:
+    """Connections that each last longer than the client's patience are made anew as long as something arrives."""
+    now = [0.0]
+    with closing(daemon.client()) as alice:
+
+        def ask(call: Call) -> Answer:
+            content = b"".join(call.body)
+            reply = alice.request(call.method, call.target, content[:arrives], dict(call.headers))
+            if len(content) > arrives:
+                now[0] += 70
+                raise ConnectionFailed("the connection broke", sent=True)
+            headers = Message()
+            for name, value in reply.headers:
+                headers[name] = value
+            return SimpleNamespace(headers=headers, read=lambda: b"")
+
+        body, said = body_of(iter([CONTENT[:20_000_000]])), {"path": f"{home}/f"}
+        retries = Retries(60, lambda: now[0], lambda _: None)
+        with nullcontext() if arrives else pytest.raises(ConnectionFailed):
+            piped_uploads.send(ask, retries, body, f"/v1/files{home}/f", said, {})
+    assert [files.read(entry.path) == CONTENT[:20_000_000] for entry in files.list(home)] == [True] * bool(arrives)
 
 
 def test_pipe_that_breaks(files: Client, home: str, daemon: Daemon) -> None:

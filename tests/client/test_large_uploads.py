@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 from pathlib import Path
 
@@ -98,7 +99,14 @@ def test_server_without_such_uploads(files: Client, home: str, film: Path, monke
     assert files.stat(f"{home}/f").size == len(CONTENT)
 
 
-def test_other_content_of_the_same_time(files: Client, home: str, film: Path) -> None:
+@pytest.mark.parametrize(
+    ("before", "kept", "after"),
+    [(b"head", slice(4, None), b""), (b"", slice(-4), b"tail"), (b"", slice(None), b"tail"), (b"", slice(-4), b"")],
+    ids=["in what was sent", "in the rest", "longer", "shorter"],
+)
+def test_other_content_of_the_same_time(
+    files: Client, home: str, film: Path, before: bytes, kept: slice, after: bytes
+) -> None:
     """What was begun with other content isn't mixed into the new one, nor in its way for ever."""
 
     def give_up(count: int) -> None:
@@ -109,7 +117,8 @@ def test_other_content_of_the_same_time(files: Client, home: str, film: Path) ->
     seen: list[int] = []
     with pytest.raises(KeyboardInterrupt):
         files.upload(film, f"{home}/f", progress=give_up)
-    film.write_bytes(CONTENT[::-1])
+    content = before + CONTENT[kept] + after
+    film.write_bytes(content)
     os.utime(film, (MTIME, MTIME))
     files.upload(film, f"{home}/f")
-    assert files.read(f"{home}/f") == CONTENT[::-1]
+    assert hashlib.sha256(files.read(f"{home}/f")).digest() == hashlib.sha256(content).digest()
