@@ -37,7 +37,7 @@ def cp(sources: tuple[str, ...], target: str, recursive: bool, force: bool) -> N
             if _is_inside(servers, destination, source):
                 raise UsageFailure(f"{entry.path} can't be copied into itself")
             servers.client(destination).mkdir(destination.path)
-            for each in server_items(servers.client(source), entry.path.rstrip("/"), failures.add):
+            for each in server_items(servers.client(source), normpath(entry.path).rstrip("/"), failures.add):
                 there = Place(destination.server, destination.below(each.path))
                 if each.is_directory:
                     servers.client(there).mkdir(there.path)

@@ -52,6 +52,8 @@ def get(sources: tuple[str, ...], jobs: int) -> None:
         if len(places) > 1 and not folder:
             raise UsageFailure(f"{to} isn't a folder: several things can't all get this name")
         check_names(place.name for place in places)
+        if len(places) > 1:
+            to = _into(to)
         with Crew(jobs, failures) as crew:
             for place in places:
                 with _others_go_on(crew):
@@ -91,9 +93,10 @@ def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: i
             raise UsageFailure(f"{place.path} isn't a directory: several things can't all get this name")
         if PIPE in sources and folder:
             raise UsageFailure("what comes from standard input needs a name: give the whole path")
-        # A link has its own name; only '.' and '..' get that of the folder.
-        names = {os.path.abspath(source): source for source in sources}
-        check_names(Path(path).name for path in names)
+        names = {_located(Path(source)): source for source in sources}
+        check_names(path.name for path in names)
+        if len(names) > 1:
+            place = Place(place.server, _into(place.path))
         with Crew(jobs, failures) as crew:
             for path, source in names.items():
                 if source == PIPE:
@@ -101,7 +104,7 @@ def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: i
                     continue
                 with _others_go_on(crew):
                     upload = partial(client.upload, content_type=content_type)
-                    _put(client, upload, source, Path(path).name, place, folder, crew)
+                    _put(client, upload, source, path.name, place, folder, crew)
 
 
 def _put(
@@ -129,6 +132,18 @@ def _others_go_on(crew: Crew) -> Iterator[None]:
 def _is_itself(target: str, name: str) -> bool:
     """Whether a folder is put where one of its name is: that one is meant, so that a second run goes on."""
     return not target.endswith("/") and target.rpartition("/")[2] == name
+
+
+def _into(folder: str) -> str:
+    """Mark a target so that each source goes into it: one that was merged with it could displace the others."""
+    return f"{folder.rstrip('/')}/"
+
+
+def _located(source: Path) -> Path:
+    """Find one path for all ways to write a source. A link keeps its name; '.' and '..' get the folder's."""
+    if source.name in ("", ".."):
+        return Path(os.path.realpath(source))
+    return Path(os.path.realpath(source.parent), source.name)
 
 
 def _with_progress(transfer: Callable[..., object], source: object, target: object, progress: object) -> None:

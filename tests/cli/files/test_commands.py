@@ -125,6 +125,38 @@ def test_same_names(run: Run, folder: Path, home: str) -> None:
     assert run("ls", f"{home}/all").stdout == "f\n"
 
 
+def test_one_of_several_is_named_like_the_target(run: Run, folder: Path, home: str) -> None:
+    """It goes into the target like the others: merged with it, its files would take the place of theirs."""
+    (folder / "docs").mkdir()
+    (folder / "docs" / "f").write_text("inner")
+    (folder / "f").write_text("outer")
+    run("mkdir", f"{home}/docs")
+    run("put", "docs", "f", f"{home}/docs")
+    assert run("cat", f"{home}/docs/docs/f", f"{home}/docs/f").stdout == "innerouter"
+    (folder / "back" / "docs").mkdir(parents=True)
+    run("get", f"{home}/docs/docs", f"{home}/docs/f", "back/docs")
+    assert contents(folder / "back" / "docs") == {"docs": None, "docs/f": "inner", "f": "outer"}
+
+
+def test_sources_behind_a_link(run: Run, folder: Path, home: str) -> None:
+    """Two files whose paths only look like one aren't taken for one."""
+    (folder / "far" / "inner").mkdir(parents=True)
+    (folder / "link").symlink_to("far/inner")
+    for name in ("f", "far/f"):
+        (folder / name).write_text(name)
+    assert "several are called f" in run("put", "f", "link/../f", f"{home}/", status=2).stderr
+    run("put", "link", "link/..", f"{home}/")
+    assert run("ls", home).stdout == "far/\nlink/\n"
+
+
+def test_copy_of_a_path_with_a_dot(run: Run, folder: Path, home: str) -> None:
+    """The source of a copy can be written in any way that the server understands."""
+    (folder / "f").write_text("text")
+    run("put", "f", f"{home}/docs/")
+    run("cp", "-r", f"{home}/docs/.", f"{home}/copy")
+    assert run("cat", f"{home}/copy/f").stdout == "text"
+
+
 def test_one_of_several_stays(run: Run, folder: Path, home: str) -> None:
     """A directory that isn't empty is told, and all others that the pattern means are removed."""
     for name in ("a", "b/f", "c"):
