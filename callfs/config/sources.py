@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NoReturn
 
-from callfs.telemetry.redaction import Redaction
+from callfs.telemetry.redaction import MASK, Redaction
 
 
 @dataclass(frozen=True)
@@ -122,8 +122,18 @@ def described(value: object, secret: bool = False) -> str:
     kind = type_name(value)
     if secret or value is None or not isinstance(value, str | bool | int | float) or value == "":
         return kind
+    if isinstance(value, str):
+        value = _without_password(value)
     shown = _REDACTION.text(json.dumps(value)) if isinstance(value, str | bool) else _number_text(value)
     return f"{kind} {shown if len(shown) <= _SHOWN_CHARACTERS else shown[:_SHOWN_CHARACTERS] + '...'}"
+
+
+def _without_password(text: str) -> str:
+    """Mask the password of a URL up to the last ``@``: a URL that is refused may have any character in it."""
+    scheme, slashes, rest = text.partition("://")
+    login, _, host = rest.rpartition("@")
+    user, colon, _ = login.partition(":")
+    return f"{scheme}{slashes}{user}:{MASK}@{host}" if colon else text
 
 
 def _number_text(value: int | float) -> str:

@@ -379,10 +379,11 @@ class TestDerived:
         assert not Config(server=ServerConfig(**pair, protocol="http")).tls  # type: ignore[arg-type]
 
 
-def test_password_in_a_url_is_not_shown(folder: Folder) -> None:
+@pytest.mark.parametrize("sign", ["-", "/", "#", "@", "&", "?", " ", '"'])
+def test_password_in_a_url_is_not_shown(folder: Folder, sign: str) -> None:
     """Nor is one in a URL that takes none: the message goes into the log of a daemon that doesn't start."""
-    (problem,) = folder.problems("backend: {s3_endpoint: 'https://minio:tell-nobody@s3.example.org'}")
-    assert "tell-nobody" not in problem
+    (problem,) = folder.problems(f"backend: {{s3_endpoint: 'https://minio:hush{sign}hush@s3.example.org'}}")
+    assert "hush" not in problem
     assert "s3.example.org" in problem
 
 
