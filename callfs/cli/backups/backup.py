@@ -47,7 +47,9 @@ from callfs.runtime.file_owner import give_owner
 _EARLY = "early"
 """Bytes that were gathered before it was known which of them have a name."""
 _BOOT = "boot"
-"""Says since when the machine has been up; locked as long as a backup is being made."""
+"""Says since when the machine has been up."""
+_LOCK = f"{UNFINISHED}.lock"
+"""Locked as long as a backup is being made. It is beside the folder, which SMB doesn't rename with a file open."""
 _ATTEMPTS = 5
 
 
@@ -94,6 +96,7 @@ class Making:
     def close(self) -> None:
         """Let others make backups in the folder."""
         if self._lock is not None:
+            (self._folder / _LOCK).unlink(missing_ok=True)
             os.close(self._lock)
             self._lock = None
 
@@ -106,28 +109,28 @@ class Making:
         if not self._folder.exists():
             self._folder.mkdir(mode=0o700, parents=True)
             give_owner(self._folder, self._root or self._folder.parent)
-        self.unfinished.mkdir(mode=0o700, exist_ok=True)
-        give_owner(self.unfinished, self._folder)
-        marker = self.unfinished / _BOOT
-        self._lock = os.open(marker, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        give_owner(marker, self._folder)
-        if not _locked(self._lock, marker):
-            self.close()
+        path = self._folder / _LOCK
+        lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+        if not _locked(lock, path):
+            os.close(lock)
             raise BackupUnderWay(
                 f"another backup is being made in {self._folder}: begin this one when that has ended"
             )
+        self._lock = lock
+        give_owner(path, self._folder)
 
     def _begin(self) -> None:
+        _remove_links(self.unfinished)
         # Copies that a killed backup has left are whole, unless the machine went down before they were on the disk.
         boot = Path("/proc/sys/kernel/random/boot_id").read_text()
         marker = self.unfinished / _BOOT
-        if marker.read_text() != boot:
-            for left in self.unfinished.iterdir():
-                if left.is_dir():
-                    shutil.rmtree(left)
-                elif left != marker:
-                    left.unlink()
+        if not marker.exists() or marker.read_text() != boot:
+            with suppress(FileNotFoundError):
+                shutil.rmtree(self.unfinished)
+            self.unfinished.mkdir(mode=0o700)
+            give_owner(self.unfinished, self._folder)
             marker.write_text(boot)
+            give_owner(marker, self._folder)
         for blob_id in list(self._blobs.ids()):
             self._early.take(blob_id, [self._blobs.path(blob_id)])
         shutil.rmtree(self._blobs.folder, ignore_errors=True)
@@ -199,6 +202,15 @@ def _locked(descriptor: int, path: Path) -> bool:
     with suppress(FileNotFoundError):
         return os.path.samestat(os.fstat(descriptor), path.stat())
     return False
+
+
+def _remove_links(path: Path) -> None:
+    """Remove the symbolic links in a tree: a backup makes none, and would write and delete where they lead."""
+    if path.is_symlink():
+        path.unlink()
+    elif path.is_dir():
+        for each in path.iterdir():
+            _remove_links(each)
 
 
 def drop_old(folder: Path, keep: int, instance_id: str) -> int:

@@ -98,6 +98,8 @@ def _taken(source: Path, target: Path, size: int | None) -> bool:
 def _copy(source: Path, target: Path) -> None:
     """A copy that was cut off never has the blob's name."""
     unfinished = target.with_name(target.name + _COPY_ENDING)
+    # What has this name may be a link, which the copy would follow.
+    unfinished.unlink(missing_ok=True)
     shutil.copy2(source, unfinished, follow_symlinks=False)
     if os.geteuid() == 0:
         owner = os.lstat(source)

@@ -80,13 +80,19 @@ def chosen(folder: Path, instance_id: str) -> Path:
     Find the backup that is meant: the folder itself, or the newest in it.
 
     :param instance_id: the node to bring back; where it has no backup, that of another one is found.
-    :raises NoBackup: there is none.
+    :raises NoBackup: there is none, or one that may be the newest can't be read.
     """
     if (folder / ABOUT).is_file():
         return folder
-    found = generations(folder, instance_id) or generations(folder)
+    found = generations(folder)
     if not found:
         raise NoBackup(f"there is no finished backup in {folder}")
+    for generation in reversed(found):
+        try:
+            if about(generation).instance_id == instance_id:
+                return generation
+        except NoBackup as error:
+            raise NoBackup(f"{error}. To restore an older backup instead, name its folder") from error
     return found[-1]
 
 

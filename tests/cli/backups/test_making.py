@@ -11,7 +11,7 @@ import pytest
 from callfs.backends.localfs.held import BackupUnderWay
 from callfs.cli.backups.backup import Making, drop_old
 from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.generation import BLOBS, about, chosen
+from callfs.cli.backups.generation import ABOUT, BLOBS, NoBackup, about, chosen
 from callfs.metadata.export_format import ExportWriter, Header, InodeRecord
 from callfs.model import FILE_MODE, ROOT_INODE, ROOT_INODE_ID, BlobRef, Inode, InodeType, LocalPlacement
 
@@ -142,3 +142,44 @@ def test_after_the_machine_went_down(node: Node) -> None:
     making.gather()
     node.finish(making)
     assert making.lost == ["/f"]
+
+
+def test_newest_is_unreadable(node: Node) -> None:
+    """An older backup is restored only when it is named: with it the files of the days between would be lost."""
+    older, newest = node.backup()[1], node.backup()[1]
+    (newest / ABOUT).write_text("{")
+    with pytest.raises(NoBackup, match=f"{newest.name} is no backup.*name its folder"):
+        chosen(node.backups, node.name)
+    assert chosen(older, node.name) == older
+
+
+def test_older_is_unreadable(node: Node) -> None:
+    """Damage to an older backup isn't in the way of the newest."""
+    older, newest = node.backup()[1], node.backup()[1]
+    (older / ABOUT).write_text("{")
+    assert chosen(node.backups, node.name) == newest
+
+
+@pytest.mark.parametrize(
+    ("name", "target"),
+    [
+        ("unfinished", ""),
+        ("unfinished/boot", "file"),
+        ("unfinished/backup.json", "file"),
+        ("unfinished/early", ""),
+        (f"unfinished/early/{blob_id('/f')[-2:]}", ""),
+    ],
+)
+def test_link_in_what_was_left(node: Node, tmp_path: Path, name: str, target: str) -> None:
+    """A link in the place of what a killed backup leaves is removed, and what it leads to stays as it is."""
+    elsewhere = tmp_path / "elsewhere"
+    elsewhere.mkdir()
+    (elsewhere / "file").write_text("precious")
+    killed = node.making()
+    killed.gather()
+    killed.close()
+    link = node.backups / name
+    shutil.rmtree(link) if link.is_dir() else link.unlink(missing_ok=True)
+    link.symlink_to(elsewhere / target)
+    assert saved(node.backup()[1], "/f") == b"content"
+    assert {path.name: path.read_text() for path in elsewhere.iterdir()} == {"file": "precious"}

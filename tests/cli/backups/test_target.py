@@ -41,3 +41,14 @@ def test_take(tmp_path: Path, here: bytes | None, in_backup: bytes | None, deep:
     blob = BlobRef(ID, len(WHOLE), hashlib.sha256(WHOLE).digest(), LocalPlacement("node-1"))
     target.take([blob], backup, deep)
     assert root.path(ID).read_bytes() == after
+
+
+def test_link_in_the_place_of_a_copy(tmp_path: Path) -> None:
+    """A blob that is mended isn't written through a link that has the name of its unfinished copy."""
+    root, whole, elsewhere = BlobTree(tmp_path / "blobs"), tmp_path / "whole", tmp_path / "elsewhere"
+    root.path(ID).parent.mkdir(parents=True)
+    for path, content in ((root.path(ID), DAMAGED), (whole, WHOLE), (elsewhere, b"precious")):
+        path.write_bytes(content)
+    root.path(ID).with_suffix(".copy").symlink_to(elsewhere)
+    root.mend(ID, whole, hashlib.sha256(WHOLE).digest())
+    assert (root.path(ID).read_bytes(), elsewhere.read_bytes()) == (WHOLE, b"precious")
