@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import pwd
+import stat
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 
@@ -49,33 +50,41 @@ def owner_kept(paths: Iterable[Path]) -> Iterator[None]:
     :param paths: files, each with those whose names begin with its own, and folders. They may be missing, as may be
         folders above them, or be links to where the data are.
     """
-    owners = {}
-    for path in paths:
-        highest = Path(os.path.realpath(path))
-        while not highest.parent.exists():
-            highest = highest.parent
-        owners[highest] = (highest if highest.exists() else highest.parent).stat()
-    try:
+    with ExitStack() as stack:
+        for path in paths if os.geteuid() == 0 else ():
+            stack.enter_context(_handed_over(Path(os.path.realpath(path))))
         yield
+
+
+@contextmanager
+def _handed_over(path: Path) -> Iterator[None]:
+    """Give a folder's owner all that is in it; of a file, or a missing path, only what is new and named like it."""
+    nearest = next(each for each in (path, *path.parents) if each.is_dir())
+    is_roots = path.exists() and path.stat().st_uid == 0
+    # Owner and content come from this one descriptor: the user could put links in the way meanwhile.
+    folder = os.open(nearest, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        owner = os.fstat(folder)
+        prefix = "" if nearest == path else path.relative_to(nearest).parts[0]
+        # The file itself is the user's now, but may be replaced.
+        before = set(os.listdir(folder) if prefix else ()) - {prefix}
+        try:
+            yield
+        finally:
+            if owner.st_uid != 0 and not is_roots:
+                names = [name for name in os.listdir(folder) if name.startswith(prefix) and name not in before]
+                _give_trees(folder, names, owner)
     finally:
-        for path, owner in owners.items():
-            if os.geteuid() == 0 and owner.st_uid != 0:
-                _hand_over(path, owner)
+        os.close(folder)
 
 
-def _hand_over(path: Path, owner: os.stat_result) -> None:
-    """Change the owner by folder descriptors: the user could put links in the way meanwhile."""
-    is_folder = path.is_dir()
-    for _, folders, files, descriptor in os.fwalk(path.parent):
-        # Of the folder above only what belongs to the path, and then the path's own tree.
-        _give(descriptor, [each for each in (*folders, *files) if _belongs(each, path.name, is_folder)], owner)
-        break
-    for _, folders, files, descriptor in os.fwalk(path) if is_folder else ():
-        _give(descriptor, [*folders, *files], owner)
-
-
-def _belongs(name: str, to: str, is_folder: bool) -> bool:
-    return name == to if is_folder else name.startswith(to)
+def _give_trees(folder: int, names: list[str], owner: os.stat_result) -> None:
+    _give(folder, names, owner)
+    for name in names:
+        with suppress(FileNotFoundError):
+            if stat.S_ISDIR(os.stat(name, dir_fd=folder, follow_symlinks=False).st_mode):
+                for _, folders, files, descriptor in os.fwalk(name, dir_fd=folder):
+                    _give(descriptor, [*folders, *files], owner)
 
 
 def _give(folder: int, names: Iterable[str], owner: os.stat_result) -> None:

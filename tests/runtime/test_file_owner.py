@@ -70,3 +70,43 @@ def test_nothing_is_made(tmp_path: Path) -> None:
     with owner_kept([tmp_path / "missing" / "db"]):
         pass
     assert list(tmp_path.iterdir()) == []
+
+
+def users_folder(path: Path) -> Path:
+    """Make a folder that belongs to another user, if this one is root."""
+    path.mkdir(parents=True)
+    if os.geteuid() == ROOT:
+        os.chown(path, OTHER_USER, OTHER_USER)
+    return path
+
+
+def test_what_was_beside_it(tmp_path: Path) -> None:
+    """A file of root's stays root's although its name begins like that of the data."""
+    home = users_folder(tmp_path / "home")
+    (home / "callfs.yaml").touch()
+    with owner_kept([home / "callfs"]):
+        pass
+    assert (home / "callfs.yaml").stat().st_uid == os.geteuid()
+
+
+def test_file_in_a_folder_of_all(tmp_path: Path) -> None:
+    """Owning one file in a folder gives no claim to what root makes beside it."""
+    (tmp_path / "r").touch()
+    if os.geteuid() == ROOT:
+        os.chown(tmp_path / "r", OTHER_USER, OTHER_USER)
+    with owner_kept([tmp_path / "r"]):
+        (tmp_path / "report").touch()
+    assert (tmp_path / "report").stat().st_uid == os.geteuid()
+
+
+def test_way_is_changed_meanwhile(tmp_path: Path) -> None:
+    """The folder that was found at the beginning is handed over, wherever its path leads at the end."""
+    data, other = users_folder(tmp_path / "way" / "data"), tmp_path / "other" / "data"
+    other.mkdir(parents=True)
+    (other / "secret").touch()
+    with owner_kept([data]):
+        (data / "blob").touch()
+        moved = data.parent.rename(tmp_path / "moved") / "data"
+        data.parent.symlink_to(other.parent)
+    assert {path.stat().st_uid for path in (other, other / "secret")} == {os.geteuid()}
+    assert (moved / "blob").stat().st_uid == moved.stat().st_uid
