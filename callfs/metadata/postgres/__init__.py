@@ -1,15 +1,16 @@
 """
-Keeps metadata in a PostgreSQL database (``metadata_store.type: postgres``).
+The PostgreSQL metadata store (``metadata_store.type: postgres``).
 
-- ``store``: the store
-- ``migrations``, ``schema/``: the tables, and how they are made and upgraded
-- ``apply``: applies a command, again when another was faster or the connection broke
-- ``commit``: one attempt to apply a command, and how to learn what became of it
-- ``transaction``, ``statements``: a command within a transaction, and the changes that it sends
-- ``facts``, ``effects``: what a decision asks, and what it orders, as SQL
-- ``queries``, ``export``: what is read
-- ``retry``: time limits, and further attempts
-- ``pool``: the connections
-- ``pooler_check``: recognises a pooler such as PgBouncer that doesn't keep sessions
-- ``errors``: what an error of PostgreSQL means
+- ``store``: the store class
+- ``migrations``, ``schema/``: the tables, and the code that creates and upgrades them
+- ``apply``: applies a command, retrying after a write conflict or a lost connection
+- ``commit``: a single attempt to apply a command, and the lookup of its outcome
+- ``transaction``, ``statements``: decide a command within a transaction, and send its changes
+- ``facts``, ``effects``, ``directories``: the SQL for a decision's inputs and effects
+- ``purge``: deletes removed trees and unfinished imports
+- ``queries``, ``lookup``, ``tree``, ``export``: reads
+- ``retry``: timeouts and retries
+- ``pool``, ``dsn``: the connection pool and the connection string
+- ``pooler_check``: detects a pooler, such as PgBouncer, that does not preserve sessions
+- ``errors``: classifies PostgreSQL errors
 """

@@ -1,9 +1,8 @@
 """
-Applies commands to the PostgreSQL store: decides again when another command was faster, and finds out what became
-of a commit without an answer.
+Applies commands to the PostgreSQL store, retrying after write conflicts and resolving in-doubt commits.
 
-Until the COMMIT is sent, a command can be given up, and is then certain not to be applied. After it, only the
-server knows: a lost answer is looked up by the command's id.
+Until its COMMIT is sent, a command can be abandoned and is then guaranteed not to be applied. After that, only the
+server knows the outcome. If the response is lost, the outcome is looked up by command ID.
 """
 
 from __future__ import annotations
@@ -36,11 +35,11 @@ from callfs.telemetry.metrics import Metrics
 _MOST_OVERTAKINGS = 100
 _OVERTAKEN_PAUSE_SECONDS = 0.001
 _FINISHING_SECONDS = 3600.0
-"""The end of an import goes through all that came in, and nothing else uses the store."""
+"""The timeout for finishing an import, which scans all imported records while nothing else uses the store."""
 
 
 class _PendingCommand:
-    """A command that was submitted and hasn't ended."""
+    """A command that has been submitted and has not finished."""
 
     def __init__(self, command: Command[Any], turn: Ticket, deadline: float) -> None:
         self.command = command
@@ -52,12 +51,12 @@ class _PendingCommand:
 
 class CommandExecutor:
     """
-    Applies commands. All methods are called on the reactor's thread.
+    The executor of metadata commands. All methods must be called on the reactor thread.
 
-    :param scheduler: says whose turn it is.
-    :param names_key: of the store's lock on all names.
-    :param token_bytes: makes the ids of tries.
-    :param failpoint: called, on a thread of the pool, at the named steps of a commit.
+    :param scheduler: decides when each command may run.
+    :param lock_key: the key of this store's advisory locks.
+    :param token_bytes: generates attempt IDs.
+    :param failpoint: called on a pool thread at the named steps of a commit.
     """
 
     _log = Logger()
@@ -84,8 +83,8 @@ class CommandExecutor:
         """
         Apply a command.
 
-        :return: fires with its result once it is durable. Cancelled before it has got a connection, the command is
-            cancelled; later, it goes on to its end.
+        :return: a Deferred that fires with the result once it is durable. Canceling it cancels the command only if
+            the command has no connection yet. Otherwise the command runs to completion.
         """
         deadline = self._attempts.deadline(_FINISHING_SECONDS if isinstance(command, FinishImport) else 0.0)
         pending = _PendingCommand(command, self._scheduler.enter(lock_set(command)), deadline)
@@ -102,7 +101,7 @@ class CommandExecutor:
         return answer
 
     async def finished(self) -> None:
-        """Wait until all that was submitted has ended."""
+        """Wait until all submitted commands have finished."""
         while self._under_way:
             one: Deferred[None] = Deferred()
             next(iter(self._under_way)).addBoth(one.callback)
@@ -125,7 +124,7 @@ class CommandExecutor:
             self._scheduler.leave(pending.turn)
 
     async def _try_often(self, pending: _PendingCommand) -> Any:
-        """Make attempts until there is a result, or no time for another one."""
+        """Retry the command until it has a result or the deadline leaves no time for another attempt."""
         waits, overtakings = pauses(), 0
         met: Exception | None = None
         while not pending.cancelled:
@@ -146,7 +145,7 @@ class CommandExecutor:
             except Exception as error:
                 attempt_failed = error
             if attempt.committing:
-                # Whatever the error says: between it and the COMMIT lies what nobody knows.
+                # The COMMIT may have reached the server, so the outcome is unknown whatever the error says.
                 result = await self._settled(pending.command, command_id, attempt.server_began)
                 if result is not None:
                     return decoded(pending.command, result)
@@ -175,11 +174,11 @@ class CommandExecutor:
 
     async def _settled(self, command: Command[Any], command_id: bytes, server_began: float) -> bytes | None:
         """
-        Look up how a try ended, for as long as an operation may take.
+        Look up the outcome of an attempt, retrying for up to one operation timeout.
 
-        :param server_began: when the try began, on the server's clock.
-        :return: the encoded result; ``None`` when it is certain that the try came to nothing.
-        :raises OutcomeUnknown: there was no telling.
+        :param server_began: the start time of the attempt on the server's clock.
+        :return: the encoded result, or ``None`` if the attempt was definitely not applied.
+        :raises OutcomeUnknown: the outcome could not be determined.
         """
         deadline = self._attempts.deadline()
         for pause in pauses():
@@ -193,8 +192,10 @@ class CommandExecutor:
         name = type(command).__name__
         self._observer.error("metadata", OutcomeUnknown.code)
         self._log.error(
-            "it isn't known whether the metadata command {name} was applied: {reason}",
+            "could not determine whether the metadata command {name} was applied: {reason}",
             name=name,
             reason=type(reason).__name__,
         )
-        raise OutcomeUnknown("the metadata store failed while it stored this change: look before repeating")
+        raise OutcomeUnknown(
+            "the metadata store failed while committing this change; check whether it was applied before retrying"
+        )

@@ -1,16 +1,17 @@
 """
-Makes one attempt to apply a command, and finds out later how an attempt ended whose answer was lost.
+Runs a single attempt to apply a command, and resolves the outcome of an attempt whose response was lost.
 
-Each try has an id that nobody else has, and its transaction writes that id down together with the result. When the
-connection breaks after the COMMIT was sent, another connection puts a row with the same id in place:
+Each attempt has a unique ID, which its transaction records together with the result. If the connection breaks after
+the COMMIT was sent, another connection tries to insert a row with the same ID. There are three cases:
 
-- it finds the row there: the transaction was committed, and the row has the result;
-- it puts the row in: the transaction wasn't committed and never can be, because its own row would be the second;
-- it waits, because the transaction is still under way: the server is asked until there is one of the two answers.
+- The row exists. The transaction committed, and the row holds the result.
+- The insert succeeds. The transaction did not commit and never can, because its own row would be a duplicate.
+- The insert blocks because the transaction is still running. The lookup is retried until one of the other cases
+  applies.
 
-The rows are forgotten after an hour. A process that stood still for so long (SIGSTOP, a suspended machine) could
-take what was forgotten for what never happened. Its own clocks may have stood still with it, so it is the server's
-clock that tells.
+The rows are deleted after an hour. A process that was paused for that long (SIGSTOP, a suspended machine) could
+mistake a deleted row for a command that was never applied. Its own clocks may have been paused too, so the age of
+an attempt is measured on the server's clock.
 """
 
 from __future__ import annotations
@@ -41,22 +42,22 @@ _FORGET = """DELETE FROM callfs_applied_commands WHERE id IN (
 _NAMES_LOCK_CLASS = 0x43414C46
 _TREES_LOCK_CLASS = 0x43414C54
 _REMEMBERED_SECONDS = 1800.0
-"""Half as long as the rows are there."""
+"""The maximum age of an attempt whose missing row is trusted: half the retention time of the rows."""
 
 
 class OutcomeExpired(Exception):
-    """The attempt is so old that the server may have forgotten its outcome."""
+    """The attempt is so old that the server may have deleted the record of its outcome."""
 
 
 class CommandAttempt(msgspec.Struct, frozen=True):
     """
     The parameters of one attempt.
 
-    :param command_id: its own, random.
-    :param names_key: which lock is the one on all names of this store.
-    :param seconds_left: for each of its statements.
-    :param failpoint: called at named steps.
-    :param overtaken: an earlier attempt was overtaken by another command.
+    :param command_id: a random ID that is unique to this attempt.
+    :param lock_key: the key of this store's advisory locks.
+    :param seconds_left: the timeout for each statement.
+    :param failpoint: called at the named steps of the commit.
+    :param after_conflict: whether an earlier attempt hit a write conflict.
     """
 
     command: Command[Any]
@@ -69,11 +70,11 @@ class CommandAttempt(msgspec.Struct, frozen=True):
 
 def apply_command(connection: Connection, attempt: Attempt, given: CommandAttempt) -> Any:
     """
-    Apply the command in a transaction of its own; on a thread of the pool.
+    Apply the command in its own transaction. Runs on a pool thread.
 
-    :return: what the command says it returns; it is durable.
-    :raises callfs.errors.CallFSError: the command's refusals; nothing was written then.
-    :raises psycopg.Error: as the server says; where ``attempt`` isn't committing, nothing was written.
+    :return: the command's result, once it is durable.
+    :raises callfs.errors.CallFSError: the command was rejected, and nothing was written.
+    :raises psycopg.Error: a database error. Nothing was written unless ``attempt.committing`` is set.
     """
     try:
         return _apply(connection, attempt, given, lock_of(given.command))
@@ -101,8 +102,10 @@ def _apply(connection: Connection, attempt: Attempt, given: CommandAttempt, lock
 
 def _begin(given: CommandAttempt, lock: Lock) -> str:
     """
-    One round trip, but a statement for each: those after the lock see all that the lock waited for. The last one
-    says when the transaction began.
+    Return the SQL that begins the transaction, sets its timeouts and takes its locks.
+
+    It needs one round trip but consists of separate statements, so statements after the lock see everything that
+    the lock waited for. The last statement returns the start time of the transaction.
     """
     milliseconds = max(1, math.ceil(given.seconds_left * 1000))
     begin = f"BEGIN; SET LOCAL statement_timeout = {milliseconds}; SET LOCAL lock_timeout = {milliseconds}"
@@ -111,7 +114,7 @@ def _begin(given: CommandAttempt, lock: Lock) -> str:
 
 
 def _last_number(cursor: psycopg.Cursor[tuple[Any, ...]]) -> float:
-    """Read the first column of the last of several statements."""
+    """Return the first column of the last result of a multi-statement query."""
     while cursor.nextset():
         pass
     row = cursor.fetchone()
@@ -121,11 +124,11 @@ def _last_number(cursor: psycopg.Cursor[tuple[Any, ...]]) -> float:
 
 def resolve_outcome(connection: Connection, command_id: bytes, server_began: float) -> bytes | None:
     """
-    Learn how a try ended; on a thread of the pool.
+    Determine the outcome of an attempt. Runs on a pool thread.
 
     :param server_began: see :class:`callfs.metadata.postgres.pool.Attempt`.
-    :return: the encoded result, or ``None`` when it is certain that it wasn't applied and never will be.
-    :raises OutcomeExpired: the server may have known and forgotten it.
+    :return: the encoded result, or ``None`` if the attempt was not applied and never will be.
+    :raises OutcomeExpired: the server may have deleted the record of the outcome.
     """
     connection.execute(_REFUSE, (command_id,))
     row = connection.execute(_RESULT, (command_id,)).fetchone()
@@ -143,15 +146,15 @@ def decoded(command: Command[Any], result: bytes) -> Any:
 
 
 def _result_type(command: type[Command[Any]]) -> Any:
-    """``Written`` of ``class CreateFile(Command[Written])``."""
+    """Return a command class's result type, for example ``Written`` for ``CreateFile(Command[Written])``."""
     (base,) = typing.cast("Any", command).__orig_bases__
     return typing.get_args(base)[0]
 
 
 def forget_applied(connection: Connection, limit: int) -> int:
     """
-    Forget what was applied more than an hour ago, at most so much at once.
+    Delete up to ``limit`` records of commands that were applied more than an hour ago.
 
-    :return: how much there was.
+    :return: the number of records deleted.
     """
     return connection.execute(_FORGET, (limit,)).rowcount

@@ -1,10 +1,10 @@
 """
-Writes what a command changes of directories that others may be changing, too.
+Writes a command's changes to directories that other commands may be changing concurrently.
 
-Whether a tree belongs to one user is known from the number of foreign entries in each directory (see
-:mod:`callfs.metadata.decisions.foreign_entries`), and no lock covers a whole tree. So each row that the count of a
-command rests on is written, or at least locked, on the condition that it is what the decision saw: its parent, its
-owner, and whether its number is 0. All go in the order of their ids, so that no two commands wait for each other.
+The count of foreign entries in each directory shows whether a tree belongs to a single user (see
+:mod:`callfs.metadata.decisions.foreign_entries`), and no lock covers a whole tree. Every row that a command's count
+depends on is therefore written, or at least locked, under a guard: its parent, its owner and whether its count is 0
+must match what the decision saw. Rows are processed in ID order to avoid deadlocks.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import inode_values
 from callfs.model import REMOVED_INODE_ID, Inode
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 CHANGE_INODE = adapted(f"{sql.CHANGE_INODE} AND generation = ?")
 _CHANGE_DIRECTORY = f"{CHANGE_INODE} AND (others > 0) = %s"
@@ -37,7 +37,7 @@ _SET_COUNT = "UPDATE callfs_inodes SET others = %s WHERE id = %s AND others = %s
 
 
 class Seen(NamedTuple):
-    """What a decision saw of an inode, besides what it was given."""
+    """The state of an inode that a decision observed, which guards the decision's writes."""
 
     parent_id: str
     owner: str
@@ -46,9 +46,9 @@ class Seen(NamedTuple):
 
 class DirectoryChanges:
     """
-    The changes of one command.
+    The directory changes of one command.
 
-    :param seen: all inodes that the decision looked up by path, by their ids.
+    :param seen: all inodes that the decision looked up by path, keyed by ID.
     """
 
     def __init__(self, seen: Mapping[str, Seen], effects: Iterable[Effect]) -> None:
@@ -78,13 +78,13 @@ class DirectoryChanges:
                     self._relied_on.add(self._seen[inode.id].parent_id)
 
     def _rely_on_parent(self, effect: CountForeign) -> None:
-        """Where a number leaves 0 or comes back to it, the owner above tells whether that counts there."""
+        """Guard the parent if the count changes to or from 0, since its owner decides whether that propagates."""
         seen = self._seen.get(effect.directory_id)
         if seen is not None and (seen.others > 0) != (effect.count > 0):
             self._relied_on.add(seen.parent_id)
 
     def statements(self) -> Iterator[Statement]:
-        """All of them."""
+        """Yield the statements for all changes, in directory ID order."""
         written = {*self._touched, *self._counts, *self._changed, *self._detached}
         for directory_id in sorted(written | self._relied_on):
             if directory_id in self._detached:
@@ -92,13 +92,13 @@ class DirectoryChanges:
             elif directory_id in self._changed:
                 yield from self._change(self._changed[directory_id])
             elif directory_id not in self._seen:
-                # It is the command's own, and new.
+                # This command created the directory.
                 yield Statement(_SET_COUNT, (self._counts[directory_id], directory_id, 0), rows=1)
             else:
                 yield self._touch_or_count(directory_id)
 
     def _detach(self, inode: Inode) -> Statement:
-        """Put the tree below the folder of removed ones, where its name is its id."""
+        """Move the tree into the directory of removed trees, with its ID as its name."""
         values = (REMOVED_INODE_ID, inode.id, inode.id, inode.generation, self._seen[inode.id].others > 0)
         return Statement(_DETACH, values, rows=1)
 
@@ -118,7 +118,7 @@ class DirectoryChanges:
             if at is None:
                 return Statement(_KEEP_OWNER, as_seen, rows=1)
             return Statement(_TOUCH, (at, at, *as_seen), rows=1, blind=True)
-        # Others may count in it at the same time, as long as that makes no difference above.
+        # Other commands may change the count concurrently, as long as that does not affect the ancestors.
         has_others, will_have = seen.others > 0, seen.others + change > 0
         condition = (*as_seen, seen.parent_id, has_others, change, will_have)
         if at is None:

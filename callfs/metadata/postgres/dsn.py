@@ -1,4 +1,4 @@
-"""Reads ``metadata_store.dsn``, and keeps what is secret in it out of every message."""
+"""Parses ``metadata_store.dsn`` and keeps its secrets out of all messages."""
 
 from __future__ import annotations
 
@@ -14,36 +14,36 @@ from callfs.metadata.interfaces import StoreUnusable
 from callfs.telemetry.redaction import Redaction, secrets_in_dsn
 
 _LEAST_CONNECT_SECONDS = 2
-"""What libpq takes for the least."""
+"""The minimum ``connect_timeout`` that libpq supports."""
 
-# NATs, load balancers and Docker Swarm forget a connection that was quiet for 4 to 15 minutes, without a word. The
-# system's own keepalives begin after two hours.
+# NATs, load balancers and Docker Swarm silently drop connections that are idle for 4 to 15 minutes. The system's
+# default keepalives start only after two hours.
 _KEEPALIVES = {"keepalives_idle": 30, "keepalives_interval": 10, "keepalives_count": 3}
 
 _MISREAD = ("resolve host", "translate host name", "invalid integer value", "invalid port", "invalid host name")
-"""What a failure says when a part of a password was taken for the host or the port."""
+"""Error message fragments that appear if part of a password was parsed as the host or port."""
 
 _ESCAPE = (
-    "Is there an @, : or / in its password? In a URL special characters are percent-encoded: %40 for @, %3A for :, "
-    "%2F for /, %25 for %"
+    "Does its password contain @, : or /? Special characters in a URL must be percent-encoded: %40 for @, %3A "
+    "for :, %2F for /, %25 for %"
 )
 
 
 class ConnectionString:
     """
-    Leads to the server: passed on to psycopg as it is, and never shown.
+    A connection string, which is passed to psycopg unchanged and never displayed.
 
-    :raises StoreUnusable: libpq can't read it.
+    :raises StoreUnusable: libpq cannot parse the string.
     """
 
     def __init__(self, dsn: str) -> None:
         try:
             given: Mapping[str, Any] = conninfo_to_dict(dsn)
         except psycopg.Error:
-            # libpq's own words would quote the part that it stumbled upon, which may be the password.
+            # libpq's message would quote the part that it failed to parse, which may be the password.
             raise StoreUnusable(
-                "metadata_store.dsn can't be read: it is either a URL (postgresql://user@host/database) or "
-                f"'host=... user=... dbname=...', in which special characters need escaping. {_ESCAPE}"
+                "metadata_store.dsn cannot be parsed: it must be either a URL (postgresql://user@host/database) "
+                f"or 'host=... user=... dbname=...', with special characters escaped. {_ESCAPE}"
             ) from None
         self.reveal = dsn
         self._given = given
@@ -51,21 +51,21 @@ class ConnectionString:
         self._may_be_misread = _has_stray_delimiter(dsn)
 
     def redacted(self, text: str) -> str:
-        """``text`` without the secrets."""
+        """Return ``text`` with the secrets masked."""
         return self._redaction.text(text)
 
     def check_reason(self, reason: str) -> None:
         """
-        Look at why no connection could be made.
+        Check whether a connection failure was caused by a misparsed password.
 
-        :raises StoreUnusable: the URL seems to have been cut in the middle of the password.
+        :raises StoreUnusable: the URL appears to have been split in the middle of the password.
         """
         if self._may_be_misread and any(words in reason for words in _MISREAD):
-            # The reason isn't quoted: the host in it is a part of the password.
-            raise StoreUnusable(f"metadata_store.dsn leads to no host. {_ESCAPE}") from None
+            # Do not quote the reason, because the host name in it is part of the password.
+            raise StoreUnusable(f"metadata_store.dsn does not specify a valid host. {_ESCAPE}") from None
 
     def options(self, op_timeout_seconds: float) -> dict[str, Any]:
-        """The parameters of a connection that the operator left out."""
+        """Return defaults for the connection parameters that the operator did not set."""
         options: dict[str, Any] = {"autocommit": True}
         if "connect_timeout" not in self._given and "PGCONNECT_TIMEOUT" not in os.environ:
             options["connect_timeout"] = max(_LEAST_CONNECT_SECONDS, math.ceil(op_timeout_seconds))
@@ -75,7 +75,7 @@ class ConnectionString:
 
 
 def _has_stray_delimiter(dsn: str) -> bool:
-    """Whether a URL has an ``@`` behind the place where libpq takes the host to begin."""
+    """Return whether a URL has an ``@`` after the position where libpq takes the host to start."""
     scheme, _, rest = dsn.partition("://")
     if not rest or "=" in scheme:
         return False

@@ -1,7 +1,7 @@
 """
-Turns what a decision orders into SQL statements, but for what it changes of directories.
+Translates a decision's effects into SQL statements, except for changes to directories.
 
-What a statement has to find, so that nobody has overtaken the decision, is said with it.
+A statement that guards against write conflicts specifies how many rows it must match.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from callfs.metadata.sql.rows import (
 )
 from callfs.model import INLINE, BlobRef
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 OF_INODES = "inode_id = ANY(%s::uuid[])"
 BURY = f"""INSERT INTO callfs_garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
@@ -80,8 +80,7 @@ _PUT_INSTANCE = """INSERT INTO callfs_instances (id, root_id, api_endpoint, last
 
 _READ_ALL = """SELECT set_config(name, 'on', true) FROM unnest(
     ARRAY['enable_seqscan', 'enable_bitmapscan', 'enable_hashjoin', 'enable_mergejoin']) name"""
-# A directory has something foreign below it exactly when, somewhere below it, an entry belongs to another user than
-# its directory does.
+# A directory has foreign content if and only if some entry below it has a different owner than that entry's parent.
 _COUNT_FOREIGN = """WITH RECURSIVE marked (id) AS (
     SELECT c.parent_id FROM callfs_inodes c JOIN callfs_inodes p ON p.id = c.parent_id WHERE c.owner <> p.owner
     UNION SELECT i.parent_id FROM marked JOIN callfs_inodes i ON i.id = marked.id
@@ -118,7 +117,7 @@ def _change_file(effect: ChangeInode) -> Iterator[Statement]:
 
 
 def _replace_blob(effect: ReplaceBlob) -> Iterator[Statement]:
-    """The inode's row is locked: the effect before this one has changed it."""
+    """Replace a file's blob. The preceding effect updated the inode, so its row is locked."""
     old, new = effect.old, effect.blob
     if old.placement == new.placement == INLINE:
         yield Statement(_REPLACE_CONTENT, (new.id, effect.content, old.id), rows=1, blind=True)
@@ -130,7 +129,7 @@ def _replace_blob(effect: ReplaceBlob) -> Iterator[Statement]:
 
 
 def _replace_copies(effect: ReplaceCopies) -> Iterator[Statement]:
-    """The inode's row is locked: the effect before this one has changed it."""
+    """Replace a file's copies. The preceding effect updated the inode, so its row is locked."""
     yield from unname([effect.inode_id])
     yield from _add_blob(effect.inode_id, effect.blob)
     if effect.content is not None:
@@ -160,20 +159,20 @@ def _remove_inode(effect: RemoveInode) -> Iterator[Statement]:
 
 
 def _bury_blob(inode_id: str, blob: BlobRef, retention: Retention) -> Iterator[Statement]:
-    """Take an inode's blob away from it: to the garbage queue, but for what the store itself has."""
+    """Detach an inode's blob. Content in the metadata store is deleted, and the rest is queued for deletion."""
     if blob.kept_bytes is not None:
         yield Statement(_DROP_CONTENT, (blob.id,))
     yield from bury([inode_id], retention) if blob.stored() else unname([inode_id])
 
 
 def bury(inode_ids: list[str], retention: Retention) -> Iterator[Statement]:
-    """Move the blobs of some inodes to the garbage queue."""
+    """Move the blobs of the given inodes to the garbage queue."""
     yield Statement(BURY, (LOCAL_KIND, retention.local_at, retention.elsewhere_at, inode_ids))
     yield from unname(inode_ids)
 
 
 def unname(inode_ids: list[str]) -> Iterator[Statement]:
-    """Take the blobs of some inodes away from them, and what is queued because of them."""
+    """Remove the blob references of the given inodes, and their replication queue entries."""
     for text in UNNAME:
         yield Statement(text, (inode_ids,))
 
@@ -206,7 +205,7 @@ def _forget_node(effect: ForgetNode) -> Iterator[Statement]:
 
 
 def _take_identity(effect: TakeIdentity) -> Iterator[Statement]:
-    """End an import, whose records came without the counts of foreign entries."""
+    """Finish an import, and compute the foreign entry counts that its records do not include."""
     yield Statement(_READ_ALL, ())
     yield Statement(_COUNT_FOREIGN, ())
     yield Statement(adapted(sql.TAKE_IDENTITY), (effect.store_id,))
@@ -247,4 +246,4 @@ EFFECTS: Mapping[type[Effect], Callable[[Any], Iterator[Statement]]] = MappingPr
         TakeIdentity: _take_identity,
     }
 )
-"""The statements that each makes, in their order."""
+"""The function that yields each effect type's statements, in execution order."""

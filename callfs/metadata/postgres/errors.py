@@ -1,4 +1,4 @@
-"""Classifies the errors of PostgreSQL (https://www.postgresql.org/docs/current/errcodes-appendix.html)."""
+"""Classifies PostgreSQL errors (https://www.postgresql.org/docs/current/errcodes-appendix.html)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import psycopg
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, MetadataUnavailable
 
 _RACES = frozenset({"callfs_inodes_name", "callfs_links_hash", "callfs_replications_blob", "instances_id"})
-"""Unique constraints that two commands at the same time can run into: the decision is to be taken again."""
+"""Unique constraints that concurrent commands can violate. The losing command is decided again."""
 
 _UNIQUE_VIOLATION = "23505"
 _FOREIGN_KEY_VIOLATION = "23503"
@@ -18,11 +18,11 @@ _LOCK_NOT_AVAILABLE = "55P03"
 _READ_ONLY = "25006"
 _CANCELLED = "57014"
 _NO_SESSION = frozenset({"42P05", "26000"})
-"""A prepared statement is there that this connection didn't make, or one that it made is missing."""
+"""A prepared statement exists that this connection did not create, or one that it created is missing."""
 _DAMAGED = frozenset({"XX001", "XX002"})
 _GOING_AWAY = frozenset({"57P01", "57P02", "57P03", "57P05", "25P03", "25P04"})
 _ENVIRONMENT = ("08", "53", "54", "55", "57", "58", "28", "3D", "42501", "25")
-"""Classes in which the server's state or set-up is at fault, and no statement of ours."""
+"""SQLSTATE prefixes for errors caused by the server's state or configuration rather than by our statements."""
 
 
 _FINAL = ("FATAL", "SSL", "invalid")
@@ -38,26 +38,26 @@ _PASSING = (
     "terminating connection",
     "authentication due to timeout",
 )
-"""What a server says while it starts, recovers after a crash, stops, or has too much to do."""
+"""Messages from a server that is starting, recovering from a crash, stopping or overloaded."""
 
 
 class NotPrimary(psycopg.OperationalError):
-    """The server is a standby: what it shows may be old."""
+    """The server is a standby, so its data may be stale."""
 
 
 class ConcurrentUpdate(Exception):
-    """Another command has changed what the decision was based on, so it has to be made again."""
+    """Another command changed the state that the decision was based on, so the decision must be repeated."""
 
 
 class Cancelled(Exception):
-    """The attempt was given up before its commit."""
+    """The attempt was abandoned before its commit."""
 
 
 def lost_connection(error: BaseException) -> bool:
-    """Whether the connection broke or couldn't be made, so that another attempt may reach the server."""
+    """Return whether the connection broke or could not be established, in which case a retry may succeed."""
     if not isinstance(error, psycopg.Error):
         return False
-    # The code first: psycopg makes an InternalError of a connection that the server ended in a transaction.
+    # Check the code first: psycopg raises InternalError if the server closes a connection during a transaction.
     if error.sqlstate is not None:
         return error.sqlstate in _GOING_AWAY or error.sqlstate.startswith("08")
     return isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
@@ -65,10 +65,10 @@ def lost_connection(error: BaseException) -> bool:
 
 def may_come_up(reason: str) -> bool:
     """
-    Whether a connection that couldn't be made may be made later, with nobody's help.
+    Return whether a failed connection attempt may succeed later without operator action.
 
-    libpq has no code for it (the SQLSTATE of a failed connection isn't kept), so its text has to tell: a server
-    that answered with FATAL refuses this database, user or password, unless it is starting, stopping or crowded.
+    libpq does not keep the SQLSTATE of a failed connection, so this inspects the message. FATAL means that the
+    server rejects this database, user or password, unless the server is starting, stopping or overloaded.
     """
     if any(word in reason for word in _PASSING):
         return True
@@ -76,7 +76,7 @@ def may_come_up(reason: str) -> bool:
 
 
 def overtaken(error: BaseException) -> bool:
-    """Whether a simultaneous change was in the way, and a fresh decision is right."""
+    """Return whether the error is a write conflict, after which the command should be decided again."""
     if isinstance(error, ConcurrentUpdate):
         return True
     if not isinstance(error, psycopg.Error):
@@ -87,52 +87,50 @@ def overtaken(error: BaseException) -> bool:
 
 
 def lacks_session(error: BaseException) -> bool:
-    """Whether a pooler before the server gave this connection's session to another client."""
+    """Return whether a pooler in front of the server gave this connection's session to another client."""
     return isinstance(error, psycopg.Error) and error.sqlstate in _NO_SESSION
 
 
 def is_damaged(error: BaseException) -> bool:
-    """Whether the server found its files corrupt."""
+    """Return whether the server found its files corrupt."""
     return isinstance(error, psycopg.Error) and error.sqlstate in _DAMAGED
 
 
 def makes_connection_useless(error: BaseException) -> bool:
-    """Whether another connection may be better though this one works: it leads to a server that doesn't write."""
+    """Return whether the connection works but leads to a read-only server, so that reconnecting may help."""
     return isinstance(error, NotPrimary) or (isinstance(error, psycopg.Error) and error.sqlstate == _READ_ONLY)
 
 
 def name_of(error: BaseException) -> str:
-    """The name of an error in metrics: its SQLSTATE where it has one."""
+    """Return the error's label for metrics: its SQLSTATE if it has one, otherwise its class name."""
     code = error.sqlstate if isinstance(error, psycopg.Error) else None
     return code or type(error).__name__
 
 
 def text_of(error: BaseException) -> str:
-    """
-    The text of an error for the log: the server's own sentence, never the detail, which may hold names of files.
-    """
+    """Return the error's primary message for the log. The detail is omitted because it may contain file names."""
     primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
     return primary or str(error)
 
 
 def translated(error: BaseException) -> CallFSError:
     """
-    Make the error for the caller, when it is certain that nothing was changed. It has no SQL and no address in it.
+    Translate an error for the caller, given that nothing was changed. The result contains no SQL or address.
 
-    :return: ``InsufficientStorage`` for a full disk, ``MetadataUnavailable`` for what may pass, else
-        ``InternalError``.
+    :return: ``InsufficientStorage`` for a full disk, ``MetadataUnavailable`` for a possibly transient error,
+        otherwise ``InternalError``.
     """
     if isinstance(error, CallFSError):
         return error
     if isinstance(error, NotPrimary):
-        return MetadataUnavailable("the metadata store is a standby just now; nothing was changed")
+        return MetadataUnavailable("the metadata store is currently a standby; nothing was changed")
     if overtaken(error):
-        return MetadataUnavailable("too many simultaneous changes were in the way; nothing was changed")
+        return MetadataUnavailable("too many conflicts with concurrent changes; nothing was changed")
     if lost_connection(error):
-        return MetadataUnavailable("the metadata store can't be reached just now; nothing was changed")
+        return MetadataUnavailable("the metadata store is currently unreachable; nothing was changed")
     code = error.sqlstate if isinstance(error, psycopg.Error) else None
     if code is None:
-        return InternalError("the metadata store couldn't do this; nothing was changed")
+        return InternalError("the metadata store operation failed; nothing was changed")
     return _by_code(code)
 
 
@@ -140,11 +138,13 @@ def _by_code(code: str) -> CallFSError:
     if code == _DISK_FULL:
         return InsufficientStorage("the disk of the metadata store is full; nothing was changed")
     if code == _READ_ONLY:
-        return MetadataUnavailable("the metadata store takes no changes just now; nothing was changed")
+        return MetadataUnavailable("the metadata store is currently read-only; nothing was changed")
     if code in (_CANCELLED, _LOCK_NOT_AVAILABLE):
-        return MetadataUnavailable("the metadata store didn't get to this in time; nothing was changed")
+        return MetadataUnavailable("the metadata store operation timed out; nothing was changed")
     if code in _DAMAGED:
-        return MetadataUnavailable("the metadata store is damaged; its operator has to act", retry_after_seconds=60)
+        return MetadataUnavailable("the metadata store is damaged; contact the operator", retry_after_seconds=60)
     if code in _NO_SESSION or code.startswith(_ENVIRONMENT):
-        return MetadataUnavailable("the metadata store can't do this just now; nothing was changed")
-    return InternalError("the metadata store couldn't do this; nothing was changed")
+        return MetadataUnavailable(
+            "the metadata store is temporarily unable to perform this operation; nothing was changed"
+        )
+    return InternalError("the metadata store operation failed; nothing was changed")

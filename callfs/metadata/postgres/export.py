@@ -1,4 +1,4 @@
-"""Exports everything in the PostgreSQL store as of one moment."""
+"""Exports a consistent snapshot of the PostgreSQL store."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from callfs.metadata.sql.rows import KEPT_KINDS
 from callfs.metadata.sql.walk import walk_all
 from callfs.model import REMOVED_INODE_ID
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 LOCKED_IMPORT = adapted(f"{sql.UNFINISHED_IMPORT} FOR UPDATE")
-"""Steps of an import, and what must not happen during one, go one after the other."""
+"""The row lock serializes the steps of an import and the commands that must not run during one."""
 
 CONTENTS = "SELECT blob_id, data FROM callfs_contents WHERE blob_id = ANY(%s)"
 _LAST_NUMBER = (1 << 63) - 1
-# The queues as they are once all removed trees have been taken apart: other rows in the place of the tables that
-# the shared queries name. What is in the trees may be deleted at once.
+# The queues as they will be once all removed trees are purged. These CTEs stand in for the tables that the shared
+# queries refer to. Blobs in removed trees are due for deletion immediately.
 _QUEUES = f"""{adapted(sql.removed_trees(f"'{REMOVED_INODE_ID}'"))},
     links AS (SELECT l.* FROM callfs_links l LEFT JOIN removed r ON r.id = l.inode_id WHERE r.id IS NULL),
     replications AS (
@@ -40,10 +40,10 @@ _QUEUES = f"""{adapted(sql.removed_trees(f"'{REMOVED_INODE_ID}'"))},
 
 class Export:
     """
-    Reads everything once.
+    A single-use export of the whole store.
 
-    :param consume: takes the records, on the thread that reads.
-    :ivar refused: what ``consume`` raised.
+    :param consume: receives the records, on the reading thread.
+    :ivar consumer_error: the exception that ``consume`` raised, if any.
     """
 
     def __init__(self, consume: Callable[[Sequence[Record]], None]) -> None:
@@ -53,14 +53,14 @@ class Export:
 
     def run(self, connection: Connection) -> None:
         """
-        Read it all.
+        Read all records and pass them to the consumer.
 
-        :raises callfs.errors.MetadataUnavailable: it was begun before, on a connection that was lost.
+        :raises callfs.errors.MetadataUnavailable: the export had already started on a connection that was lost.
         """
         if self._begun:
-            raise MetadataUnavailable("the connection was lost during the export: begin it again")
+            raise MetadataUnavailable("the connection was lost during the export; restart the export")
         with snapshot(connection, whole_store=True), closing(_records(connection)) as pages:
-            # The consumer may take its time.
+            # The consumer may be slow.
             connection.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
             for records in pages:
                 self._begun = True
@@ -72,7 +72,7 @@ class Export:
 
 
 def _records(connection: Connection) -> Generator[Sequence[Record], None, None]:
-    """All records, in their order."""
+    """Yield all records in export order."""
     root = lookup.get(connection, paths.ROOT)
     assert root is not None
     inodes = chain([root], walk_all(lambda path, inode_id: tree.walked_from(connection, (path, inode_id))))

@@ -1,4 +1,4 @@
-"""Answers what a decision asks of the PostgreSQL store, inside its transaction."""
+"""Supplies the facts for a decision from the PostgreSQL store, inside the command's transaction."""
 
 from __future__ import annotations
 
@@ -31,11 +31,12 @@ LOCKED_GARBAGE_ON = """SELECT count(*) FROM
 
 class PostgresFacts:
     """
-    Answers a decision's questions, inside its transaction.
+    The facts for one decision, queried inside its transaction.
 
-    :param together: two paths that will both be asked about: both come in one answer, of one moment.
-    :param blob_ids: of blobs whose condemnation will be asked about after a path: both come in one answer.
-    :ivar seen: what was looked up by path.
+    :param path_pair: two paths that the decision will look up. One statement fetches both, so they are consistent.
+    :param blob_ids: blobs that the decision will check for condemnation after a path lookup. One statement does the
+        lookup and the check.
+    :ivar seen: the inodes that were looked up by path, keyed by ID.
     """
 
     rules = 2
@@ -53,11 +54,11 @@ class PostgresFacts:
         self._any_of_them_condemned: bool | None = None
 
     def inode(self, inode_id: str) -> Inode | None:
-        """The inode with this id."""
+        """Return the inode with this ID."""
         return lookup.get_by_id(self._connection, inode_id)
 
     def chain(self, path: str) -> Sequence[Inode]:
-        """What exists of ``path`` and its ancestors."""
+        """Return the inodes that exist for ``path`` and its ancestors."""
         if path not in self._chains:
             if self._together is None or path not in self._together:
                 self._look_up(path)
@@ -84,41 +85,42 @@ class PostgresFacts:
         self._chains[path] = lookup.chain_from_rows(rows)
 
     def has_children(self, directory_id: str) -> bool:
-        """Whether anything is in the directory."""
+        """Return whether the directory has any entries."""
         return self._connection.execute(ANY_CHILD, (directory_id,)).fetchone() is not None
 
     def foreign_entries(self, directory_id: str) -> int:
-        """How many entries of the directory are foreign to it."""
+        """Return the number of foreign entries in the directory."""
         return self.seen[directory_id].others
 
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
         """
-        How many entries would be foreign to the directory if it belonged to ``owner``.
+        Return the number of entries that would be foreign if ``owner`` owned the directory.
 
-        Whoever changes one of them holds the directory's row, too, so none does until this transaction ends.
+        This locks the directory's row. Any command that changes an entry needs that row too, so the entries cannot
+        change until this transaction ends.
         """
         if self._connection.execute(LOCKED_DIRECTORY, (directory_id, self.seen[directory_id].owner)).rowcount != 1:
             raise ConcurrentUpdate
         return int(self._connection.execute(FOREIGN_ENTRIES, (directory_id, owner)).fetchall()[0][0])
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
-        """Whether one of the blobs is condemned; while names are locked none comes to be."""
+        """Return whether any of the blobs is condemned. The namespace lock prevents new condemnations."""
         if self._any_of_them_condemned is not None and list(blob_ids) == self._blob_ids:
             return self._any_of_them_condemned
         return self._connection.execute(ANY_CONDEMNED, (list(blob_ids),)).fetchone() is not None
 
     def replication(self, blob_id: str) -> Replication | None:
-        """What the replication queue has for this blob."""
+        """Return the blob's entry in the replication queue."""
         row = self._connection.execute(REPLICATION, (blob_id,)).fetchone()
         return None if row is None else replication_from_row(row)
 
     def link(self, token_hash: bytes) -> Link | None:
-        """The link with this hash, which nobody else changes until this transaction ends."""
+        """Return the link with this token hash, and lock it until this transaction ends."""
         row = self._connection.execute(LOCKED_LINK, (token_hash,)).fetchone()
         return None if row is None else link_from_row(row)
 
     def instance(self, instance_id: str) -> Instance | None:
-        """The node with this id; no other registers until this transaction ends."""
+        """Return the node with this ID. No other node can register until this transaction ends."""
         self._connection.execute("LOCK TABLE callfs_instances IN SHARE ROW EXCLUSIVE MODE")
         row = self._connection.execute(
             "SELECT id, root_id, api_endpoint, last_seen_at FROM callfs_instances WHERE id = %s", (instance_id,)
@@ -126,17 +128,17 @@ class PostgresFacts:
         return None if row is None else instance_from_row(row)
 
     def holdings(self, instance_id: str) -> InstanceUsage:
-        """What there is on the node, or waits for it; the garbage stays until this transaction ends."""
+        """Return what is stored on or queued for the node. Its garbage is locked until this transaction ends."""
         copies = self._connection.execute(COPIES_ON, (instance_id,)).fetchone()
         waiting = self._connection.execute(_REPLICATIONS_ON, (instance_id, instance_id)).fetchone()
         garbage = self._connection.execute(LOCKED_GARBAGE_ON, (LOCAL_KIND, instance_id)).fetchall()
         return InstanceUsage(copies is not None, waiting is not None, garbage[0][0])
 
     def unfinished_import(self) -> str | None:
-        """The import that was begun and not finished; none begins or ends until this transaction does."""
+        """Return the ID of the unfinished import. No import can begin or end until this transaction ends."""
         (import_id,) = self._connection.execute(LOCKED_IMPORT).fetchall()[0]
         return None if import_id is None else str(import_id)
 
     def is_empty(self) -> bool:
-        """Whether nothing but the root is there."""
+        """Return whether the store contains only the root."""
         return bool(self._connection.execute(adapted(sql.IS_EMPTY)).fetchall()[0][0])

@@ -1,7 +1,7 @@
 """
-Looks up inodes in the PostgreSQL store: a path from the root down, an id up to the root, each with one statement.
+Inode lookups in the PostgreSQL store: by path (down from the root) or by ID (up to the root).
 
-Every statement sees one moment. So what is asked by one statement belongs together, two paths included.
+Each lookup is a single statement and therefore sees one consistent snapshot, even if it covers two paths.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from callfs.metadata.sql.rows import INLINE_KIND, inode_from_row
 from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID, Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 Row = Sequence[Any]
@@ -29,15 +29,16 @@ _TABLES = re.compile(
 
 
 def adapted(text: str) -> str:
-    """Turn a statement that the SQL stores share into one for psycopg and the tables of this store."""
+    """Adapt a statement shared by the SQL stores to psycopg's placeholders and this store's table names."""
     return _TABLES.sub(r"callfs_\1", text).replace("?", "%s")
 
 
 IS_IN = "parent_id::text = %s::uuid::text"
 """
-The condition that an inode, which is looked up by its id, is still in a directory.
+The condition that an inode, looked up by ID, is still in a given directory.
 
-It compares text, which no index has. With old statistics the planner would go through the directory instead.
+It compares text so that no index applies. With stale statistics, the planner would otherwise scan the directory
+instead of using the ID.
 """
 
 COLUMNS = """i.id, i.parent_id, i.name, i.is_directory, i.mode, i.owner, i.mtime, i.ctime, i.created_at,
@@ -48,13 +49,13 @@ COLUMNS = """i.id, i.parent_id, i.name, i.is_directory, i.mode, i.owner, i.mtime
     ELSE (SELECT coalesce(json_agg(json_build_array(
     r.role, r.blob_id, r.kind, r.instance_id, r.size, encode(r.sha256, 'hex')))::text, '[]')
     FROM callfs_blobs r WHERE r.inode_id = b.inode_id AND r.role < 0) END, i.headers, b.layout"""
-"""What ``sql.rows.inode_from_row`` takes, of :data:`BLOB` beside inodes ``i``."""
-# A subquery with a limit is asked for each inode by itself. As a join, statistics that are behind (a store that has
-# just been filled) can make the planner go through all blobs.
+"""The columns that ``sql.rows.inode_from_row`` expects, from inodes ``i`` joined with :data:`BLOB`."""
+# A subquery with a limit runs once per inode. With a plain join, stale statistics (as in a store that was just
+# filled) can make the planner scan all blobs.
 BLOB = """LEFT JOIN LATERAL (SELECT * FROM callfs_blobs f
     WHERE f.inode_id = i.id AND f.role = 0 AND NOT i.is_directory LIMIT 1) b ON true"""
 
-# A join for each name would be planned anew on each connection, which takes up to 40 ms for a dozen of them.
+# One join per path segment would be planned again on each connection, which takes up to 40 ms for a dozen joins.
 _DOWN = """WITH RECURSIVE way AS (
     SELECT i.*, 0 AS depth, w.number FROM callfs_inodes i CROSS JOIN (VALUES {numbers}) w (number)
     WHERE i.id = {top}
@@ -62,19 +63,19 @@ _DOWN = """WITH RECURSIVE way AS (
     JOIN callfs_inodes i ON i.parent_id = way.id AND i.name = ({names})[way.depth + 1])"""
 _ROOT = f"'{ROOT_INODE_ID}'"
 DOWN = _DOWN.format(top=_ROOT, numbers="(0)", names="%s::text[]")
-"""Begins a query: ``way`` has what exists of a path, which is given by its names, and of its ancestors."""
+"""A query prefix whose CTE ``way`` holds the existing inodes of a path (given as segments) and its ancestors."""
 DOWN_FROM = _DOWN.format(top="%s", numbers="(0)", names="%s::text[]")
-"""As :data:`DOWN`, from another inode than the root; its id comes first."""
+"""Like :data:`DOWN`, but starting at the inode whose ID is the first parameter instead of the root."""
 DOWN_BOTH = _DOWN.format(
     top=_ROOT, numbers="(0), (1)", names="CASE way.number WHEN 0 THEN %s::text[] ELSE %s::text[] END"
 )
-"""As :data:`DOWN`, of two paths, each with a ``number``."""
+"""Like :data:`DOWN`, but for two paths, which the ``number`` column distinguishes."""
 UP = f"""WITH RECURSIVE way AS (SELECT i.*, 0 AS depth FROM callfs_inodes i WHERE i.id = %s
     UNION ALL SELECT i.*, way.depth + 1 FROM way JOIN callfs_inodes i ON i.id = way.parent_id
     WHERE way.parent_id <> way.id AND way.depth < {paths.MOST_STEPS})"""
-"""Begins a query: ``way`` has the inode with an id, and what is above it."""
+"""A query prefix whose CTE ``way`` holds the inode with a given ID and its ancestors."""
 
-# The last parameter is a user, to whom all directories above have to be open, or NULL.
+# The last parameter is a user who must have access to all ancestor directories, or NULL to skip the check.
 _AT_PATH = f"""FROM way i {BLOB} WHERE i.depth = %s AND NOT EXISTS (
     SELECT 1 FROM way a WHERE a.depth < i.depth AND a.mode & {OTHERS_MAY_READ} = 0 AND a.owner <> %s::text)"""
 BY_PATH = f"{DOWN} SELECT {COLUMNS} {_AT_PATH}"
@@ -85,7 +86,7 @@ CHAIN = f"{DOWN} SELECT {COLUMNS}, i.others, i.number FROM way i {BLOB} ORDER BY
 CHAINS = f"{DOWN_BOTH} SELECT {COLUMNS}, i.others, i.number FROM way i {BLOB} ORDER BY i.number, i.depth"
 BY_ID = f"{UP} SELECT {COLUMNS}, i.depth FROM way i {BLOB}"
 BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_blobs WHERE blob_id = %s)", 1)
-# The ways up are gone side by side, only as far as rows are taken.
+# The ancestor chains are followed in parallel, and only as far as the limit consumes rows.
 FOLDERS_ABOVE = f"""WITH RECURSIVE above AS (
     SELECT id, parent_id, name FROM callfs_inodes WHERE id = ANY(%s::uuid[])
     UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_inodes i ON i.id = above.parent_id)
@@ -93,18 +94,18 @@ FOLDERS_ABOVE = f"""WITH RECURSIVE above AS (
 
 
 def names_of(path: str) -> list[str]:
-    """The names that lead from the root to ``path``."""
+    """Return the segments of ``path``, starting below the root."""
     return [] if path == paths.ROOT else path.split("/")[1:]
 
 
 def get(connection: Connection, path: str, seen_by: Principal | None = None) -> Inode | None:
-    """The inode at ``path``, unless a directory above is closed to the principal."""
+    """Return the inode at ``path``, or ``None`` if it is missing or the principal cannot access an ancestor."""
     row = connection.execute(BY_PATH, _asked(path, seen_by)).fetchone()
     return None if row is None else inode_from_row(row, path)
 
 
 def get_with_content(connection: Connection, path: str, seen_by: Principal | None) -> StoredFile | None:
-    """The same with the bytes of a small file, all as of one moment."""
+    """Like :func:`get`, but also return the file's inline content from the same snapshot."""
     row = connection.execute(WITH_CONTENT, _asked(path, seen_by), binary=True).fetchone()
     return None if row is None else StoredFile(inode_from_row(row, path), row[-1])
 
@@ -115,18 +116,18 @@ def _asked(path: str, seen_by: Principal | None) -> tuple[Any, ...]:
 
 
 def get_content(connection: Connection, blob_id: str) -> bytes | None:
-    """The bytes of a blob that are in this database."""
+    """Return the content of a blob that is stored in this database."""
     row = connection.execute(CONTENT, (blob_id,), binary=True).fetchone()
     return None if row is None else row[0]
 
 
 def get_chain(connection: Connection, path: str) -> Sequence[Inode]:
-    """What exists of ``path`` and its ancestors, the root first."""
+    """Return the inodes that exist for ``path`` and its ancestors, root first."""
     return chain_from_rows(connection.execute(CHAIN, (names_of(path),)).fetchall())
 
 
 def chain_from_rows(rows: Sequence[Row]) -> list[Inode]:
-    """The inodes of a way from the root down."""
+    """Return the inodes for rows that are ordered from the root down."""
     chain = [inode_from_row(rows[0], paths.ROOT)]
     for row in rows[1:]:
         chain.append(inode_from_row(row, paths.join(chain[-1].path, row[2])))
@@ -134,12 +135,12 @@ def chain_from_rows(rows: Sequence[Row]) -> list[Inode]:
 
 
 def get_by_id(connection: Connection, inode_id: str) -> Inode | None:
-    """The inode with this id; ``None`` also when it was removed with a tree."""
+    """Return the inode with this ID, or ``None`` if it does not exist or is in a removed tree."""
     return _from_way_up(connection.execute(BY_ID, (inode_id,)).fetchall())
 
 
 def get_by_blob(connection: Connection, blob_id: str) -> Inode | None:
-    """The file that has this blob."""
+    """Return the file that references this blob."""
     return _from_way_up(connection.execute(BY_BLOB, (blob_id,)).fetchall())
 
 
@@ -153,7 +154,7 @@ def _from_way_up(rows: list[tuple[Any, ...]]) -> Inode | None:
 
 
 def paths_of(connection: Connection, inode_ids: Sequence[str]) -> dict[str, str]:
-    """The paths of some inodes, by their ids, but for what was removed with a tree; of long ones the end."""
+    """Return the paths of inodes by ID, omitting those in removed trees. Overlong paths keep only their end."""
     rows = connection.execute(FOLDERS_ABOVE, (list(inode_ids),)).fetchall()
     above = {inode_id: (parent_id, name) for inode_id, parent_id, name in rows}
     above.pop(ROOT_INODE_ID, None)

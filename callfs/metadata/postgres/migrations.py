@@ -1,4 +1,4 @@
-"""Makes, upgrades or recognises the tables of the PostgreSQL store; the first node to come does it."""
+"""Creates, upgrades or validates the tables of the PostgreSQL store. The first node to start does the work."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from callfs.metadata.upgrade_progress import UpgradeProgress
 Scripts = Sequence[tuple[int, str]]
 
 OLDEST_SERVER = 120000
-"""Version 12, as ``server_version`` has it."""
+"""PostgreSQL 12, in the format of ``server_version``."""
 
 _MIGRATIONS = (
     "0001_names.sql",
@@ -39,9 +39,9 @@ _PROBED_TABLES = (
     "applied_commands",
     "replications",
 )
-"""Those that the first migration makes."""
+"""Table names that the early migrations use, which must be free before a new store is created."""
 _RENAMED_SINCE = 5
-"""The migration since which all tables have names that begin with ``callfs_``."""
+"""The migration that gave all tables the ``callfs_`` prefix."""
 _OLD_NAMES_LOCK_CLASS = 0x43414C46
 _OLD_TABLES = (
     "condemned",
@@ -54,16 +54,16 @@ _OLD_TABLES = (
     "store",
     "applied_commands",
 )
-"""In the order in which commands of older versions come to them."""
+"""The old table names, in the order in which commands of older versions access them."""
 _INSUFFICIENT_PRIVILEGE = "42501"
 
 
 class Opened(msgspec.Struct, frozen=True):
     """
-    What is known of a store once it is open.
+    Information about an open store, which the main process shares with its workers.
 
-    :param names_key: tells the locks of this store from those of others in the same database.
-    :param is_whole: no import into it is unfinished.
+    :param names_key: the advisory lock key that distinguishes this store from others in the same database.
+    :param is_whole: whether the store has no unfinished import.
     """
 
     store_id: str
@@ -74,10 +74,10 @@ class Opened(msgspec.Struct, frozen=True):
 
 def migrations() -> Scripts:
     """
-    All migrations that this version knows, in order: version and SQL.
+    Return all migrations of this version in order, as pairs of schema version and SQL.
 
-    The folder isn't asked: an installation can have files of other versions left in it, and their tables would lock
-    this version out.
+    The list is fixed rather than read from the directory. An installation can contain leftover files from other
+    versions, and running those would produce a schema that this version refuses.
     """
     folder = resources.files("callfs.metadata.postgres") / "schema"
     return [(int(name.partition("_")[0]), (folder / name).read_text("utf-8")) for name in _MIGRATIONS]
@@ -91,13 +91,13 @@ def prepare(
     read_only: bool = False,
 ) -> Opened:
     """
-    Make sure that tables of this version are there.
+    Ensure that the tables exist and have the current schema version.
 
-    :param token_bytes: makes the identity of a new store.
-    :param scripts: all migrations that this version knows.
-    :param expected_id: the identity that the store has to have, if it isn't to be a new one.
-    :param read_only: no tables are made or upgraded.
-    :raises StoreUnusable: as the message says.
+    :param token_bytes: generates the ID of a new store.
+    :param scripts: all migrations of this version.
+    :param expected_id: the ID that the store must have, or ``None`` to accept any store or create one.
+    :param read_only: if true, do not create or upgrade tables.
+    :raises StoreUnusable: the store cannot be used. The message gives the reason.
     """
     _check_server(connection)
     version, latest = _version(connection), scripts[-1][0]
@@ -105,7 +105,7 @@ def prepare(
         _check_identity(connection, version, latest, expected_id)
     if version < latest and read_only:
         raise StoreUnusable(
-            "there is no metadata store in the database that metadata_store.dsn names"
+            "there is no metadata store in the database that metadata_store.dsn specifies"
             if version == 0
             else f"the metadata database has the older schema {version}: start the daemon once to upgrade it"
         )
@@ -122,7 +122,7 @@ def _check_server(connection: Connection) -> None:
     (encoding,) = connection.execute("SHOW server_encoding").fetchall()[0]
     if encoding != "UTF8":
         raise StoreUnusable(
-            f"the database has the encoding {encoding}, which can't hold every name: make one with "
+            f"the database has the encoding {encoding}, which cannot represent all file names: create one with "
             "CREATE DATABASE ... ENCODING 'UTF8' TEMPLATE template0"
         )
     (schema,) = connection.execute("SELECT current_schema()").fetchall()[0]
@@ -131,7 +131,7 @@ def _check_server(connection: Connection) -> None:
 
 
 def _unfinished_import(connection: Connection) -> bool:
-    """Whether an import was begun and not finished; only its end gives the store the identity that it will have."""
+    """Return whether an import is unfinished. The store gets its final ID only when the import finishes."""
     return connection.execute("SELECT 1 FROM callfs_store WHERE import_id IS NOT NULL").fetchone() is not None
 
 
@@ -150,8 +150,8 @@ def _check_identity(connection: Connection, version: int, latest: int, expected_
 
 
 def _version(connection: Connection) -> int:
-    """The version of the tables; 0 where there are none."""
-    # Not by to_regclass: it may answer from a cache that doesn't know yet what another node has just made.
+    """Return the schema version, or 0 if the tables do not exist."""
+    # Avoid to_regclass: its cache may not yet include a table that another node has just created.
     found = connection.execute(
         "SELECT 1 FROM pg_class WHERE relname = 'callfs_migrations' AND pg_table_is_visible(oid)"
     ).fetchone()
@@ -161,7 +161,7 @@ def _version(connection: Connection) -> int:
 
 
 def _upgrade(connection: Connection, token_bytes: TokenBytes, scripts: Scripts, expected_id: str | None) -> None:
-    """Run all missing steps in one transaction, under a lock that nodes starting at the same time wait for."""
+    """Run all pending migrations in one transaction, under a lock that serializes nodes starting concurrently."""
     while True:
         try:
             with connection.transaction():
@@ -170,18 +170,19 @@ def _upgrade(connection: Connection, token_bytes: TokenBytes, scripts: Scripts, 
                     "SELECT pg_advisory_xact_lock(%s, quote_ident(current_schema())::regnamespace::oid::integer)",
                     (_LOCK_CLASS,),
                 )
-                # Not before: the tables may just be getting other names.
+                # Check only after taking the lock, because another node may be renaming the tables.
                 _check_identity(connection, _version(connection), scripts[-1][0], expected_id)
                 _migrate(connection, token_bytes, scripts)
             return
         except psycopg.errors.DeadlockDetected:
-            # Commands about links share no lock, and come to the tables in either order. This one can end now.
+            # Link commands take no advisory lock and access the tables in either order. The rollback lets the other
+            # command finish, so retry.
             continue
         except psycopg.Error as error:
             if error.sqlstate == _INSUFFICIENT_PRIVILEGE:
                 raise StoreUnusable(
-                    "the user in metadata_store.dsn may not create tables there: "
-                    "let it own the database (ALTER DATABASE ... OWNER TO ...)"
+                    "the user in metadata_store.dsn may not create tables in the database: make it the owner "
+                    "(ALTER DATABASE ... OWNER TO ...)"
                 ) from None
             raise
 
@@ -190,8 +191,8 @@ def _migrate(connection: Connection, token_bytes: TokenBytes, scripts: Scripts) 
     version, latest = _version(connection), scripts[-1][0]
     if version > latest:
         raise StoreUnusable(
-            f"the metadata database has schema {version}, made by a newer CallFS; this one knows {latest}: "
-            "install the newer version again"
+            f"the metadata database has schema {version}, created by a newer CallFS; this version supports up to "
+            f"{latest}: reinstall the newer version"
         )
     if version == 0:
         _check_free(connection)
@@ -203,7 +204,7 @@ def _migrate(connection: Connection, token_bytes: TokenBytes, scripts: Scripts) 
     progress = UpgradeProgress()
 
     def report(notice: psycopg.errors.Diagnostic) -> None:
-        """Pass on how far the script is, as the server tells it in notices."""
+        """Report the progress that the script sends as server notices."""
         word, _, rest = (notice.message_primary or "").partition(" ")
         if word == "callfs_progress":
             done, total, what = rest.split(" ", 2)
@@ -221,10 +222,10 @@ def _migrate(connection: Connection, token_bytes: TokenBytes, scripts: Scripts) 
 
 def _lock_old_tables(connection: Connection) -> None:
     """
-    Let the commands of older versions that are under way end, and no other begin.
+    Wait for in-flight commands of older versions to finish, and block new ones.
 
-    They share the lock on all names from before their first question. Had the upgrade any table before it has that
-    lock, they and it could wait for each other.
+    Those commands hold the namespace lock in shared mode from before their first query. Locking any table before
+    taking that lock could deadlock with them.
     """
     connection.execute(
         "SELECT pg_advisory_xact_lock(%s, 'inodes'::regclass::oid::integer)", (_OLD_NAMES_LOCK_CLASS,)
@@ -246,6 +247,6 @@ def _check_free(connection: Connection) -> None:
     ).fetchall()
     if rows:
         raise StoreUnusable(
-            f"the database has a table {rows[0][0]!r} of another program: give CallFS a database, "
-            "or a schema, of its own"
+            f"the database has a table {rows[0][0]!r} that belongs to another program: give CallFS its own "
+            "database or schema"
         )

@@ -1,9 +1,9 @@
 """
-Runs work on the connections of the PostgreSQL store, each of which has a thread of its own.
+The connection pool of the PostgreSQL store, with one thread per connection.
 
-A piece of work is an :class:`Attempt`. It may be given up from the reactor's thread at any time: before it began
-it is never done, and while it runs its connection is cut, which ends it at once even where the server doesn't
-answer at all. A connection that was cut, broke, or leads to a server that takes no changes isn't used again.
+Each unit of work is an :class:`Attempt`, which the reactor thread may abandon at any time. An attempt that has not
+started never runs. A running attempt has its connection aborted, which ends it immediately even if the server is
+unresponsive. A connection that was aborted, broke or leads to a read-only server is not reused.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from callfs.runtime.threads import ThreadRunner
 T = TypeVar("T")
 
 _LINGER_SECONDS = 0.05
-"""How long a thread waits for more work before it goes back to the pool, whose end waits for that."""
+"""How long a thread waits for more work before returning to the thread pool. Shutdown waits for this too."""
 _QUIET_SECONDS = 60.0
-"""After so long a connection is replaced: the network may have forgotten it without a word."""
+"""Idle time after which a connection is replaced, because the network may have dropped it silently."""
 
-# Every request is a step or a range of an index, whatever its parameters. So it is planned once; and a planner with
-# old statistics can't come to think otherwise, whereupon a page of a large directory would read all of it.
-# An answer means that the change is on the disk, whatever is the server's default.
+# Every query is an index lookup or an index range scan, whatever its parameters, so it is planned only once. Other
+# plans are disabled because stale statistics could make the planner read a whole large directory for one page.
+# Commits are synchronous regardless of the server's default, so an acknowledged change is durable.
 _SESSION = """
     SET client_encoding = 'UTF8';
     SET default_transaction_isolation = 'read committed';
@@ -52,14 +52,14 @@ _SESSION = """
 
 
 class _IdLoader(Loader):
-    """Makes 32 hex digits of what the server writes in groups."""
+    """A loader that converts a hyphenated UUID to 32 hex digits."""
 
     def load(self, data: Buffer) -> str:
         return bytes(data).replace(b"-", b"").decode()
 
 
 class _BinaryIdLoader(Loader):
-    """The same for an id of 16 bytes."""
+    """A loader that converts a 16-byte binary UUID to 32 hex digits."""
 
     format = Format.BINARY
 
@@ -69,7 +69,7 @@ class _BinaryIdLoader(Loader):
 
 def prepare_session(connection: Connection, op_timeout_seconds: float) -> None:
     """
-    Make a new connection ready.
+    Configure a new connection.
 
     :raises NotPrimary: the server is a standby.
     """
@@ -78,17 +78,17 @@ def prepare_session(connection: Connection, op_timeout_seconds: float) -> None:
     timeout = math.ceil(op_timeout_seconds * 1000)
     connection.execute(_SESSION.format(timeout=timeout, idle=2 * timeout + 1000))
     if connection.execute("SELECT pg_is_in_recovery()").fetchall()[0][0]:
-        raise NotPrimary("the server is a standby: it is read-only and may be behind")
+        raise NotPrimary("the server is a standby: it is read-only and its data may be stale")
 
 
 class Attempt:
     """
-    One try at something, on one connection.
+    One attempt at an operation, on one connection.
 
-    :ivar abandoned: it was given up.
-    :ivar connecting: a new connection is being made for it.
-    :ivar committing: its COMMIT has been sent, so from here on nobody but the server knows how it ends.
-    :ivar server_began: when it began, in seconds on the server's clock; known before it is committing.
+    :ivar abandoned: whether the attempt was abandoned.
+    :ivar connecting: whether a new connection is being established for the attempt.
+    :ivar committing: whether the COMMIT has been sent. From then on, only the server knows the outcome.
+    :ivar server_began: the start time in seconds on the server's clock. It is set before ``committing``.
     """
 
     def __init__(self) -> None:
@@ -102,9 +102,9 @@ class Attempt:
 
     def prepare(self, connection: Connection) -> None:
         """
-        Let a new connection be cut, too, if the attempt is given up; on the thread that runs it.
+        Register a new connection so that abandoning the attempt aborts it. Called on the attempt's thread.
 
-        :raises Cancelled: it was given up before.
+        :raises Cancelled: the attempt was already abandoned.
         """
         with self._lock:
             if self.abandoned:
@@ -113,9 +113,9 @@ class Attempt:
 
     def begin(self, connection: Connection) -> None:
         """
-        From here on the attempt runs on this connection; on the thread that runs it.
+        Mark the attempt as running on ``connection``. Called on the attempt's thread.
 
-        :raises Cancelled: it was given up before.
+        :raises Cancelled: the attempt was already abandoned.
         """
         with self._lock:
             if self.abandoned:
@@ -125,9 +125,9 @@ class Attempt:
 
     def begin_commit(self) -> None:
         """
-        The COMMIT is about to be sent; on the thread that runs it.
+        Record that the COMMIT is about to be sent. Called on the attempt's thread.
 
-        :raises Cancelled: it was given up before, and must not be committed.
+        :raises Cancelled: the attempt was already abandoned and must not commit.
         """
         with self._lock:
             if self.abandoned:
@@ -135,13 +135,13 @@ class Attempt:
             self.committing = True
 
     def end(self) -> bool:
-        """The connection is free again; on the thread that ran it. Whether it was given up meanwhile."""
+        """Release the connection and return whether the attempt was abandoned. Called on the attempt's thread."""
         with self._lock:
             self._connection = None
             return self.abandoned
 
     def withdraw(self) -> bool:
-        """Give it up unless it has begun; whether that was in time."""
+        """Abandon the attempt unless it has started, and return whether it is abandoned."""
         with self._lock:
             if not self._begun:
                 self.abandoned = True
@@ -149,9 +149,11 @@ class Attempt:
 
     def abandon(self) -> bool:
         """
-        Give it up, and cut its connection if it runs: asking the server to cancel could take as long again.
+        Abandon the attempt, and abort its connection if it is running.
 
-        :return: whether it ran.
+        No cancel request is sent to the server, because that request could hang too.
+
+        :return: whether the attempt was running.
         """
         with self._lock:
             self.abandoned = True
@@ -162,23 +164,24 @@ class Attempt:
 
 
 def _cut(connection: Connection) -> None:
-    """End both directions under the thread that waits on it; it sees the end of the stream."""
+    """Shut down the socket in both directions, so that the thread blocked on it sees end of stream."""
     try:
         with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)
     except (OSError, psycopg.Error):
-        return  # broken already
+        return  # already broken
 
 
 class ConnectionPool:
     """
-    Runs work on at most ``size`` connections. All methods but the work itself are called on the reactor's thread.
+    A pool that runs work on at most ``size`` connections.
 
-    Each thread has a connection of its own, made when it is first needed, and replaced when it is of no more use.
+    The public methods, except :meth:`connect`, must be called on the reactor thread. Each pool thread has its own
+    connection, which is opened on first use and replaced when it becomes unusable.
 
-    :param clock: measures how long a connection was quiet.
-    :param size: connections, and threads.
-    :param op_timeout_seconds: the server ends a statement that takes longer.
+    :param clock: the clock used to measure a connection's idle time.
+    :param size: the maximum number of connections and threads.
+    :param op_timeout_seconds: the server-side statement timeout.
     """
 
     def __init__(
@@ -201,21 +204,22 @@ class ConnectionPool:
         self._under_way: set[Deferred[Any]] = set()
 
     def start(self) -> None:
-        """Begin; connections are made as they are needed."""
+        """Start the pool. Connections are opened on demand."""
         self._threads.start()
 
     def run(self, attempt: Attempt, work: Callable[Concatenate[Connection, ...], T], *args: Any) -> Deferred[T]:
         """
-        Do a piece of work on a free connection, after all that has been given before.
+        Run ``work`` on a free connection, in submission order.
 
-        :return: fires when it has ended, given up or not; cancelling it does nothing to the work.
+        :return: a Deferred that fires when the work has ended, even if it was abandoned. Canceling the Deferred
+            does not affect the work.
         """
         done = self._runner.run(self._run, attempt, work, *args)
         self._under_way.add(done)
         return shielded(done.addBoth(self._ended, done))
 
     def replace_idle(self) -> None:
-        """Have connections replaced that were last used before now: one like them has just fallen silent."""
+        """Mark all idle connections for replacement, because another connection has just stopped responding."""
         self._trusted_from = self._clock.seconds()
 
     @property
@@ -228,13 +232,13 @@ class ConnectionPool:
         return result
 
     async def close(self) -> None:
-        """Wait for what runs, and close all connections."""
+        """Wait for running work to finish, then close all connections."""
         await DeferredList([shielded(done) for done in self._under_way], consumeErrors=True)
         self._threads.stop()
         while self._open:
             self._open.pop().close()
 
-    # From here on a thread of the pool.
+    # The methods below run on pool threads.
 
     def _run(self, attempt: Attempt, work: Callable[Concatenate[Connection, ...], T], *args: Any) -> T:
         if attempt.abandoned:
@@ -249,12 +253,12 @@ class ConnectionPool:
             raise
         finally:
             self._own.used_at = self._clock.seconds()
-            # Its end comes first, so that a connection that is being closed isn't cut.
+            # End the attempt first, so that it cannot abort a connection that is being closed.
             if attempt.end() or not is_good:
                 self._discard()
 
     def _connection(self, attempt: Attempt) -> Connection:
-        """This thread's connection, a new one if need be."""
+        """Return this thread's connection, opening a new one if necessary."""
         trusted_from = max(self._trusted_from, self._clock.seconds() - _QUIET_SECONDS)
         if self._own.used_at < trusted_from:
             self._discard()
@@ -267,14 +271,14 @@ class ConnectionPool:
 
     def connect(self, attempt: Attempt) -> Connection:
         """
-        Make a connection, on any thread.
+        Open a connection. May be called on any thread.
 
-        :param attempt: what it is for.
+        :param attempt: the attempt that needs the connection.
         """
         try:
             connection = psycopg.connect(self._dsn.reveal, **self._dsn.options(self._op_timeout_seconds))
         except UnicodeError:
-            # From the look-up of a name that can't be one. It may be a part of the password, so it isn't shown.
+            # Raised when resolving a malformed host name. The name may be part of the password, so it is not shown.
             raise psycopg.OperationalError("invalid host name") from None
         try:
             attempt.prepare(connection)
@@ -286,7 +290,7 @@ class ConnectionPool:
         return connection
 
     def _discard(self) -> None:
-        """Close this thread's connection; its next piece of work gets a new one."""
+        """Close this thread's connection. Its next unit of work opens a new one."""
         connection, self._own.connection = self._own.connection, None
         if connection is not None:
             self._open.discard(connection)
@@ -294,14 +298,14 @@ class ConnectionPool:
 
 
 class _OwnConnection(threading.local):
-    """A thread's connection, and when it was last used."""
+    """A thread's connection and the time of its last use."""
 
     connection: Connection | None = None
     used_at = 0.0
 
 
 def _is_free(connection: Connection) -> bool:
-    """Whether a connection is good for other work; what a failed piece of work left open is ended."""
+    """Roll back any transaction that failed work left open, and return whether the connection is reusable."""
     if connection.closed:
         return False
     if connection.info.transaction_status != TransactionStatus.IDLE:

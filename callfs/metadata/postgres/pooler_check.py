@@ -1,4 +1,4 @@
-"""Recognises a connection pooler, such as PgBouncer, that doesn't keep sessions or has too few connections."""
+"""Detects a connection pooler, such as PgBouncer, that does not preserve sessions or has too few connections."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from callfs.metadata.postgres.lookup import Connection
 from callfs.metadata.postgres.pool import Attempt
 
 NO_SESSIONS = (
-    "metadata_store.dsn leads to a connection pooler that doesn't keep sessions, as PgBouncer in transaction mode: "
-    "set pool_mode = session for this database, or connect to PostgreSQL itself"
+    "metadata_store.dsn points to a connection pooler that does not preserve sessions, such as PgBouncer in "
+    "transaction mode: set pool_mode = session for this database, or connect to PostgreSQL directly"
 )
 TOO_FEW = (
-    "no further connection to it can be had. A pooler such as PgBouncer needs a default_pool_size of at least "
-    "metadata_store.pool_size times the number of nodes, and PostgreSQL as many max_connections"
+    "no more connections are available. A pooler such as PgBouncer needs a default_pool_size of at least "
+    "metadata_store.pool_size times the number of nodes, and PostgreSQL needs max_connections to be at least as "
+    "high"
 )
 
 _ROUNDS = 3
@@ -30,18 +31,18 @@ _log = Logger()
 
 def check_sessions(connection: Connection, connect: Callable[[Attempt], Connection], seconds: float) -> None:
     """
-    See that each of two connections has a server process of its own, on a thread of the pool.
+    Check that two connections get separate server processes. Runs on a pool thread.
 
-    Prepared statements and settings belong to such a process. A pooler that gives it to another client after each
-    transaction mixes them up.
+    Prepared statements and settings belong to a server process. A pooler that hands the process to another client
+    after each transaction mixes them up.
 
-    :param connect: makes a second connection.
-    :param seconds: how long that may take to get a server process.
-    :raises StoreUnusable: they share one.
+    :param connect: opens a second connection.
+    :param seconds: how long the second connection may wait for a server process.
+    :raises StoreUnusable: the connections share a process.
     """
     if _process_of(connection) == connection.info.backend_pid:
-        return  # A pooler makes this number up when a client connects.
-    # A pooler without a free server connection lets the client wait, for two minutes by default.
+        return  # No pooler: it would have reported a made-up PID at connection time.
+    # A pooler with no free server connection makes the client wait, for two minutes by default.
     attempt = Attempt()
     timer = threading.Timer(seconds, attempt.abandon)
     timer.start()
@@ -52,7 +53,7 @@ def check_sessions(connection: Connection, connect: Callable[[Attempt], Connecti
                     raise StoreUnusable(NO_SESSIONS)
             attempt.end()
     except (psycopg.OperationalError, Cancelled):
-        text = "the metadata database has one connection for this node: {cause}"
+        text = "the metadata database has only one connection for this node: {cause}"
         _log.warn(text, event="metadata_connections_short", cause=TOO_FEW)
     finally:
         timer.cancel()

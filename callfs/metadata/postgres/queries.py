@@ -1,8 +1,8 @@
 """
-Reads from the PostgreSQL store. Each query has a connection and sees one consistent view.
+Read queries of the PostgreSQL store. Each takes a connection and sees one consistent view.
 
-A connection commits by itself after each statement, so that one statement sees everything that was committed before
-it began, on any node (READ COMMITTED). What needs several statements takes a snapshot (REPEATABLE READ).
+Connections are in autocommit mode, so a single statement sees everything that any node committed before it began
+(READ COMMITTED). A query that needs several statements takes a snapshot (REPEATABLE READ).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from callfs.metadata.sql.rows import (
 from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Replication
 from callfs.paths import CUT, MAX_PATH_BYTES
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 _MOST_FINDINGS = 1000
 
@@ -67,49 +67,49 @@ get_with_content, get_content = lookup.get_with_content, lookup.get_content
 
 def probe(connection: Connection) -> None:
     """
-    See whether the store is there and takes changes.
+    Check that the store is reachable and writable.
 
-    :raises callfs.errors.MetadataUnavailable: it takes none.
+    :raises callfs.errors.MetadataUnavailable: the store is read-only.
     """
     rows = connection.execute("SELECT id, current_setting('transaction_read_only') FROM callfs_store").fetchall()
     if rows[0][1] != "off":
-        raise MetadataUnavailable("the metadata store takes no changes just now")
+        raise MetadataUnavailable("the metadata store is currently read-only")
 
 
 def list_children(connection: Connection, directory_id: str, after_name: str, limit: int) -> Sequence[Inode]:
-    """A page of a directory's own entries; the root, its own parent, has the empty name and is none of them."""
+    """Return a page of a directory's children. The root is its own parent, but its empty name excludes it."""
     rows = connection.execute(LISTED, (directory_id, directory_id, after_name, limit)).fetchall()
-    # Without a path the directory was removed with a tree, or no request can name it.
+    # A NULL path means that the directory is in a removed tree or is too deep for a request to address.
     return [inode_from_row(row, f"{row[-1]}/{row[2]}") for row in rows if row[-1] is not None]
 
 
 def walk(
     connection: Connection, directory: str, after_path: str, max_depth: int | None, limit: int
 ) -> Sequence[Inode]:
-    """A page of everything below a directory."""
+    """Return a page of a directory's descendants."""
     with snapshot(connection):
         return tree.page(connection, directory, after_path, max_depth, limit)
 
 
 def walk_below(connection: Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
-    """A page of everything below a directory that is given by its id."""
+    """Return a page of the descendants of the directory with this ID."""
     with snapshot(connection):
         return list(islice(tree.walked_from(connection, (CUT, directory_id), after_path), limit))
 
 
 def get_link(connection: Connection, token_hash: bytes) -> Link | None:
-    """The link with this hash."""
+    """Return the link with this token hash."""
     row = connection.execute(LINK, (token_hash,)).fetchone()
     return None if row is None else link_from_row(row)
 
 
 def list_links(connection: Connection, created_by: str, after: tuple[int, bytes], limit: int) -> Sequence[Link]:
-    """A page of a user's links."""
+    """Return a page of a user's links."""
     return [link_from_row(row) for row in connection.execute(LINKS_OF, (created_by, *after, limit)).fetchall()]
 
 
 def garbage(connection: Connection, now: int, kind: str, instance_id: str | None, limit: int) -> Sequence[Garbage]:
-    """A page of the garbage queue."""
+    """Return a page of the garbage queue."""
     if instance_id is None:
         rows = connection.execute(GARBAGE_OF_ALL, (kind, now, limit)).fetchall()
     else:
@@ -118,20 +118,20 @@ def garbage(connection: Connection, now: int, kind: str, instance_id: str | None
 
 
 def named_blobs(connection: Connection, blob_ids: Sequence[str]) -> frozenset[str]:
-    """Those of ``blob_ids`` that an inode names or the garbage queue holds."""
+    """Return the subset of ``blob_ids`` that an inode references or the garbage queue contains."""
     rows = connection.execute(NAMED_BLOBS, {"ids": list(blob_ids)}).fetchall()
     return frozenset(row[0] for row in rows)
 
 
 def condemned_blobs(connection: Connection, before_at: int, after_id: str, limit: int) -> Sequence[str]:
-    """A page of the condemned blobs."""
+    """Return a page of the condemned blobs."""
     return [row[0] for row in connection.execute(CONDEMNED, (after_id, before_at, limit)).fetchall()]
 
 
 def list_blobs(
     connection: Connection, after_id: str, instance_id: str | None, limit: int
 ) -> Sequence[tuple[BlobRef, str]]:
-    """A page of all blobs that inodes name, by id, each with its path; see :meth:`IMetadataStore.list_blobs`."""
+    """Return a page of referenced blobs and their paths, by blob ID. See :meth:`IMetadataStore.list_blobs`."""
     with snapshot(connection):
         if instance_id is None:
             rows = connection.execute(BLOBS, (after_id, limit)).fetchall()
@@ -142,24 +142,24 @@ def list_blobs(
 
 
 def replications(connection: Connection, now: int, by: str, limit: int) -> Sequence[Replication]:
-    """A page of the replication queue."""
+    """Return a page of the replication queue."""
     return [replication_from_row(row) for row in connection.execute(REPLICATIONS, (by, now, limit)).fetchall()]
 
 
 def replication_backlog(connection: Connection) -> Sequence[ReplicationBacklog]:
-    """What waits in the replication queue, by node: all of it is counted."""
+    """Return the replication backlog of each node. This counts the whole queue."""
     with snapshot(connection, whole_store=True):
         rows = connection.execute(adapted(sql.REPLICATION_BACKLOG)).fetchall()
     return [ReplicationBacklog(*row) for row in rows]
 
 
 def instances(connection: Connection) -> Sequence[Instance]:
-    """All nodes that ever registered."""
+    """Return all nodes that have ever registered."""
     return [instance_from_row(row) for row in connection.execute(adapted(sql.INSTANCES)).fetchall()]
 
 
 def statistics(connection: Connection) -> StoreStatistics:
-    """Counts over the whole store, the root among the directories, the folder of removed trees not."""
+    """Return store-wide counts. The directory count includes the root but not the directory of removed trees."""
     with snapshot(connection, whole_store=True):
         files, directories = _row(connection, sql.COUNT_INODES)
         (size,) = _row(connection, sql.SUM_OF_SIZES)
@@ -171,9 +171,9 @@ def statistics(connection: Connection) -> StoreStatistics:
 
 def verify(connection: Connection) -> Sequence[str]:
     """
-    Check what CallFS relies on; takes its time on large stores.
+    Check the store's invariants. This is slow on large stores.
 
-    :return: what is wrong, a sentence each; empty when all is well.
+    :return: one sentence per violation, or an empty sequence if the store is consistent.
     """
     with snapshot(connection, whole_store=True):
         return [
@@ -184,7 +184,7 @@ def verify(connection: Connection) -> Sequence[str]:
 
 
 def is_empty(connection: Connection) -> bool:
-    """Whether nothing but the root is there."""
+    """Return whether the store contains only the root."""
     return connection.execute(adapted(sql.ANY_CHILD), (ROOT_INODE_ID,)).fetchone() is None
 
 
@@ -195,9 +195,10 @@ def _row(connection: Connection, query: str) -> tuple[Any, ...]:
 @contextmanager
 def snapshot(connection: Connection, whole_store: bool = False) -> Iterator[None]:
     """
-    Give several statements one view.
+    Run several statements against one read-only snapshot.
 
-    :param whole_store: everything will be read, however long it takes: then plans that read whole tables are good.
+    :param whole_store: whether the caller reads the whole store. If so, the statement timeout is disabled and full
+        table scans are allowed.
     """
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
     if whole_store:

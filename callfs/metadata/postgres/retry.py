@@ -1,4 +1,4 @@
-"""Makes attempts at the PostgreSQL server within a time limit, and another one when the connection was lost."""
+"""Runs operations on the PostgreSQL server with a timeout, and retries them if the connection is lost."""
 
 from __future__ import annotations
 
@@ -33,15 +33,17 @@ T = TypeVar("T")
 _PAUSES = (0.0, 0.01, 0.02, 0.05, 0.1)
 _LONGEST_PAUSE = 0.2
 _SLOW_EVERY_SECONDS = 60.0
-"""How often it is logged that some requests are answered too late."""
+"""The minimum interval between warnings about slow requests."""
 
 
 class TimedOut(Exception):
-    """There was no answer in time."""
+    """The server did not respond before the deadline."""
 
 
 def pauses() -> Iterator[float]:
-    """Seconds to wait before each further attempt: the first few quickly, for connections that only went stale."""
+    """
+    Yield the delay in seconds before each retry. The first few are short, in case a connection was only stale.
+    """
     yield from _PAUSES
     while True:
         yield _LONGEST_PAUSE
@@ -49,11 +51,11 @@ def pauses() -> Iterator[float]:
 
 class Attempts:
     """
-    Runs work on connections, with time limits. All methods are called on the reactor's thread.
+    A runner that adds timeouts and retries to the pool. All methods must be called on the reactor thread.
 
-    :param clock: measures time.
-    :param op_timeout_seconds: for everything about one operation, the waiting for a connection included.
-    :param redacted: takes secrets out of a text.
+    :param clock: the clock used for timeouts.
+    :param op_timeout_seconds: the timeout for a whole operation, including the wait for a connection.
+    :param redacted: masks secrets in a string.
     """
 
     _log = Logger()
@@ -80,19 +82,19 @@ class Attempts:
         self._answered_at = self._slow_at = -math.inf
 
     def deadline(self, at_least_seconds: float = 0.0) -> float:
-        """When an operation that begins now has to be over, on the clock."""
+        """Return the deadline, on the clock, for an operation that starts now."""
         return self.clock.seconds() + max(self._op_timeout_seconds, at_least_seconds)
 
     def seconds_left(self, deadline: float) -> float:
-        """The seconds until ``deadline``; not negative."""
+        """Return the seconds until ``deadline``, or 0 if it has passed."""
         return max(0.0, deadline - self.clock.seconds())
 
     async def read(self, query: Callable[..., T], *args: Any, limited: bool = True) -> T:
         """
-        Run a query, again when the connection was lost.
+        Run a query, retrying if the connection is lost.
 
-        :param limited: whether it has to be done within the time limit.
-        :raises callfs.errors.CallFSError: it couldn't be, for the caller.
+        :param limited: whether the operation timeout applies.
+        :raises callfs.errors.CallFSError: the query failed. The error is already translated for the caller.
         """
         deadline = self.deadline()
         met: Exception | None = None
@@ -120,10 +122,10 @@ class Attempts:
 
     async def once(self, attempt: Attempt, deadline: float | None, work: Callable[..., T], *args: Any) -> T:
         """
-        Make one attempt.
+        Run a single attempt.
 
-        :raises TimedOut: at the deadline it wasn't done, and was given up.
-        :raises Exception: whatever it raised.
+        :raises TimedOut: the attempt did not finish by the deadline and was abandoned.
+        :raises Exception: any exception that ``work`` raised.
         """
         done = self._pool.run(attempt, work, *args)
         if deadline is not None:
@@ -139,14 +141,18 @@ class Attempts:
         return result
 
     async def paused(self, seconds: float, deadline: float) -> bool:
-        """Wait before a further attempt; false, at once, when there is no time for one."""
+        """Wait before a retry and return true, or return false immediately if the deadline leaves no time."""
         if seconds >= self.seconds_left(deadline):
             return False
         await deferLater(self.clock, seconds)
         return True
 
     def _let_go(self, attempt: Attempt, deadline: float | None) -> None:
-        """Withdraw a read whose caller has gone, or bound it: a silent server would keep its thread for long."""
+        """
+        Withdraw a read whose caller canceled it, or abort it at the deadline if it has started.
+
+        Otherwise an unresponsive server would tie up the read's thread for a long time.
+        """
         if attempt.withdraw():
             return
 
@@ -158,43 +164,43 @@ class Attempts:
         self._unattended[attempt] = self.clock.callLater(seconds, cut)
 
     def cut_reads(self) -> None:
-        """End the reads that are under way."""
+        """Abort all reads that are in flight."""
         for timer in self._unattended.values():
             timer.cancel()
         for attempt in (*self._reading, *self._unattended):
             attempt.abandon()
         self._unattended.clear()
 
-    def too_slow(self, cause: str = "it has too much to do") -> CallFSError:
+    def too_slow(self, cause: str = "it is overloaded") -> CallFSError:
         """
-        The refusal of what nothing was heard of in its time, when nothing was changed.
+        Report a timeout that changed nothing, and return the error for the caller.
 
-        :param cause: why that may be where the server answers others.
+        :param cause: the likely cause, which is logged if the server is still responding to other requests.
         """
         self._observer.error("metadata", "timeout")
         now = self.clock.seconds()
         if self._answered_at <= now - self._op_timeout_seconds:
-            self._outage.begin("the metadata database doesn't answer in time")
+            self._outage.begin("the metadata database is not responding in time")
         elif self._slow_at <= now - _SLOW_EVERY_SECONDS:
             self._slow_at = now
             self._log.warn(
-                "the metadata database answers some requests too late: {cause}", event="metadata_slow", cause=cause
+                "some requests to the metadata database are timing out: {cause}", event="metadata_slow", cause=cause
             )
-        return MetadataUnavailable("the metadata store didn't answer in time; nothing was changed")
+        return MetadataUnavailable("the metadata store did not respond in time; nothing was changed")
 
     def out_of_time(self, attempt: Attempt, met: Exception | None) -> CallFSError:
         """
-        The refusal at the end of the time, when nothing was changed.
+        Return the error for an operation that reached its deadline without changing anything.
 
-        :param met: how an earlier attempt lost its connection, if one did: it tells the operator more than that no
-            time was left for the last one.
+        :param connection_error: the error with which an earlier attempt lost its connection, if any. It is more
+            useful to the operator than the timeout of the last attempt.
         """
         if met is not None:
             return self.refusal(met)
         return self.too_slow(TOO_FEW) if attempt.connecting else self.too_slow()
 
     def refusal(self, error: Exception) -> CallFSError:
-        """The error for the caller when nothing was changed; faults are reported to the operator."""
+        """Return the caller's error for a failure that changed nothing, and report faults to the operator."""
         answer = translated(error)
         if isinstance(error, CallFSError):
             return answer
@@ -204,8 +210,8 @@ class Attempts:
             self._log.critical("the metadata database is DAMAGED: {error}", error=reason, code=name_of(error))
         elif makes_connection_useless(error):
             self._log.error(
-                "the metadata database is READ-ONLY, a standby perhaps ({error}): "
-                "metadata_store.dsn has to lead to the primary",
+                "the metadata database is READ-ONLY, possibly a standby ({error}): metadata_store.dsn must point "
+                "to the primary",
                 error=reason,
                 code=name_of(error),
             )

@@ -12,7 +12,7 @@ import psycopg
 from callfs.metadata.postgres.errors import ConcurrentUpdate
 from callfs.metadata.postgres.lookup import Connection
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 
 _NO_RESULT = -1
@@ -21,11 +21,13 @@ _MOST_TOGETHER = 6
 
 class Statement(msgspec.Struct, frozen=True):
     """
-    One SQL statement that changes something.
+    An SQL statement that modifies the store.
 
-    :param rows: how many rows it has to find; otherwise the decision was overtaken. ``None``: any number.
-    :param blind: it is the same change whether or not the others of its command are made before it, but for the
-        constraints, which are checked at the end of a statement. It has no ``RETURNING``.
+    :param rows: the number of rows that the statement must match, or ``None`` for any number. A different count
+        indicates a write conflict.
+    :param independent: whether the statement has the same effect whether or not the command's other statements ran
+        before it, apart from constraints, which are checked at the end of a statement. Such a statement must not
+        have a ``RETURNING`` clause.
     """
 
     text: str
@@ -36,9 +38,9 @@ class Statement(msgspec.Struct, frozen=True):
 
 def carry_out(connection: Connection, statements: Sequence[Statement]) -> None:
     """
-    Make the changes, one after the other.
+    Execute the statements in order.
 
-    :raises ConcurrentUpdate: one of them didn't find what the decision was taken upon.
+    :raises ConcurrentUpdate: a statement did not find the state that the decision was based on.
     """
     if 0 < len(statements) <= _MOST_TOGETHER and all(statement.blind for statement in statements):
         _as_one(connection, statements)
@@ -47,7 +49,7 @@ def carry_out(connection: Connection, statements: Sequence[Statement]) -> None:
 
 
 def _as_one(connection: Connection, statements: Sequence[Statement]) -> None:
-    """Send a few changes as one statement, which costs both sides far less than a pipeline."""
+    """Send a few changes as one statement, which is much cheaper than a pipeline for both client and server."""
     text = together(tuple(statement.text for statement in statements))
     parameters = [value for statement in statements for value in statement.parameters]
     found = connection.execute(text, parameters).fetchall()[0]
@@ -58,10 +60,10 @@ def _as_one(connection: Connection, statements: Sequence[Statement]) -> None:
 
 @functools.lru_cache(64)
 def together(texts: tuple[str, ...]) -> str:
-    """Make one statement of several. It returns how many rows each of them found."""
-    # They are carried out when their counts are asked for, so in this order, which is that of the locks. PostgreSQL
-    # does so but doesn't promise it. In another order two commands could wait for each other: the server ends one
-    # of them as a deadlock then, and it is tried again.
+    """Combine several statements into one that returns the row count of each."""
+    # Each CTE runs when its count is selected, so they run in this order, which is the lock order. PostgreSQL
+    # behaves this way but does not guarantee it. In any other order two commands could deadlock, in which case the
+    # server aborts one of them and it is retried.
     changes = ", ".join(f"c{number} AS ({text} RETURNING 1)" for number, text in enumerate(texts))
     counts = ", ".join(f"(SELECT count(*) FROM c{number})" for number in range(len(texts)))
     return f"WITH {changes} SELECT {counts}"
@@ -76,10 +78,10 @@ def _in_a_pipeline(connection: Connection, statements: Sequence[Statement]) -> N
                 for statement, cursor in zip(statements, cursors, strict=True):
                     cursor.execute(statement.text, statement.parameters)
             except psycopg.Error as error:
-                refused = error  # kept from the pipeline's end, which would log that the rest was aborted
+                refused = error  # caught here because the pipeline's exit would log that the rest was aborted
     except psycopg.Error as error:
         refused = refused or error
-    # A condition that didn't hold comes first: what was refused after it was refused because of it.
+    # A failed guard takes precedence, because it is the cause of any error in a later statement.
     for statement, cursor in zip(statements, cursors, strict=True):
         if statement.rows is not None and cursor.rowcount not in (statement.rows, _NO_RESULT):
             raise ConcurrentUpdate

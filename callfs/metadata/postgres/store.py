@@ -1,4 +1,4 @@
-"""Keeps metadata in a PostgreSQL database that any number of nodes share."""
+"""A metadata store in a PostgreSQL database that any number of nodes can share."""
 
 from __future__ import annotations
 
@@ -46,23 +46,25 @@ class PostgresStore(StoreReads):
     """
     A metadata store in one schema of a PostgreSQL database.
 
-    Reads go to the primary and see all that was committed before they began. A command that was lost on the way is
-    tried again, and one whose COMMIT got no answer is looked up; both within time limits.
+    Reads go to the primary and see everything that was committed before they began. A command is retried if its
+    connection is lost, and its outcome is looked up if its COMMIT got no response. Timeouts apply to both.
 
-    :param dsn: what libpq understands, as it is: a URL or ``key=value`` pairs. Never shown.
-    :param reactor: on whose thread all methods are called.
-    :param token_bytes: makes the identity of a new store, and ids of commands.
-    :param op_timeout_seconds: for an operation, the waiting for a connection included. A command whose COMMIT was
-        sent by then is looked up for as long again.
-    :param pool_size: connections at most, and threads. A quarter of them, at least one where there is more than
-        one, is left to reads however many commands there are.
-    :param clock: measures time; the reactor when ``None``.
-    :param read_only: for a tool that only looks: tables are neither made nor upgraded.
-    :param opened: what another process of this node knows of the store, which it has open: nothing is prepared or
-        checked then, nor has the server to answer, and the other process looks after old ids of commands.
-    :param observer: is told of faults.
-    :param failpoint: called, on a thread of the pool, with the name of a step when a commit reaches it:
-        ``metadata.decided`` (nothing is written yet), ``metadata.before_commit``, ``metadata.after_commit``.
+    :param dsn: a libpq connection string, either a URL or ``key=value`` pairs. It is passed on unchanged and never
+        displayed.
+    :param reactor: the reactor on whose thread all methods are called.
+    :param token_bytes: generates command IDs and the ID of a new store.
+    :param op_timeout_seconds: the timeout for an operation, including the wait for a connection. If a command's
+        COMMIT was sent by then, the lookup of its outcome gets the same time again.
+    :param pool_size: the maximum number of connections and threads. A quarter of them are reserved for reads (at
+        least one, if there is more than one connection).
+    :param clock: the clock used for timeouts. Defaults to the reactor.
+    :param read_only: if true, tables are neither created nor upgraded. Meant for inspection tools.
+    :param opened: information from another process of this node that already has the store open. If given, nothing
+        is prepared or checked, the server does not have to be reachable, and the other process prunes old command
+        IDs.
+    :param observer: the metrics that count faults.
+    :param failpoint: called on a pool thread with the name of each step that a commit reaches: ``metadata.decided``
+        (nothing is written yet), ``metadata.before_commit`` and ``metadata.after_commit``.
     """
 
     queries = queries
@@ -118,12 +120,12 @@ class PostgresStore(StoreReads):
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """
-        Connect, and make or upgrade the tables.
+        Connect, and create or upgrade the tables.
 
-        :param importing: open also a store with an unfinished import.
-        :param expected_id: the identity that the store has to have; no other one is made, upgraded or used.
-        :raises StoreUnusable: as its message says; nothing is held then.
-        :raises callfs.errors.MetadataUnavailable: the server can't be reached; its message is for the operator.
+        :param importing: whether to accept a store with an unfinished import.
+        :param expected_id: the ID that the store must have. No other store is created, upgraded or used.
+        :raises StoreUnusable: the store cannot be used, for the reason in the message. No resources remain open.
+        :raises callfs.errors.MetadataUnavailable: the server is unreachable. The message is meant for the operator.
         """
         dsn = ConnectionString(self._dsn)
         pool = ConnectionPool(
@@ -164,7 +166,7 @@ class PostgresStore(StoreReads):
     async def _prepared(
         self, attempts: Attempts, pool: ConnectionPool, dsn: ConnectionString, expected_id: str | None
     ) -> Opened:
-        """Connect and prepare the tables. That may take as long as it takes; reaching the server may not."""
+        """Connect and prepare the tables. The timeout applies to reaching the server, but not to migrations."""
         deadline = attempts.deadline()
         wanted = (self._token_bytes, migrations(), expected_id, self._read_only)
         for pause in pauses():
@@ -181,13 +183,13 @@ class PostgresStore(StoreReads):
         raise AssertionError
 
     def _prepare(self, connection: Connection, pool: ConnectionPool, wanted: tuple[Any, ...]) -> Opened:
-        """On a thread of the pool."""
+        """Check for an unsuitable pooler, then prepare the tables. Runs on a pool thread."""
         check_sessions(connection, pool.connect, self._op_timeout_seconds)
         return prepare(connection, *wanted)
 
     @returns_deferred
     async def close(self) -> None:
-        """Finish the commands under way, cut reads short, close the connections."""
+        """Wait for in-flight commands, abort reads, and close the connections."""
         pool, self._pool = self._pool, None
         applying, self._applying = self._applying, None
         attempts, self._attempts = self._attempts, None
@@ -202,23 +204,23 @@ class PostgresStore(StoreReads):
 
     def check(self) -> Deferred[None]:
         """
-        Fires when the server answers and takes changes.
+        Check that the server responds and is writable.
 
-        :raises callfs.errors.MetadataUnavailable: otherwise.
+        :raises callfs.errors.MetadataUnavailable: the server is unreachable or read-only.
         """
         return self._threaded(queries.probe)
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """
-        Apply a command: durable when the Deferred fires.
+        Apply a command. The change is durable when the Deferred fires.
 
-        Cancelled before it has a connection it is withdrawn; later, it goes on to its end.
+        Canceling withdraws the command if it has no connection yet. Otherwise the command runs to completion.
         """
         return _not_open() if self._applying is None else self._applying.submit(command)
 
     @returns_deferred
     async def export(self, consume: Callable[[Sequence[Record]], None]) -> None:
-        """Give out everything, in one view; ``consume`` is called on a thread of the pool."""
+        """Export all records from one snapshot. ``consume`` is called on a pool thread."""
         export = Export(consume)
         await self._threaded(export.run, limited=False)
         if export.refused is not None:
@@ -233,14 +235,14 @@ class PostgresStore(StoreReads):
         return Deferred.fromCoroutine(self._attempts.read(query, *args, limited=limited))
 
     async def _forget(self) -> None:
-        """Forget the ids of commands that can't be asked about any more."""
+        """Delete the IDs of commands that are too old to be looked up."""
         while self._attempts is not None:
             if await self._attempts.read(forget_applied, _FORGET_AT_ONCE) < _FORGET_AT_ONCE:
                 break
 
     def _not_forgotten(self, error: Exception) -> None:
         self._log.warn(
-            "old ids of metadata commands couldn't be forgotten just now: {reason}; it is tried again",
+            "could not prune old metadata command IDs: {reason}; will retry",
             event="commands_not_forgotten",
             reason=error,
         )

@@ -1,9 +1,9 @@
 """
-Takes trees in the PostgreSQL store apart from their leaves up: removed ones, and those of an unfinished import.
+Purges removed trees and unfinished imports from the PostgreSQL store, from the leaves up.
 
-Several nodes may do it at once, and files may still be moved out of a removed tree, or come into it, by commands
-that began before it was removed. So entries are locked first, those that are still where they were seen, and only
-then their blobs are touched. A directory into which something has come isn't empty, and has its turn later.
+Several nodes may purge concurrently. Commands that began before a tree was removed may also still move files into
+or out of it. The entries that are still where they were seen are therefore locked first, and only then are their
+blobs touched. A directory that gained an entry is not empty, and is purged in a later step.
 """
 
 from __future__ import annotations
@@ -21,14 +21,15 @@ from callfs.metadata.postgres.statements import Statement, carry_out
 from callfs.metadata.sql import statements as sql
 from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 _FIRST_ENTRY = """SELECT c.id, c.parent_id, c.is_directory FROM callfs_inodes c
     WHERE c.parent_id = {folder} AND c.name > '' ORDER BY c.parent_id, c.name LIMIT 1"""
 _EMPTY = "NOT EXISTS (SELECT 1 FROM callfs_inodes c WHERE c.parent_id = i.id)"
 _MOST_LEVELS = 16
-# From the first entry of the folder to its first entry, and so on: the last one can be removed, unless that is a
-# long way. With it go those that follow in the same folder and are no directories with something in them.
+# Descend from the directory to its first entry, then to that entry's first entry, and so on. The last entry reached
+# can be removed, unless the descent stopped at the depth limit. Its following siblings are removed with it, except
+# for non-empty directories.
 LEAVES = f"""WITH RECURSIVE way AS (
     SELECT f.*, 0 AS depth FROM ({_FIRST_ENTRY.format(folder="%s")}) f
     UNION ALL SELECT f.*, way.depth + 1 FROM way CROSS JOIN LATERAL ({_FIRST_ENTRY.format(folder="way.id")}) f
@@ -43,7 +44,7 @@ LIFT = """UPDATE callfs_inodes SET parent_id = %s, name = replace(id::text, '-',
 _CLEAR_QUEUES = tuple(map(adapted, (sql.CLEAR_GARBAGE, sql.CLEAR_CONDEMNED)))
 
 Unname = Callable[[list[str]], Iterator[Statement]]
-"""Takes the blobs of some inodes away from them."""
+"""A function that yields the statements to detach the blobs of the given inodes."""
 
 
 def take_apart(connection: Connection, command: TakeApart) -> Purged:
@@ -64,12 +65,12 @@ def clear_import(connection: Connection, command: ClearImport) -> Purged:
 
 def _remove_leaves(connection: Connection, top: str, limit: int, unnamed: Unname) -> int:
     """
-    Remove inodes below a folder, what is in a directory before the directory itself.
+    Remove inodes below the directory ``top``, children before their parents.
 
-    Directories with a long way down to them come to the top before what is in them goes.
+    Deeply nested directories are moved up to ``top`` before their contents are removed.
 
-    :return: how many went; fewer than ``limit`` when nothing is left, and ``limit`` when directories that had to
-        come to the top took all of the step.
+    :return: the number of inodes removed, which is less than ``limit`` if nothing is left. If moving directories
+        used up the whole step, the result is ``limit``.
     """
     count = lifted = 0
     while count < limit:
@@ -87,18 +88,18 @@ def _remove_leaves(connection: Connection, top: str, limit: int, unnamed: Unname
 
 
 def _lift(connection: Connection, entries: Sequence[Sequence[Any]], top: str) -> int:
-    """Bring directories to the top, where their names are their ids; how many are still where they were seen."""
+    """Move directories up to ``top``, named by their IDs. Return how many were still in place to be moved."""
     ids = [row[0] for row in connection.execute(LOCK_ENTRIES, _asked(entries)).fetchall()]
     return connection.execute(LIFT, (top, ids)).rowcount if ids else 0
 
 
 def _asked(entries: Sequence[Sequence[Any]]) -> tuple[list[str], str]:
-    """Entries of one directory, and that directory."""
+    """Return the parameters of ``LOCK_ENTRIES``: the IDs of sibling entries, and the ID of their parent."""
     return [row[0] for row in entries], entries[0][1]
 
 
 def _remove(connection: Connection, leaves: Sequence[Sequence[Any]], unnamed: Unname) -> int:
-    """Remove entries of one directory that are still there; how many were."""
+    """Remove those of the given sibling entries that are still in place, and return their number."""
     ids = [row[0] for row in connection.execute(LOCK_ENTRIES, _asked(leaves)).fetchall()]
     if ids:
         carry_out(connection, [Statement(DROP_CONTENTS, (ids,)), *unnamed(ids), Statement(UNLINK, (ids,))])

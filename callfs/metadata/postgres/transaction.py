@@ -1,19 +1,20 @@
 """
-Applies a command inside a transaction of the PostgreSQL store: gathers facts, decides, and orders statements.
+Applies a command inside a PostgreSQL transaction: gathers facts, decides, and produces the statements.
 
-The transaction is READ COMMITTED. These things make its decision stand:
+The transaction is READ COMMITTED. Four mechanisms keep its decision valid:
 
-- *Changes of names* share an advisory lock from before their first statement; what condemns blobs has it alone, so
-  that none gets a name, and so does what forgets a node, so that it gets nothing. So do the locks of WebDAV's
-  clients: who has one knows that no change is under way that began without it.
-- *Directories that come to another parent, and trees that are removed*, take another lock, one after the other:
-  otherwise two moves could put each directory into the other, and what is taken apart could still be moved away.
-  Everything else happens beside them.
-- *What changes* is written on the condition that it is still as the decision saw it: an inode by its generation,
-  the directories above as :mod:`callfs.metadata.postgres.directories` says.
-- *Existence* is kept by constraints: a name is unique in its directory, and a parent, or a link's file, is there.
+- *Namespace changes* hold an advisory lock in shared mode from before their first statement. Condemning blobs holds
+  it exclusively, so that none of the blobs gains a reference. Forgetting a node does too, so that nothing is placed
+  on the node. WebDAV lock commands also hold it exclusively, so a lock's owner knows that no change that began
+  without the lock is still in flight.
+- *Moving a directory to another parent, or removing a tree,* takes a second, exclusive lock. Otherwise two moves
+  could put two directories inside each other, or a tree that is being purged could still be moved away. All other
+  commands run concurrently with these.
+- *Writes* are guarded by the state that the decision saw: an inode by its generation, and its ancestors as
+  described in :mod:`callfs.metadata.postgres.directories`.
+- *Constraints* enforce existence: a name is unique in its directory, and an inode's parent and a link's file exist.
 
-Whoever was overtaken by another command runs into a condition or a constraint, and decides again.
+On a write conflict, a guard or a constraint fails and the command is decided again.
 """
 
 from __future__ import annotations
@@ -68,25 +69,25 @@ from callfs.metadata.postgres.statements import Statement, carry_out
 from callfs.metadata.postgres.take_apart import clear_import, take_apart
 from callfs.metadata.sql import statements as sql
 
-# ruff: noqa: S608 -- statements are put together from constants and "?" alone
+# ruff: noqa: S608 -- statements are built only from constants and "?"
 
 
-# As an array, not as a join: however wrong the planner's numbers are, it goes through an index.
+# Use an array rather than a join, so that the planner uses an index however wrong its statistics are.
 PURGE_LINKS = adapted(f"DELETE FROM links WHERE token_hash = ANY(ARRAY({sql.OLD_LINKS}))")
 POSTPONE = adapted(sql.POSTPONE)
 HOLD = f"""{lookup.DOWN_BOTH} SELECT 1 FROM callfs_inodes WHERE id = ANY(ARRAY(
     SELECT id FROM way WHERE depth >= (CASE number WHEN 0 THEN %s::integer ELSE %s::integer END) - 1))
     ORDER BY id FOR NO KEY UPDATE"""
 _SHARE_NAMES = (CreateFile, PutFile, CreateDirectory, Remove, Move, Relocate, PostponeReplication, QueueRepair)
-"""The last two because they name a node, which may be about to be forgotten."""
+"""Commands that take the shared lock. The last two refer to a node that may be about to be forgotten."""
 
 
 class Lock(enum.Enum):
     """
-    What a command locks from before its first question; the value is the SQL that does it.
+    The locks that a command takes before its first query. Each value is the SQL that takes them.
 
-    ``NAMES`` shares the lock on all names, ``ALL_NAMES`` has it alone. ``TREES`` has the lock for directories that
-    come to another parent, besides the shared one.
+    ``SHARED`` and ``EXCLUSIVE`` take the namespace lock in that mode. ``TREES`` takes the shared namespace lock and
+    also the lock for moving directories to another parent.
     """
 
     NONE = ""
@@ -96,7 +97,7 @@ class Lock(enum.Enum):
 
 
 class NeedsTreeLock(Exception):
-    """The command turned out to move or remove a tree: it has to begin again with the lock for that."""
+    """The command turned out to move or remove a tree, and must restart with the tree lock."""
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -107,7 +108,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 def lock_of(command: Command[Any]) -> Lock:
-    """The lock that a command begins with."""
+    """Return the lock that a command takes initially."""
     if isinstance(
         command, Condemn | ForgetInstance | MarkDraining | LockPath | RefreshLock | UnlockPath | NoteCopy
     ):
@@ -117,11 +118,11 @@ def lock_of(command: Command[Any]) -> Lock:
 
 def decide(connection: Connection, command: Command[Any], lock: Lock, overtaken: bool) -> Change:
     """
-    Decide a command in the transaction that is open and holds ``lock``.
+    Decide a command in the open transaction, which holds ``lock``.
 
-    :param overtaken: an earlier attempt was.
-    :raises callfs.errors.CallFSError: the command's refusals.
-    :raises NeedsTreeLock: ``lock`` isn't enough.
+    :param after_conflict: whether an earlier attempt hit a write conflict.
+    :raises callfs.errors.CallFSError: the command was rejected.
+    :raises NeedsTreeLock: ``lock`` is not sufficient.
     """
     sweep = _SWEEPS.get(type(command))
     if sweep is not None:
@@ -138,10 +139,10 @@ def decide(connection: Connection, command: Command[Any], lock: Lock, overtaken:
 
 def _hold(connection: Connection, command: Command[Any]) -> None:
     """
-    Keep others from changing what a command moves or removes, and the directories that it leaves and enters.
+    Lock the inodes that a command moves or removes, and their old and new parent directories.
 
-    A directory changes with everything that is created in it. Without this, one in which much is created could be
-    decided upon in vain again and again.
+    Creating an entry modifies its directory. Without these locks, a command on a busy directory could hit write
+    conflicts indefinitely.
     """
     if isinstance(command, Move | Remove):
         source = command.source if isinstance(command, Move) else command.path
@@ -151,29 +152,29 @@ def _hold(connection: Connection, command: Command[Any]) -> None:
 
 
 def _changes_parents(effect: Effect) -> bool:
-    """Whether a directory gets another parent by this."""
+    """Return whether the effect moves a directory to another parent."""
     if isinstance(effect, MoveTree):
         return paths.parent(effect.source) != paths.parent(effect.destination)
     return isinstance(effect, DetachTree)
 
 
 def _new_blobs(command: Command[Any]) -> tuple[str, ...]:
-    """The blobs that are to get a name, when the path that names them is all that is asked about."""
+    """Return the IDs of the blobs that a file write will reference, to be checked along with its single path."""
     return tuple(each.id for each in command.blob.stored()) if isinstance(command, CreateFile | PutFile) else ()
 
 
 def _statements(decision: Decision, seen: Mapping[str, Seen]) -> Iterator[Statement]:
-    """The statements of a decision."""
+    """Yield the statements for a decision."""
     effects = decision.effects
     if any(isinstance(effect, ChangeInode) for effect in effects):
-        # A tree makes way for what gets its name.
+        # Detach a replaced tree first, to free its name.
         replaced = [effect for effect in effects if isinstance(effect, DetachTree)]
         yield from DirectoryChanges(seen, replaced).statements()
         effects = tuple(effect for effect in effects if effect not in replaced)
     for effect in effects:
         if type(effect) in EFFECTS:
             yield from EFFECTS[type(effect)](effect)
-    # Directories come last: commands in one directory hold its row no longer than their COMMIT takes.
+    # Update directories last, so that commands in the same directory hold its row lock only during their COMMIT.
     of_directories = (TouchDirectory, CountForeign, ChangeInode, DetachTree)
     changes = [effect for effect in effects if isinstance(effect, of_directories)]
     yield from DirectoryChanges(seen, changes).statements()

@@ -1,8 +1,8 @@
 """
-Walks the tree of names in the PostgreSQL store.
+Walks the directory tree in the PostgreSQL store.
 
-The server is asked about many folders at once, never about one after the other: most folders are small, and a
-question takes longer than its answer.
+Directories are read in batches rather than one by one, because most are small and the round trip costs more than
+the rows.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from callfs.metadata.sql.rows import inode_from_row
 from callfs.metadata.sql.walk import Entry, owed_beside, walk
 from callfs.model import ROOT_INODE_ID, Inode
 
-# ruff: noqa: S608 -- statements are put together from constants alone
+# ruff: noqa: S608 -- statements are built only from constants
 
 _FOLDERS_AT_ONCE = 64
 _ROWS_AHEAD = 16
@@ -29,8 +29,8 @@ CHILDREN = f"SELECT {COLUMNS} {OF_CHILDREN}"
 FIRST_CHILDREN = f"""SELECT {COLUMNS} FROM unnest(%s::uuid[]) w (id) CROSS JOIN LATERAL (
     SELECT * FROM callfs_inodes c WHERE c.parent_id = w.id AND c.name > '' ORDER BY c.parent_id, c.name LIMIT %s) i
     {BLOB}"""
-# The names of each depth are one element, so that none is compared with folders of another depth. A subquery with a
-# limit is asked for each name by itself. As a join, old statistics can make the planner go through all names.
+# The names for each depth form one array element, so that no name is compared with directories at another depth. A
+# subquery with a limit runs once per name. With a plain join, stale statistics can make the planner scan all names.
 BESIDE = f"""{DOWN_FROM} SELECT {COLUMNS} FROM way
     CROSS JOIN LATERAL unnest(string_to_array((%s::text[])[way.depth + 1], '/')) w (name)
     CROSS JOIN LATERAL (
@@ -42,10 +42,10 @@ def walked(
     connection: Connection, directory: str, after_path: str = "", deepest: int | None = None
 ) -> Iterator[Inode]:
     """
-    Everything below a directory, by path; inside a transaction.
+    Iterate over a directory's descendants in path order. Must be called inside a transaction.
 
-    :param after_path: begin after this path.
-    :param deepest: the depth of the deepest path to be shown.
+    :param after_path: start after this path.
+    :param deepest: the maximum depth of the paths to include.
     """
     names = names_of(directory)
     row = connection.execute(ID_BY_PATH, (names, len(names))).fetchone()
@@ -56,9 +56,9 @@ def walked_from(
     connection: Connection, top: tuple[str, str], after_path: str = "", deepest: int | None = None
 ) -> Iterator[Inode]:
     """
-    The same.
+    Like :func:`walk_path`, for a directory whose ID is known.
 
-    :param top: the path and the id of the directory; with ``paths.CUT`` as its path it may lie anywhere.
+    :param top: the directory's path and ID. If the path is ``paths.CUT``, the directory may be anywhere.
     """
     folders = _Folders(connection, top[1] if top[0] == paths.CUT else ROOT_INODE_ID, after_path)
     for path, entry in walk(folders.children, folders.named, top, after_path, deepest, folders.read_ahead):
@@ -67,9 +67,9 @@ def walked_from(
 
 class _Folders:
     """
-    Answers a walk from what was read ahead, in constant memory.
+    A source of directory entries for a walk, with a read-ahead cache of bounded size.
 
-    :param start_id: the folder where the paths begin.
+    :param start_id: the ID of the directory that paths are relative to.
     """
 
     def __init__(self, connection: Connection, start_id: str, after_path: str) -> None:
@@ -80,7 +80,7 @@ class _Folders:
         self._beside: dict[str, list[Entry]] | None = None
 
     def children(self, folder_id: str, after_name: str, limit: int) -> Sequence[Entry]:
-        """The entries of a folder, by name: those after a name, at most so many."""
+        """Return up to ``limit`` entries of a directory that sort after ``after_name``, in name order."""
         entries = self._ahead.pop(folder_id, None) if after_name == "" else None
         if entries is None:
             return self._read(folder_id, after_name, limit)
@@ -93,7 +93,7 @@ class _Folders:
         return [Entry(row[2], row[0], row[3], row) for row in rows]
 
     def read_ahead(self, folder_ids: Iterator[str]) -> None:
-        """Read the first entries of folders, unless those of the next one are there."""
+        """Prefetch the first entries of several directories, unless the next directory is already cached."""
         first = next(folder_ids)
         if first in self._ahead:
             return
@@ -104,17 +104,19 @@ class _Folders:
             found[row[1]].append(Entry(row[2], row[0], row[3], row))
         for entries in found.values():
             entries.sort(key=lambda entry: entry.name)
-        # What was read before is further away.
+        # Evict older entries first, because the walk reaches them later.
         self._ahead = dict(islice((found | self._ahead).items(), _MOST_KEPT))
 
     def named(self, folder_id: str, names: Sequence[str]) -> Sequence[Entry]:
-        """Those entries of a folder above the walk's beginning that have one of some names."""
+        """Return the entries with the given names from a directory that is an ancestor of the resume position."""
         if self._beside is None:
             self._beside = self._read_beside()
         return [entry for entry in self._beside[folder_id] if entry.name in names]
 
     def _read_beside(self) -> dict[str, list[Entry]]:
-        """What the walk will ask for by name in all folders above its beginning, by folder."""
+        """
+        Return, by directory, the entries that the walk will look up by name in ancestors of its resume position.
+        """
         way = names_of(self._after_path)
         wanted = ["/".join((*owed_beside(name), name)) for name in way]
         found: dict[str, list[Entry]] = defaultdict(list)
@@ -126,6 +128,6 @@ class _Folders:
 def page(
     connection: Connection, directory: str, after_path: str, max_depth: int | None, limit: int
 ) -> Sequence[Inode]:
-    """A page of everything below a directory; inside a transaction."""
+    """Return a page of a directory's descendants. Must be called inside a transaction."""
     deepest = None if max_depth is None else paths.depth(directory) + 1 + max_depth
     return list(islice(walked(connection, directory, after_path, deepest), limit))

@@ -1,5 +1,5 @@
--- Names, blobs, links and queues. Text compares bytewise (COLLATE "C"), whatever the database's own collation, so
--- that ranges of paths are ranges of an index. Instants are microseconds since 1970.
+-- Inodes, blobs, links and queues. Text is compared bytewise (COLLATE "C") regardless of the database's collation, so
+-- that a range of paths is an index range. Timestamps are microseconds since 1970.
 
 CREATE TABLE store (
     id text COLLATE "C" PRIMARY KEY
@@ -24,8 +24,9 @@ CREATE TABLE inodes (
     CONSTRAINT inodes_name UNIQUE (parent_id, name)
 );
 
--- role 0 is the first copy, 1 and up are the replicas; a blob id names one copy in one place. There is no reference to
--- inodes: rows come and go under the lock on their inode's row, and the check would only make large removals slower.
+-- Role 0 is the primary copy, and roles 1 and up are replicas. A blob ID identifies one copy in one location. There is no
+-- foreign key to inodes: rows are inserted and deleted under their inode's row lock, and the check would only slow down
+-- large removals.
 CREATE TABLE blobs (
     inode_id    text COLLATE "C" NOT NULL,
     role        integer NOT NULL,
@@ -50,7 +51,7 @@ CREATE INDEX links_by_inode ON links (inode_id);
 CREATE INDEX links_by_expiry ON links (expires_at);
 CREATE INDEX links_by_use ON links (used_at) WHERE used_at IS NOT NULL;
 
--- An identity is never given twice: an id that was dropped never comes to other bytes.
+-- Identity values are never reused, so the ID of a dropped entry can never refer to another blob.
 CREATE TABLE garbage (
     id            bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     blob_id       text COLLATE "C" NOT NULL CONSTRAINT garbage_blob UNIQUE,
@@ -74,8 +75,8 @@ CREATE TABLE instances (
     last_seen_at bigint NOT NULL
 );
 
--- One row for each transaction of a command, written by it, so that a COMMIT whose answer was lost can be looked up.
--- A row without result was put there by whoever looked: the transaction with this id didn't commit, and can't any more.
+-- Each command's transaction writes one row, so that the outcome of a COMMIT whose response was lost can be looked up.
+-- A row without a result was inserted by such a lookup: the transaction with this ID did not commit and no longer can.
 CREATE TABLE applied_commands (
     id     bytea CONSTRAINT applied_commands_id PRIMARY KEY,
     at     timestamptz NOT NULL DEFAULT now(),

@@ -1,3 +1,3 @@
--- The import that was begun into this store and not finished.
+-- The ID of the unfinished import into this store, if any.
 
 ALTER TABLE store ADD COLUMN import_id text;

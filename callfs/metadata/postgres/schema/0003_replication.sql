@@ -1,6 +1,6 @@
--- The replication queue: first copies of files of which one more copy is to be made, at kind and instance_id, by the node
--- made_by. An entry goes in the transaction that ends its reason; as with blobs there is no reference to inodes. And what
--- is on a node's own disk, to be found by it.
+-- The replication queue: primary copies that need a replica. kind and instance_id give the replica's location, and made_by
+-- is the node that creates it. An entry is deleted in the transaction that makes it unnecessary. As with blobs, there is no
+-- foreign key to inodes. This migration also adds an index for finding the blobs on a node's local disk.
 
 CREATE TABLE replications (
     blob_id     text COLLATE "C" CONSTRAINT replications_blob PRIMARY KEY,

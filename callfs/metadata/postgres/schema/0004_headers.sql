@@ -1,3 +1,3 @@
--- Further headers that are kept with a file, as a JSON object.
+-- Additional headers stored with a file, as a JSON object.
 
 ALTER TABLE inodes ADD COLUMN headers text;

@@ -1,8 +1,8 @@
--- A name is (parent, name): no path is stored, so a tree is moved by changing one row. Two inodes are their own parents: the
--- root, and the folder of removed trees, to which no path leads. Ids have 16 bytes.
+-- An inode is addressed by (parent, name). No path is stored, so moving a tree changes one row. Two inodes are their own
+-- parents: the root, and the directory of removed trees, which no path reaches. IDs are 16 bytes.
 --
--- All tables get other names. A daemon of an older version that still runs gets an error to every question then, and
--- never an answer from tables whose meaning has changed.
+-- All tables are renamed. A daemon of an older version that is still running then gets an error for every query, instead of
+-- results from tables whose meaning has changed.
 
 SET LOCAL enable_seqscan = on;
 SET LOCAL enable_bitmapscan = on;
@@ -18,7 +18,7 @@ ALTER TABLE condemned RENAME TO callfs_condemned;
 ALTER TABLE instances RENAME TO callfs_instances;
 ALTER TABLE applied_commands RENAME TO callfs_applied_commands;
 
--- Says how far the upgrade is, once for many rows.
+-- Reports the progress of the upgrade. Called once per batch of rows.
 CREATE FUNCTION callfs_progress(done bigint, total bigint, what text) RETURNS boolean LANGUAGE plpgsql VOLATILE AS
 $$ BEGIN
     RAISE NOTICE 'callfs_progress % % %', done, total, what;
@@ -33,14 +33,14 @@ CREATE TABLE callfs_inodes (
     created_at   bigint  NOT NULL,
     generation   bigint  NOT NULL,
     mode         integer NOT NULL,
-    -- Of a directory: how many entries right in it belong to another user than itself, or have such entries themselves.
+    -- Directories only: the number of direct children that have a different owner or contain such entries themselves.
     others       integer NOT NULL DEFAULT 0,
     is_directory boolean NOT NULL,
     name         text COLLATE "C" NOT NULL,
     owner        text    NOT NULL,
     content_id   uuid,
     content_type text,
-    -- Further headers that are kept with the file, as a JSON object.
+    -- Additional headers stored with the file, as a JSON object.
     headers      text,
     CHECK (is_directory = (content_id IS NULL))
 );
@@ -53,15 +53,14 @@ WHERE number % 50000 <> 0 OR callfs_progress(number, (SELECT count(*) FROM inode
 INSERT INTO callfs_inodes (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory, name, owner)
 VALUES ('ffffffff-ffff-ffff-ffff-ffffffffffff', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 0, 0, 0, 1, 493, true, '', 'root');
 ALTER TABLE callfs_inodes ADD CONSTRAINT callfs_inodes_id PRIMARY KEY (id);
--- The condition always holds. It keeps a move of a folder from waiting for what is being created in it, and the other way round:
--- a foreign key could refer to an index without one, so its columns would count as part of what such rows refer to. It is about
--- parent_id, so that every search by parent implies it, the foreign key's own included.
+-- The predicate is always true. It keeps a directory move and the creation of entries in that directory from blocking each
+-- other: a foreign key could reference a non-partial unique index, so row locks would treat its columns as key columns. The
+-- predicate is on parent_id so that every search by parent implies it, including the foreign key's own check.
 CREATE UNIQUE INDEX callfs_inodes_name ON callfs_inodes (parent_id, name) WHERE parent_id IS NOT NULL;
 ALTER TABLE callfs_inodes ADD CONSTRAINT callfs_inodes_parent FOREIGN KEY (parent_id) REFERENCES callfs_inodes (id);
 ANALYZE callfs_inodes;
 
--- A directory has something foreign below it exactly when, somewhere below it, an entry belongs to another user than its
--- directory does.
+-- A directory has foreign content if and only if some entry below it has a different owner than that entry's parent.
 WITH RECURSIVE marked (id) AS (
     SELECT c.parent_id FROM callfs_inodes c JOIN callfs_inodes p ON p.id = c.parent_id WHERE c.owner <> p.owner
     UNION SELECT i.parent_id FROM marked JOIN callfs_inodes i ON i.id = marked.id
@@ -72,8 +71,8 @@ WITH RECURSIVE marked (id) AS (
 )
 UPDATE callfs_inodes d SET others = counted.others FROM counted WHERE d.id = counted.id;
 
--- role 0 is the first copy, 1 and up are the replicas, below 0 the shards; a blob id names one copy in one place. There is no
--- reference to inodes: rows come and go under the lock on their inode's row.
+-- Role 0 is the primary copy, roles 1 and up are replicas, and negative roles are shards. A blob ID identifies one copy in one
+-- location. There is no foreign key to inodes: rows are inserted and deleted under their inode's row lock.
 CREATE TABLE callfs_blobs (
     inode_id    uuid    NOT NULL,
     size        bigint  NOT NULL,
@@ -82,7 +81,7 @@ CREATE TABLE callfs_blobs (
     kind        text    NOT NULL,
     instance_id text COLLATE "C",
     sha256      bytea   NOT NULL,
-    -- Of content in shards: how it is cut, as a JSON object.
+    -- Erasure-coded content only: the shard layout, as a JSON object.
     layout      text,
     CHECK ((kind = 'localfs') = (instance_id IS NOT NULL))
 );
@@ -94,8 +93,8 @@ ALTER TABLE callfs_blobs ADD CONSTRAINT callfs_blobs_role PRIMARY KEY (inode_id,
 ALTER TABLE callfs_blobs ADD CONSTRAINT callfs_blobs_id UNIQUE (blob_id);
 CREATE INDEX callfs_blobs_by_instance ON callfs_blobs (instance_id, blob_id) WHERE instance_id IS NOT NULL;
 
--- The bytes of small files, in a table that listings never read. They are often compressed already, and are replaced as
--- often as files are.
+-- Inline content of small files, in a table that listings never read. The content is often already compressed, and is
+-- replaced whenever a file is overwritten.
 CREATE TABLE callfs_contents (
     blob_id text COLLATE "C" CONSTRAINT callfs_contents_id PRIMARY KEY,
     data    bytea NOT NULL
@@ -118,8 +117,9 @@ CREATE INDEX callfs_links_by_inode ON callfs_links (inode_id);
 CREATE INDEX callfs_links_by_expiry ON callfs_links (expires_at);
 CREATE INDEX callfs_links_by_use ON callfs_links (used_at) WHERE used_at IS NOT NULL;
 
--- The replication queue: first copies of files of which one more copy is to be made, at kind and instance_id, by the node
--- made_by. An entry goes in the transaction that ends its reason; as with blobs there is no reference to inodes.
+-- The replication queue: primary copies that need a replica. kind and instance_id give the replica's location, and made_by
+-- is the node that creates it. An entry is deleted in the transaction that makes it unnecessary. As with blobs, there is no
+-- foreign key to inodes.
 CREATE TABLE callfs_replications (
     inode_id    uuid    NOT NULL,
     queued_at   bigint  NOT NULL,
