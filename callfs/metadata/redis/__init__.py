@@ -1,13 +1,13 @@
 """
-Keeps metadata in a Redis server (``metadata_store.type: redis``).
+The Redis metadata store (``metadata_store.type: redis``).
 
-- ``store``: the store
-- ``open``: finds or makes the store in the server
-- ``upgrade``: converts a store of an older format
-- ``server_settings``: checks that the server keeps what it acknowledged
-- ``apply``: applies a command, with a decision made in Python
-- ``facts``, ``effects``: what a decision asks, and what it orders, as words for the scripts
-- ``queries``, ``export``: what is read
-- ``records``: keys and records, and the values that they stand for
+- ``store``: the store class
+- ``open``: finds or creates the store on the server
+- ``upgrade``: converts a store from an older format
+- ``server_settings``: checks that the server does not lose acknowledged writes
+- ``apply``: applies a command, which is decided in Python
+- ``facts``, ``effects``: encode a decision's inputs and effects as script arguments
+- ``queries``, ``export``: reads
+- ``records``: encodes and decodes keys and records
 - ``lua/``: the scripts
 """

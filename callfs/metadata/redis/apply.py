@@ -1,33 +1,34 @@
 """
-Applies commands to the Redis store.
+Applies commands to the Redis store with optimistic concurrency control.
 
-Redis has no transactions in which one could ask and then decide; it has scripts that run alone. The decision
-could be made in Lua, beside the one in Python that all other stores share: two texts of the same law, and a
-difference between them is a file that one store refuses to lose and the other doesn't. So it is made in Python,
-optimistically:
+Redis has no interactive transactions, only scripts that run atomically. Deciding commands in Lua would duplicate
+the Python logic that all other stores share, and any difference between the two could lose a file in one store but
+not in another. Commands are therefore decided in Python:
 
-1. One script answers what the decision asks, all in one view, each answer with a fingerprint of what may be
-   made of it, and says the server's time.
-2. The shared, pure decision refuses (that refusal was true at the moment of the view, and nothing more
-   happens), or orders effects.
-3. One script puts the same questions again. If any fingerprint differs it writes nothing and says so, and the
-   command starts over. Otherwise it carries out all effects, which can't fail any more, and stores its reply
-   under the command's id. Redis runs a script alone and logs its writes as one transaction, so nobody, and no
-   crash, sees half.
+1. One script reads the facts that the decision needs from a single consistent view. It returns each fact with a
+   fingerprint of the parts that a decision may depend on, and also returns the server's time.
+2. The shared, pure decision function either returns effects or rejects the command. A rejection was correct at the
+   time of the view, so it is final.
+3. A second script reads the same facts again. If any fingerprint differs, it writes nothing and reports a conflict,
+   and the command starts over. Otherwise it applies all effects, which can no longer fail, and stores its reply
+   under the command's ID. Redis runs a script in isolation and logs its writes as one transaction, so neither other
+   clients nor a crash can expose a partial update.
 
-Because the decision is a function of the answers alone, the third step does exactly what the decision would have
-been at its moment. The fingerprints contain only what a decision can rest on: of a directory above the target its
-identity and rights, not its instants, so writers of different files in one directory don't disturb each other.
-Whoever has started over too often asks for a *turn*: for a moment nobody else's effects are carried out, so
-nobody starves.
+The decision is a function of the facts only, so step 3 does exactly what a decision made at that moment would do. A
+fingerprint covers only what a decision can depend on. For an ancestor directory that is its identity and
+permissions but not its timestamps, so writers of different files in one directory do not conflict. To prevent
+starvation, a command that has conflicted too often requests an *exclusive turn*: a short period during which no
+other command's effects are applied.
 
-**Outcome**. A reply that is lost is looked up under the id; when there is none the id is withdrawn in the same
-step, so that a request that is still on its way changes nothing. Each request also carries the last instant, on
-the server's own clock, at which it may happen: what lies in the socket of a paused server for longer is refused
-there. ``OutcomeUnknown`` is only said when the server can't be asked any more within the time limit, and even
-then the command has happened by that instant or never will. Ids whose replies arrived are forgotten with a later
-command, all others after an hour. Who asks that late, because the process stood still (SIGSTOP, a suspended
-machine, whose own clock may have stood still with it), learns that it was forgotten, by the server's clock.
+**Outcome**. If a reply is lost, it is looked up by command ID. If there is no stored reply, the same step revokes
+the ID, so a request that is still in flight changes nothing. Each request also carries a deadline on the server's
+clock, so the server rejects a request that waited too long in its socket while it was paused. ``OutcomeUnknown`` is
+raised only if the outcome cannot be looked up in time. Even then, the command has either been applied by that
+deadline or never will be.
+
+A later command deletes the IDs whose replies have arrived, and all other IDs expire after an hour. A process that
+was paused for that long (SIGSTOP, a suspended machine) is told that the outcome has expired. The server's clock
+decides this, because the process's own clock may have been paused too.
 """
 
 from __future__ import annotations
@@ -57,16 +58,16 @@ _PATIENT_ATTEMPTS = 3
 _TURN_MILLISECONDS = 1000
 _BETWEEN_TURNS_SECONDS = 0.005
 _REMEMBERED_MICROSECONDS = 1_800_000_000
-"""Half as long as the server remembers what it replied."""
+"""The maximum age of a command whose missing reply is trusted: half the time that the server retains replies."""
 _MOST_ACKNOWLEDGED = 500
 
 
 class _View:
     """
-    The answers to some questions, all as of one moment.
+    The results of a set of fact queries, all from one consistent view.
 
-    :ivar server_time: microseconds on the server's clock.
-    :ivar seen_at: seconds on this process's clock, not before the moment.
+    :ivar server_time: the time of the view, in microseconds on the server's clock.
+    :ivar seen_at: the time in seconds on this process's clock, no earlier than the view was taken.
     """
 
     def __init__(self, questions: tuple[Question, ...], reply: list[bytes], seen_at: float) -> None:
@@ -76,17 +77,17 @@ class _View:
         self.answers: Mapping[Question, bytes] = dict(zip(questions, reply[2::2], strict=True))
 
     def server_deadline(self, deadline: float) -> int:
-        """``deadline`` on the server's clock, or a little earlier."""
+        """Convert ``deadline`` to the server's clock. The result may be slightly early, but never late."""
         return self.server_time + int((deadline - self.seen_at) * 1_000_000)
 
 
 class CommandExecutor:
     """
-    Applies commands.
+    The executor of metadata commands.
 
-    :param key: the beginning of all keys.
-    :param token_bytes: makes the commands' ids.
-    :param meaning: what a fault means to the caller when nothing was changed; tells the operator.
+    :param key: the prefix of all keys.
+    :param token_bytes: generates command IDs.
+    :param report_fault: reports a fault that changed nothing to the operator, and returns the error for the caller.
     """
 
     _log = Logger()
@@ -103,9 +104,9 @@ class CommandExecutor:
         """
         Apply a command.
 
-        :param deadline: on the pool's clock.
-        :return: what the command says it returns; the change is stored then.
-        :raises callfs.errors.CallFSError: the command's refusals, or the store's own.
+        :param deadline: the deadline on the pool's clock.
+        :return: the command's result, once the change is stored.
+        :raises callfs.errors.CallFSError: the command was rejected, or the store failed.
         """
         attempts, token = 0, ""
         while True:
@@ -117,11 +118,12 @@ class CommandExecutor:
             if attempts > _PATIENT_ATTEMPTS:
                 await self._pool.pause(_BETWEEN_TURNS_SECONDS)
             elif attempts == _PATIENT_ATTEMPTS:
-                # The same from now on: a turn that came to nothing goes on, and doesn't stand in its own way.
+                # Reuse this token from now on, so that a failed attempt keeps its turn instead of being blocked by
+                # it.
                 token = self._token_bytes(16).hex()
 
     async def _attempt(self, command: Command[Any], token: str, deadline: float) -> tuple[Any] | None:
-        """Decide and carry out once; ``None`` when something came in between."""
+        """Decide and apply the command once. Return the result in a 1-tuple, or ``None`` after a conflict."""
         sweep = sweep_words(command)
         if sweep is not None:
             view = await self._view((), token, deadline)
@@ -141,7 +143,7 @@ class CommandExecutor:
     async def _decide(
         self, command: Command[Any], token: str, deadline: float
     ) -> tuple[Decision, tuple[Question, ...], _View] | None:
-        """Ask until the decision knows enough, always all in one view."""
+        """Fetch facts until the decision has all that it needs. Each round fetches all of them in one view."""
         questions = first_questions(command)
         while True:
             view = await self._view(questions, token, deadline)
@@ -170,7 +172,7 @@ class CommandExecutor:
         return None if parts == [b"wait"] else _View(questions, parts, self._pool.clock.seconds())
 
     async def _end_turn(self, token: str, deadline: float) -> None:
-        """End a turn in which nothing is changed, so that others needn't wait until it runs out."""
+        """End an exclusive turn that changes nothing, so that other commands need not wait for it to expire."""
         if token:
             with suppress(RedisFault):
                 await self._pool.run_again(END_TURN, self._keys, self._store_id, token, deadline=deadline)
@@ -179,9 +181,9 @@ class CommandExecutor:
         self, view: _View, used: tuple[Question, ...], effects: tuple[Words, ...], token: str, deadline: float
     ) -> list[bytes] | None:
         """
-        Carry the effects out if all answers that the decision used still hold.
+        Apply the effects if all facts that the decision used are unchanged.
 
-        :return: what the effects replied; ``None`` when nothing happened and it is to be decided anew.
+        :return: the effects' replies, or ``None`` if nothing was written and the command must be decided again.
         """
         command_id, server_deadline = self._token_bytes(16).hex(), view.server_deadline(deadline)
         guards = [word for question in used for word in (*question, view.marks[question])]
@@ -204,24 +206,26 @@ class CommandExecutor:
 
     async def _look_up(self, command_id: str, remembered_until: int, deadline: float) -> bytes:
         """
-        Find out what became of a command whose reply was lost. If it didn't happen, it never will.
+        Look up the outcome of a command whose reply was lost. If it has not been applied, it never will be.
 
-        :param remembered_until: an instant of the server's clock.
+        :param reliable_until: the time on the server's clock after which a missing reply may have expired.
         """
         try:
             reply: bytes = await self._pool.run_again(
                 OUTCOME, self._keys, self._store_id, command_id, remembered_until, deadline=deadline
             )
         except RedisFault as fault:
-            raise self._unknown("didn't say") from fault
+            raise self._unknown("did not report") from fault
         if decode_reply(reply) == [b"forgotten"]:
-            raise self._unknown("was asked too late to know")
+            raise self._unknown("no longer has a record of")
         return reply
 
     def _unknown(self, why: str) -> OutcomeUnknown:
-        self._log.error("the outcome of a metadata command isn't known", event="metadata_outcome_unknown")
-        return OutcomeUnknown(f"the Redis server {why} whether this change was made: look before repeating it")
+        self._log.error("the outcome of a metadata command is unknown", event="metadata_outcome_unknown")
+        return OutcomeUnknown(f"the Redis server {why} whether this change was applied; check before retrying")
 
     def _check_time(self, deadline: float) -> None:
         if self._pool.clock.seconds() >= deadline:
-            raise MetadataUnavailable("the metadata store didn't get to this change in time; nothing was changed")
+            raise MetadataUnavailable(
+                "the metadata store timed out before applying this change; nothing was changed"
+            )

@@ -1,4 +1,4 @@
-"""Encodes what a decision orders for ``effects.lua``, and the commands that only tend queues."""
+"""Encodes a decision's effects, and maintenance commands, as arguments for ``effects.lua``."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ Words = tuple[str | bytes | int, ...]
 
 
 def encode_effects(effects: Sequence[Effect]) -> tuple[Words, ...]:
-    """Encode effects, each as its name and arguments; a tree moves with the inode at its top, and needs none."""
+    """Encode each effect as its name and arguments. ``MoveTree`` is skipped: a tree moves with its top inode."""
     return tuple(words for effect in effects if not isinstance(effect, MoveTree) for words in _encoded(effect))
 
 
@@ -179,7 +179,7 @@ _WORDS: Mapping[type[Effect], Callable[[Any], Words]] = MappingProxyType(
 
 
 def sweep_words(command: Command[Any]) -> Words | None:
-    """Encode a command that only tends a queue as one effect; ``None`` for all others."""
+    """Encode a command that only maintains a queue as a single effect. Return ``None`` for other commands."""
     match command:
         case TakeApart():
             return "take_apart", command.at, command.garbage_not_before_at, command.limit
@@ -200,7 +200,7 @@ def sweep_words(command: Command[Any]) -> Words | None:
 
 
 def sweep_result(command: Command[Any], results: Sequence[bytes]) -> Purged | Condemned:
-    """Make the result of such a command from what its effect replied."""
+    """Build the result of a maintenance command from its effect's reply."""
     if isinstance(command, Condemn):
         return Condemned(tuple(blob_id.decode() for blob_id in decode_reply(results[0])))
     return Purged(int(results[0]))

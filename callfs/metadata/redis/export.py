@@ -1,4 +1,4 @@
-"""Reads everything in a Redis store, page by page; fails when anything is changed between the pages."""
+"""Exports a Redis store page by page. The export fails if the store changes between pages."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ from callfs.metadata.redis.records import (
 )
 
 Ask = Callable[..., Awaitable[bytes]]
-"""Asks ``export.lua`` for something, from where on, how much at most, and what else it wants to know."""
+"""A call to ``export.lua`` with the record type, start position, page size and any further arguments."""
 
 _PAGE = 500
 
 
 async def export(ask: Ask, consume: Callable[[Sequence[Record]], None]) -> None:
     """
-    Give out everything.
+    Pass all records to ``consume``.
 
-    :raises callfs.errors.MetadataUnavailable: something was changed before the last page was read.
+    :raises callfs.errors.MetadataUnavailable: the store changed before the last page was read.
     """
     changes_before: bytes | None = None
 
@@ -46,8 +46,8 @@ async def export(ask: Ask, consume: Callable[[Sequence[Record]], None]) -> None:
         changes, *rest = decode_reply(await ask(*words))
         if changes != (changes_before or changes):
             raise MetadataUnavailable(
-                "the metadata were changed during the export, and Redis keeps no view of what was: "
-                "stop all daemons that use this store, then begin again"
+                "the metadata changed during the export, and Redis cannot read from a snapshot: stop all daemons "
+                "that use this store, then restart the export"
             )
         changes_before = changes
         return rest

@@ -1,4 +1,4 @@
-"""Answers what a decision asks, from one script's reply."""
+"""Supplies the facts for a decision from the reply of a single script."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Question = tuple[str | bytes, ...]
 
 
 class MissingFact(Exception):
-    """The decision asks a question that wasn't put to the server. It is begun again with that one, too."""
+    """The decision needs a fact that was not fetched. It is restarted with that query added."""
 
     def __init__(self, question: Question) -> None:
         super().__init__(question)
@@ -44,15 +44,15 @@ class MissingFact(Exception):
 
 class PrefetchedFacts:
     """
-    Answers a decision's questions from a reply that is there already.
+    The facts for one decision, read from a reply that has already arrived.
 
-    :param answers: to each question, as ``questions.lua`` gives them.
-    :ivar used: the questions that the decision rests on, each once, in the order they came up.
+    :param results: the result of each query, as ``questions.lua`` returns it.
+    :ivar used: the distinct queries that the decision depends on, in order of first use.
     """
 
     rules = 2
     enforces_mode = True
-    # The scripts count: a decision that did would have to be made anew after each write into the same directory.
+    # The scripts maintain the counts. A decision that did so would conflict with every write to the same directory.
     counts_foreign = False
 
     def __init__(self, answers: Mapping[Question, bytes]) -> None:
@@ -67,13 +67,13 @@ class PrefetchedFacts:
         return self._answers[question]
 
     def inode(self, inode_id: str) -> Inode | None:
-        """The inode with this id."""
+        """Return the inode with this ID."""
         stored_id = packed_id(inode_id)
         parts = decode_reply(self._answer("inode", stored_id))
         return inode_from(stored_id, parts[0].decode(), parts[1]) if parts else None
 
     def chain(self, path: str) -> Sequence[Inode]:
-        """What exists of ``path`` and its ancestors."""
+        """Return the inodes that exist for ``path`` and its ancestors."""
         parts = decode_reply(self._answer("chain", path))
         chain = chain_from(path, parts)
         if len(parts) > 2 * len(chain):
@@ -82,60 +82,60 @@ class PrefetchedFacts:
         return chain
 
     def has_children(self, directory_id: str) -> bool:
-        """Whether anything is in the directory, one that a chain ended with."""
+        """Return whether the directory has any entries. It must be the last inode of a fetched chain."""
         return self._directories[directory_id][0]
 
     def foreign_entries(self, directory_id: str) -> int:
-        """1 if any entry of the directory, one that a chain ended with, is foreign to it; 0 otherwise."""
+        """Return 1 if the directory has foreign entries, else 0. It must be the last inode of a fetched chain."""
         return self._directories[directory_id][1]
 
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
-        """Never asked where the store counts."""
+        """Never called, because this store maintains the counts itself."""
         raise NotImplementedError
 
     def tree(self, directory: str, user: str) -> TreeFacts:
-        """Never asked by these rules."""
+        """Never called under this version of the rules."""
         raise NotImplementedError
 
     def longest_path_bytes(self, directory: str) -> int:
-        """Never asked by these rules."""
+        """Never called under this version of the rules."""
         raise NotImplementedError
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
-        """Whether one of the blobs is condemned."""
+        """Return whether any of the blobs is condemned."""
         return self._answer(*condemned_question(blob_ids)) == b"1"
 
     def replication(self, blob_id: str) -> Replication | None:
-        """What the replication queue has for this blob."""
+        """Return the blob's entry in the replication queue."""
         record = self._answer("replication", blob_id)
         return replication_from(blob_id.encode(), record) if record else None
 
     def link(self, token_hash: bytes) -> Link | None:
-        """The link with this hash."""
+        """Return the link with this token hash."""
         record = self._answer("link", token_hash)
         return link_from(token_hash, record) if record else None
 
     def instance(self, instance_id: str) -> Instance | None:
-        """The node with this id."""
+        """Return the node with this ID."""
         record = self._answer("instance", instance_id)
         return instance_from(instance_id, record) if record else None
 
     def holdings(self, instance_id: str) -> InstanceUsage:
-        """What there is on the node, or waits for it."""
+        """Return what is stored on or queued for the node."""
         copies, waiting, garbage = map(int, self._answer(*holdings_question(instance_id)).split())
         return InstanceUsage(copies > 0, waiting > 0, garbage)
 
     def unfinished_import(self) -> str | None:
-        """The import that was begun and not finished."""
+        """Return the ID of the unfinished import, if any."""
         return self._answer("import").decode() or None
 
     def is_empty(self) -> bool:
-        """Whether nothing but the root is there."""
+        """Return whether the store contains only the root."""
         return self._answer("empty") == b"1"
 
 
 def first_questions(command: Command[object]) -> tuple[Question, ...]:
-    """The questions that a decision about this command always asks, so that mostly one script is enough."""
+    """Return the queries that this command's decision always needs, so that one round trip usually suffices."""
     match command:
         case CreateFile() | PutFile():
             return ("chain", command.path), condemned_question([each.id for each in command.blob.stored()])
@@ -162,17 +162,17 @@ def first_questions(command: Command[object]) -> tuple[Question, ...]:
 
 
 def condemned_question(blob_ids: Sequence[str]) -> Question:
-    """Whether one of the blobs is condemned."""
+    """Return the query for whether any of the blobs is condemned."""
     return ("condemned", str(len(blob_ids)), *blob_ids)
 
 
 def holdings_question(instance_id: str) -> Question:
-    """What there is on a node, or waits for it."""
+    """Return the query for what is stored on or queued for a node."""
     return "holdings", instance_id, place_text(LocalPlacement(instance_id))
 
 
 def chain_from(path: str, parts: Sequence[bytes]) -> Sequence[Inode]:
-    """The inodes in the answer to the question ``chain``: ids and records in turn, and what a directory has."""
+    """Decode the result of a ``chain`` query: alternating IDs and records, then an optional directory summary."""
     every = (*paths.ancestors(path), path)
     return [
         inode_from(inode_id, at, record)

@@ -1,4 +1,4 @@
-"""Opens a Redis store: finds it, makes it, or has it upgraded."""
+"""Opens a Redis store, creating or upgrading it if necessary."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ async def open_store(
     read_only: bool = False,
 ) -> tuple[str, bool]:
     """
-    Find the store or make it.
+    Find or create the store.
 
-    :param importing: whether it may have an unfinished import.
-    :param expected_id: the identity that it has to have, if it isn't to be a new one.
-    :param read_only: it is neither made nor upgraded.
-    :return: its identity, and whether nothing but the root is in it.
-    :raises StoreUnusable: as it says.
-    :raises callfs.errors.MetadataUnavailable: the server can't be asked.
+    :param importing: whether to accept a store with an unfinished import.
+    :param expected_id: the ID that the store must have, or ``None`` to accept any store or create one.
+    :param read_only: if true, do not create or upgrade the store.
+    :return: the store's ID, and whether it contains only the root.
+    :raises StoreUnusable: the store cannot be used. The message gives the reason.
+    :raises callfs.errors.MetadataUnavailable: the server is unavailable.
     """
     deadline = pool.deadline()
     new_id = "" if read_only or expected_id is not None else new_store_id(token_bytes)
@@ -56,39 +56,40 @@ async def open_store(
     except Refused as refusal:
         raise _unusable(refusal) from refusal
     except RedisFault as fault:
-        raise MetadataUnavailable("the Redis server of the metadata store doesn't answer") from fault
+        raise MetadataUnavailable("the Redis server of the metadata store is not responding") from fault
     return store_id.decode(), is_empty == b"1"
 
 
 def _check_format(form: bytes, needs_upgrade: bool) -> None:
     if not form.isdigit() or int(form) > FORMAT:
         raise StoreUnusable(
-            f"the metadata in Redis have format {form.decode()!r}, this version knows {FORMAT} at most: "
-            "use the version of CallFS that wrote them"
+            f"the metadata in Redis has format {form.decode()!r}, but this version supports up to {FORMAT}: use "
+            "the version of CallFS that wrote it"
         )
     if needs_upgrade:
         raise StoreUnusable(
-            "the metadata in Redis have an older format, or are just being upgraded: start the daemon once to "
-            "upgrade them"
+            "the metadata in Redis has an older format or is being upgraded: start the daemon once to upgrade it"
         )
 
 
 def _unusable(refusal: Refused) -> Exception:
-    """The error for a refusal while the store is being opened."""
+    """Return the exception for an error reply that was received while opening the store."""
     if refusal.code in _CREDENTIALS or "AUTH" in refusal.text or "invalid password" in refusal.text:
         return StoreUnusable(
-            "the Redis server refuses the credentials: check metadata_store.redis_username and redis_password, and "
-            f"that the user may use all keys with the prefix and run scripts ({refusal.code})"
+            "the Redis server rejected the credentials: check metadata_store.redis_username and redis_password, "
+            f"and that the user may run scripts and access all keys with the prefix ({refusal.code})"
         )
     if refusal.code == "DAMAGED":
-        return StoreUnusable("the metadata in Redis are damaged: the store's identity is missing; restore a backup")
+        return StoreUnusable("the metadata in Redis is damaged: the store's identity is missing; restore a backup")
     if "DB index" in refusal.text:
-        return StoreUnusable("the Redis server has no database of this number: check metadata_store.redis_db")
+        return StoreUnusable("the Redis server has no database with this number: check metadata_store.redis_db")
     if refusal.code == "OOM":
         return MetadataUnavailable(
-            "the memory of the Redis server is full, and an upgrade takes twice that of the names for a while: "
-            "raise its limit, redis-cli CONFIG SET maxmemory"
+            "the memory of the Redis server is full, and an upgrade temporarily needs twice the size of the "
+            "metadata: raise the limit with redis-cli CONFIG SET maxmemory"
         )
     if refusal.is_known:
-        return MetadataUnavailable(f"the Redis server of the metadata store refuses for now ({refusal.code})")
+        return MetadataUnavailable(
+            f"the Redis server of the metadata store is temporarily rejecting requests ({refusal.code})"
+        )
     return StoreUnusable(f"the Redis server can't be used for metadata: {refusal.text}")

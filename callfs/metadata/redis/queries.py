@@ -1,4 +1,4 @@
-"""Reads from the Redis store. Each query is one script, which sees one state and changes nothing."""
+"""Read queries of the Redis store. Each script call sees one consistent state and changes nothing."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ _MOST_NAMED_AT_ONCE = 1000
 
 class RedisQueries:
     """
-    Runs the queries of one store.
+    The read queries of one store.
 
-    :param key: the beginning of all keys.
-    :param meaning: what a fault means to the caller; tells the operator.
+    :param key: the prefix of all keys.
+    :param report_fault: reports a fault to the operator, and returns the error for the caller.
     """
 
     def __init__(
@@ -65,61 +65,61 @@ class RedisQueries:
         return reply
 
     async def check(self) -> None:
-        """See that the server answers for this store."""
+        """Check that the server responds and holds this store."""
         await self._ask(POINT, "check")
 
     async def get(self, path: str) -> Inode | None:
-        """The inode at ``path``."""
+        """Return the inode at ``path``."""
         parts = decode_reply(await self._ask(POINT, "get", path))
         return inode_from(parts[0], path, parts[1]) if parts else None
 
     async def get_with_content(self, path: str, seen_by: Principal | None) -> StoredFile | None:
-        """The inode at ``path``, as the principal sees it, and the bytes of a small file."""
+        """Return the inode at ``path`` and its inline content, if the inode is visible to the principal."""
         content, *parts = decode_reply(await self._ask(POINT, "file", path))
         chain = chain_from(path, parts)
         found = chain[-1] if seen_by is None else visible(seen_by, chain)[-1]
         return StoredFile(found, next(iter(decode_reply(content)), None)) if found.path == path else None
 
     async def get_content(self, blob_id: str) -> bytes | None:
-        """The bytes of a blob that are in this store."""
+        """Return the content of a blob that is stored in Redis."""
         return next(iter(decode_reply(await self._ask(POINT, "content", blob_id))), None)
 
     async def get_by_id(self, inode_id: str) -> Inode | None:
-        """The inode with this id."""
+        """Return the inode with this ID."""
         return _found(decode_reply(await self._ask(POINT, "by_id", packed_id(inode_id))))
 
     async def get_by_blob(self, blob_id: str) -> Inode | None:
-        """The file that has this blob."""
+        """Return the file that references this blob."""
         return _found(decode_reply(await self._ask(POINT, "by_blob", blob_id)))
 
     async def get_chain(self, path: str) -> Sequence[Inode]:
-        """What exists of ``path`` and its ancestors."""
+        """Return the inodes that exist for ``path`` and its ancestors."""
         return chain_from(path, decode_reply(await self._ask(PAGES, "chain", path)))
 
     async def list_children(self, directory_id: str, after_name: str, limit: int) -> Sequence[Inode]:
-        """A page of a directory's own entries."""
+        """Return a page of a directory's children."""
         words = (packed_id(directory_id), after_name, limit)
         directory, *parts = decode_reply(await self._ask(PAGES, "children", *words))
         return list(inodes_from_members(parts, directory.decode()))
 
     async def walk(self, directory: str, after_path: str, max_depth: int | None, limit: int) -> Sequence[Inode]:
-        """A page of everything below a directory."""
+        """Return a page of a directory's descendants."""
         deepest = "" if max_depth is None else paths.depth(directory) + 1 + max_depth
         reply = await self._ask(PAGES, "walk", directory, after_path, deepest, limit)
         return list(inodes_from_members(decode_reply(reply)))
 
     async def walk_below(self, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
-        """A page of everything below a directory that is given by its id."""
+        """Return a page of the descendants of the directory with this ID."""
         reply = await self._ask(PAGES, "walk_below", packed_id(directory_id), after_path, limit)
         return list(inodes_from_members(decode_reply(reply)))
 
     async def get_link(self, token_hash: bytes) -> Link | None:
-        """The link with this hash."""
+        """Return the link with this token hash."""
         (record,) = decode_reply(await self._ask(POINT, "link", token_hash))
         return link_from(token_hash, record) if record else None
 
     async def list_links(self, created_by: str, after: tuple[int, bytes], limit: int) -> Sequence[Link]:
-        """A page of a user's links."""
+        """Return a page of a user's links."""
         found: list[Link] = []
         position = b"0"
         while position and len(found) < limit:
@@ -129,12 +129,12 @@ class RedisQueries:
         return found[:limit]
 
     async def garbage(self, now: int, kind: str, instance_id: str | None, limit: int) -> Sequence[Garbage]:
-        """A page of the garbage queue."""
+        """Return a page of the garbage queue."""
         parts = decode_reply(await self._ask(PAGES, "garbage", place_of(kind, instance_id), now, limit))
         return [garbage_from(number, record) for number, record in zip(parts[::2], parts[1::2], strict=True)]
 
     async def named_blobs(self, blob_ids: Sequence[str]) -> frozenset[str]:
-        """Those of ``blob_ids`` that an inode names or the garbage queue holds."""
+        """Return the subset of ``blob_ids`` that an inode references or the garbage queue contains."""
         named: set[str] = set()
         for start in range(0, len(blob_ids), _MOST_NAMED_AT_ONCE):
             some = blob_ids[start : start + _MOST_NAMED_AT_ONCE]
@@ -142,12 +142,14 @@ class RedisQueries:
         return frozenset(named)
 
     async def condemned_blobs(self, before_at: int, after_id: str, limit: int) -> Sequence[str]:
-        """A page of the condemned blobs."""
+        """Return a page of the condemned blobs."""
         reply = await self._ask(PAGES, "condemned", before_at, after_id, limit)
         return [blob_id.decode() for blob_id in decode_reply(reply)]
 
     async def list_blobs(self, after_id: str, instance_id: str | None, limit: int) -> Sequence[tuple[BlobRef, str]]:
-        """A page of all blobs that inodes name, or of those on one node, each copy and shard by itself."""
+        """
+        Return a page of referenced blobs, optionally of one node only. Each copy and shard is a separate entry.
+        """
         place = "" if instance_id is None else place_text(LocalPlacement(instance_id))
         parts = decode_reply(await self._ask(PAGES, "blobs", after_id, limit, place))
         found = []
@@ -158,12 +160,12 @@ class RedisQueries:
         return found
 
     async def replications(self, now: int, by: str, limit: int) -> Sequence[Replication]:
-        """A page of the replication queue."""
+        """Return a page of the replication queue."""
         parts = decode_reply(await self._ask(PAGES, "replications", by, now, limit))
         return [replication_from(blob_id, record) for blob_id, record in zip(parts[::2], parts[1::2], strict=True)]
 
     async def replication_backlog(self) -> Sequence[ReplicationBacklog]:
-        """What waits in the replication queue, by node."""
+        """Return the replication backlog of each node."""
         parts = iter(decode_reply(await self._ask(PAGES, "backlog")))
         return [
             ReplicationBacklog(by.decode(), int(waiting), int(failing), unsorted(oldest))
@@ -171,13 +173,13 @@ class RedisQueries:
         ]
 
     async def instances(self) -> Sequence[Instance]:
-        """All nodes that ever registered, by id."""
+        """Return all nodes that have ever registered, sorted by ID."""
         parts = decode_reply(await self._ask(POINT, "instances"))
         found = [instance_from(key.decode(), record) for key, record in zip(parts[::2], parts[1::2], strict=True)]
         return sorted(found, key=lambda node: node.id)
 
     async def statistics(self) -> StoreStatistics:
-        """Counts over the whole store, which the scripts keep."""
+        """Return the store-wide counts that the scripts maintain."""
         files, directories, size, _, links, garbage, replications, repairs = await self._counts()
         return StoreStatistics(files, directories, size, links, garbage, replications, repairs)
 
@@ -185,14 +187,15 @@ class RedisQueries:
         return [int(count) for count in decode_reply(await self._ask(POINT, "statistics"))]
 
     async def export(self, consume: Callable[[Sequence[Record]], None]) -> None:
-        """Give out everything."""
+        """Pass all records to ``consume``."""
         await export(partial(self._ask, EXPORT), consume)
 
     async def verify(self) -> Sequence[str]:
         """
-        Check everything, part by part; each part is one view, and what is checked of an entry is in one part.
+        Check the store's invariants in batches, and return the violations.
 
-        The counts are compared only when nothing was changed meanwhile.
+        Each batch sees one consistent view, and all checks of an entry are in the same batch. The stored counts are
+        compared only if they did not change during the check.
         """
         before = await self._counts()
         places = decode_reply(await self._ask(POINT, "places"))
@@ -212,5 +215,5 @@ class RedisQueries:
 
 
 def _found(parts: Sequence[bytes]) -> Inode | None:
-    """The inode in a reply of its path, record and id, or of nothing."""
+    """Decode a reply of path, record and ID into an inode. Return ``None`` for an empty reply."""
     return inode_from(parts[2], parts[0].decode(), parts[1]) if parts else None

@@ -1,10 +1,12 @@
 """
-Records of the Redis store and the frozen values that they stand for.
+Encodes and decodes the records of the Redis store.
 
-A record has a head that the Lua scripts read and change in place, then what they only carry: see ``parse`` and
-``copies_of`` in ``lua/common.lua``. Numbers are big-endian, a text has its length before it, in two bytes or, where
-it can't be long, in one. What no script looks at can be longer than two bytes can say: the root has the locks of
-all of WebDAV's clients. Ids of 32 hex digits take 16 bytes.
+A record starts with a header that the Lua scripts read and update in place, followed by data that is opaque to
+them. See ``parse`` and ``copies_of`` in ``lua/common.lua``.
+
+Numbers are big-endian. A string is prefixed with its length in two bytes, or in one byte if it is always short. The
+opaque part can exceed what two bytes can express, because the root holds the locks of all WebDAV clients. IDs of 32
+hex digits are stored as 16 bytes.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ _REPLICATION = struct.Struct(">Iq16s")
 _LENGTH = struct.Struct(">H")
 _LONG = struct.Struct(">HI")
 _IS_LONG = 0xFFFF
-"""In the place of a length: it follows, in four bytes."""
+"""A marker in place of a two-byte length, meaning that the actual length follows in four bytes."""
 _ID_LENGTH = 32
 _NEVER = -(1 << 63)
 
@@ -56,18 +58,18 @@ _LOCAL = "localfs:"
 _S3 = "s3"
 _INLINE = "inline"
 _SHARDS = "shards"
-"""Begins the place of an order to make shards anew; the ids of those that are damaged follow."""
+"""The prefix of a replication target that requests a shard repair. The IDs of the damaged shards follow."""
 ERASURE_PLACE = b"erasure"
-"""Where content in shards is as a whole: there are no bytes."""
+"""The location of erasure-coded content as a whole. No data is stored there; the shards hold it."""
 
 
 class _Rest(msgspec.Struct, frozen=True, array_like=True):
-    """What no script looks at."""
+    """The part of an inode record that is opaque to the scripts."""
 
     mode: int
     created_at: int
     content_type: str | None
-    content_id: Any  # bytes, str or None; msgspec takes no union of the first two
+    content_id: Any  # bytes, str or None; msgspec does not support a union of bytes and str
     headers: dict[str, str] | None = None
 
 
@@ -76,7 +78,7 @@ _read_rest = msgspec.msgpack.Decoder(_Rest).decode
 
 
 def decode_reply(reply: bytes) -> list[bytes]:
-    """The parts of a script's reply, see ``frame`` in ``common.lua``."""
+    """Split a script's reply into its parts. See ``frame`` in ``common.lua``."""
     count = int.from_bytes(reply[:4])
     at = 4 + 4 * count
     parts = []
@@ -87,12 +89,12 @@ def decode_reply(reply: bytes) -> list[bytes]:
 
 
 def packed_id(text: str) -> bytes:
-    """An inode's id as the store has it."""
+    """Return the stored form of an inode ID."""
     return bytes.fromhex(text)
 
 
 def packed_ids(joined: bytes) -> list[bytes]:
-    """The ids, as they are stored, that come one right after the other."""
+    """Split concatenated inode IDs, leaving each in its stored form."""
     return [joined[start : start + _ID_BYTES] for start in range(0, len(joined), _ID_BYTES)]
 
 
@@ -101,7 +103,7 @@ def _text(value: bytes) -> bytes:
 
 
 def short_text(value: bytes) -> bytes:
-    """A text of at most 255 bytes with its length."""
+    """Prefix a string of at most 255 bytes with its length."""
     return bytes([len(value)]) + value
 
 
@@ -129,7 +131,7 @@ def _read_short_text(record: bytes, at: int) -> tuple[bytes, int]:
 
 
 def packed_content_id(text: str | None) -> bytes | str | None:
-    """A content id as it is stored; one that doesn't consist of 32 hex digits, from an import, stays as it is."""
+    """Return the stored form of a content ID. An imported ID that is not 32 hex digits is stored unchanged."""
     if text is None or len(text) != _ID_LENGTH:
         return text
     try:
@@ -140,7 +142,7 @@ def packed_content_id(text: str | None) -> bytes | str | None:
 
 
 def place_text(placement: Placement) -> str:
-    """Where a blob is, in a word: also the name of its garbage queue."""
+    """Encode a placement as a string, which is also the name of its garbage queue."""
     match placement:
         case LocalPlacement(instance_id):
             return _LOCAL + instance_id
@@ -155,12 +157,12 @@ def place_text(placement: Placement) -> str:
 
 
 def place_of(kind: str, instance_id: str | None) -> str:
-    """The name of the garbage queue for blobs of this kind of placement, on this node."""
+    """Return the name of the garbage queue for a placement kind and node."""
     return kind if instance_id is None else f"{kind}:{instance_id}"
 
 
 def placement_from(text: str) -> Placement:
-    """The placement in such a word, but for content in shards."""
+    """Decode a placement string. Erasure placements are not supported."""
     return INLINE if text == _INLINE else _blob_placement(text)
 
 
@@ -173,17 +175,17 @@ def _blob_placement(text: str) -> BlobPlacement:
 
 
 def packed_instants(mtime: int, ctime: int) -> bytes:
-    """The beginning of a record."""
+    """Encode the two timestamps at the start of an inode record."""
     return _INSTANTS.pack(mtime, ctime)
 
 
 def packed_instant(at: int) -> bytes:
-    """An instant inside a record."""
+    """Encode a timestamp as it appears in a record."""
     return _INSTANT.pack(at)
 
 
 def inode_head(inode: Inode) -> bytes:
-    """An inode's record without its blob."""
+    """Encode an inode's record without its blob."""
     head = _HEAD.pack(inode.mtime, inode.ctime, inode.generation, 0, inode.is_directory)
     content_id = packed_content_id(inode.content_id)
     rest = _pack_rest(_Rest(inode.mode, inode.created_at, inode.content_type, content_id, inode.headers))
@@ -192,12 +194,12 @@ def inode_head(inode: Inode) -> bytes:
 
 
 def inode_record(inode: Inode) -> bytes:
-    """An inode's whole record."""
+    """Encode an inode's complete record."""
     return inode_head(inode) + (b"" if inode.blob is None else blob_record(inode.blob))
 
 
 def blob_record(blob: BlobRef) -> bytes:
-    """The end of a file's record: see ``copies_of`` in ``lua/common.lua``."""
+    """Encode the blob part at the end of a file's record. See ``copies_of`` in ``lua/common.lua``."""
     copies = (blob, *blob.replicas)
     places = b"".join(_place_and_id(copy) for copy in copies)
     record = _BLOB.pack(blob.size) + short_text(blob.sha256) + bytes([len(copies)]) + places
@@ -218,9 +220,9 @@ def _shard_record(shard: Shard) -> bytes:
 
 def inode_from(inode_id: bytes, path: str, record: bytes) -> Inode:
     """
-    The inode in a record.
+    Decode an inode record.
 
-    :param inode_id: as the store has it.
+    :param inode_id: the ID in its stored form.
     """
     mtime, ctime, generation, _, is_directory = _HEAD.unpack_from(record)
     parent_id, at = _read_short_text(record, _HEAD.size)
@@ -247,7 +249,7 @@ def inode_from(inode_id: bytes, path: str, record: bytes) -> Inode:
 
 
 def blob_from(record: bytes) -> BlobRef:
-    """The blob at the end of a file's record, its replicas or shards with it."""
+    """Decode the blob part of a file's record, including replicas or shards."""
     (size,) = _BLOB.unpack_from(record)
     sha256, at = _read_short_text(record, _BLOB.size)
     copies = []
@@ -265,10 +267,10 @@ def blob_from(record: bytes) -> BlobRef:
 
 def _coded_blob(blob: BlobRef, record: bytes, at: int) -> BlobRef:
     """
-    Content in shards.
+    Decode an erasure-coded blob.
 
-    :param blob: with its id, size and digest.
-    :param at: where it is said how it is cut.
+    :param blob: the blob's ID, size and digest, which are already decoded.
+    :param at: the offset of the erasure layout in ``record``.
     """
     chunk_size, data_shards, parity_shards, count = _LAYOUT.unpack_from(record, at)
     at += _LAYOUT.size
@@ -286,9 +288,9 @@ def _coded_blob(blob: BlobRef, record: bytes, at: int) -> BlobRef:
 
 def inodes_from_members(parts: Sequence[bytes], directory: str | None = None) -> Iterator[Inode]:
     """
-    The inodes in a reply of members and records in turn.
+    Decode the inodes in a reply of alternating members and records.
 
-    :param directory: where members begin with the name rather than the path: the path of what holds them.
+    :param directory: the path of the parent directory, if the members start with a name rather than a full path.
     """
     for member, record in zip(parts[::2], parts[1::2], strict=True):
         name, _, inode_id = member.partition(b"\0")
@@ -297,7 +299,7 @@ def inodes_from_members(parts: Sequence[bytes], directory: str | None = None) ->
 
 
 def link_record(link: Link) -> bytes:
-    """A link's record; its hash is the key."""
+    """Encode a link. The record is stored under the token hash."""
     used_at = _NEVER if link.used_at is None else link.used_at
     instants = _LINK.pack(link.created_at, link.expires_at, used_at)
     record = instants + _text(link.inode_id.encode()) + _text(link.created_by.encode())
@@ -305,7 +307,7 @@ def link_record(link: Link) -> bytes:
 
 
 def link_from(token_hash: bytes, record: bytes) -> Link:
-    """The link in a record."""
+    """Decode a link record."""
     created_at, expires_at, used_at = _LINK.unpack_from(record)
     inode_id, at = _read_text(record, _LINK.size)
     created_by, at = _read_text(record, at)
@@ -324,7 +326,7 @@ _read_terms = msgspec.json.Decoder(LinkTerms).decode
 
 
 def garbage_from(number: bytes, record: bytes) -> Garbage:
-    """The entry of the garbage queue in a record that a script made."""
+    """Decode a garbage queue record, which a script wrote."""
     at_text, at = _read_text(record, 0)
     place, at = _read_text(record, at)
     blob_id, at = _read_text(record, at)
@@ -336,7 +338,7 @@ def garbage_from(number: bytes, record: bytes) -> Garbage:
 
 
 def garbage_number(entry_id: int) -> str:
-    """A number of the garbage queue as the scripts write it, so that numbers sort as texts."""
+    """Format a garbage entry's ID as the scripts do: zero-padded, so that text order is numeric order."""
     return f"{entry_id:016d}"
 
 
@@ -350,14 +352,14 @@ def _order_target(text: str) -> BlobPlacement | DamagedShards:
 
 
 def replication_record(entry: Replication) -> bytes:
-    """An entry of the replication queue; its blob is the key."""
+    """Encode a replication queue entry. The record is stored under the blob ID."""
     texts = (entry.inode_id, entry.order.by, _order_text(entry.order.target))
     head = _REPLICATION.pack(entry.attempts, entry.due_at, _sorting(entry.queued_at))
     return head + b"".join(_text(text.encode()) for text in texts)
 
 
 def replication_from(blob_id: bytes, record: bytes) -> Replication:
-    """The entry in a record."""
+    """Decode a replication queue record."""
     attempts, due_at, queued = _REPLICATION.unpack_from(record)
     inode_id, at = _read_text(record, _REPLICATION.size)
     by, at = _read_text(record, at)
@@ -367,21 +369,21 @@ def replication_from(blob_id: bytes, record: bytes) -> Replication:
 
 
 def _sorting(at: int) -> bytes:
-    """An instant as a text that sorts like it."""
+    """Encode a timestamp as a string that sorts in the same order."""
     return b"%016x" % (at - _NEVER)
 
 
 def unsorted(text: bytes) -> int:
-    """The instant in a text that sorts like it."""
+    """Decode a timestamp that was encoded as a sortable string."""
     return int(text, 16) + _NEVER
 
 
 def instance_record(instance: Instance) -> bytes:
-    """A node's record; its id is the key."""
+    """Encode a node. The record is stored under the node ID."""
     return msgspec.msgpack.encode((instance.root_id, instance.api_endpoint, instance.last_seen_at))
 
 
 def instance_from(instance_id: str, record: bytes) -> Instance:
-    """The node in a record."""
+    """Decode a node record."""
     root_id, api_endpoint, last_seen_at = msgspec.msgpack.decode(record, type=tuple[str | None, str, int])
     return Instance(instance_id, root_id, api_endpoint, last_seen_at)

@@ -1,4 +1,4 @@
-"""Checks the settings of a Redis server that decide whether it keeps what it acknowledged."""
+"""Checks the Redis server settings that determine whether acknowledged writes are durable."""
 
 from __future__ import annotations
 
@@ -13,33 +13,33 @@ from callfs.redis.pool import RedisPool
 _OLDEST_SERVER = (5, 0)
 
 _DURABLE = {"appendonly": "yes", "appendfsync": "always", "no-appendfsync-on-rewrite": "no"}
-"""What each setting has to be. They are to be changed in this order."""
+"""The required value of each setting, in the order in which the settings must be changed."""
 
 _REWRITTEN = "aof_rewrite_scheduled:0 and aof_rewrite_in_progress:0"
 _UNKNOWN = "unknown"
 
-# Redis reads no dump.rdb when appendonly is on. It starts empty where there is no append-only file yet.
+# With appendonly on, Redis ignores dump.rdb. It starts empty if there is no append-only file yet.
 _NEVER_BY_RESTART = (
     "Don't write 'appendonly yes' into redis.conf and restart: Redis would start without its data, and then "
     "overwrite dump.rdb"
 )
 
 LOST_DATA = (
-    "Has Redis lost its data? It starts without them when 'appendonly yes' was written into redis.conf, and its "
-    "next ordinary stop overwrites dump.rdb, where they still are. To save them: copy dump.rdb, write "
-    "'appendonly no' into redis.conf again, redis-cli SHUTDOWN NOSAVE, and start Redis."
+    "Has Redis lost its data? It starts empty if 'appendonly yes' was written into redis.conf. The data is still "
+    "in dump.rdb, but the next normal shutdown overwrites that file. To recover: copy dump.rdb, set 'appendonly "
+    "no' in redis.conf again, run redis-cli SHUTDOWN NOSAVE, and start Redis."
 )
-"""What to do when a node that has files meets an empty server."""
+"""Advice for the case that a node has files but the server is empty."""
 
 _log = Logger()
 
 
 async def check_server(pool: RedisPool, deadline: float) -> None:
     """
-    Refuse a server that is too old, or that deletes any key when its memory is full.
+    Reject a server that is too old, or that evicts arbitrary keys when its memory is full.
 
-    :raises StoreUnusable: as it says.
-    :raises callfs.redis.errors.RedisFault: the server can't be asked.
+    :raises StoreUnusable: the server is unsuitable. The message gives the reason.
+    :raises callfs.redis.errors.RedisFault: the server could not be queried.
     """
     information = await _information(pool, deadline)
     _check_version(information.get("redis_version", ""))
@@ -47,7 +47,9 @@ async def check_server(pool: RedisPool, deadline: float) -> None:
 
 
 async def _information(pool: RedisPool, deadline: float) -> Mapping[str, str]:
-    """What ``INFO`` says; it is allowed where ``CONFIG`` isn't, as on most servers that others run."""
+    """
+    Return the fields of ``INFO``, which is available even where ``CONFIG`` is not, as on most managed servers.
+    """
     reply: bytes = await pool.ask("INFO", deadline=deadline)
     lines = (line.partition(":") for line in reply.decode("utf-8", "replace").splitlines())
     return {name: value for name, colon, value in lines if colon}
@@ -60,25 +62,26 @@ def _check_version(version: str) -> None:
 
 
 def _check_eviction(policy: str, limit: str) -> None:
-    """A server that throws keys away when its memory is full would throw away files."""
+    """Check the eviction policy, because evicting keys would lose files."""
     if policy == "noeviction" or limit == "0":
         return
     if policy.startswith("allkeys"):
         raise StoreUnusable(
-            f"the Redis server deletes any key when its memory is full (maxmemory-policy {policy}), which would "
-            "lose files: redis-cli CONFIG SET maxmemory-policy noeviction, then redis-cli CONFIG REWRITE"
+            f"the Redis server evicts arbitrary keys when its memory is full (maxmemory-policy {policy}), which "
+            "would lose files: run redis-cli CONFIG SET maxmemory-policy noeviction, then redis-cli CONFIG "
+            "REWRITE"
         )
     _log.warn(
-        "Redis deletes keys that have a time to live when its memory is full (maxmemory-policy {policy}), among "
-        "them what tells whether a change whose answer was lost was made: "
-        "redis-cli CONFIG SET maxmemory-policy noeviction, then redis-cli CONFIG REWRITE",
+        "Redis evicts keys with a TTL when its memory is full (maxmemory-policy {policy}), including the keys "
+        "that record whether a change was applied if its response is lost: run redis-cli CONFIG SET "
+        "maxmemory-policy noeviction, then redis-cli CONFIG REWRITE",
         event="redis_eviction",
         policy=policy,
     )
 
 
 async def warn_of_weak_persistence(pool: RedisPool) -> None:
-    """Tell the operator when an acknowledged change can be lost in a crash of the server, and how to mend that."""
+    """Warn if a server crash can lose acknowledged changes, and explain how to fix that."""
     try:
         found = {name: await _setting(pool, name) for name in _DURABLE}
         if found["appendonly"] == _UNKNOWN:
@@ -100,8 +103,8 @@ async def warn_of_weak_persistence(pool: RedisPool) -> None:
         )
     elif _UNKNOWN in found.values():
         _log.warn(
-            "it can't be told whether Redis keeps what was acknowledged through a crash, because CONFIG GET isn't "
-            "allowed: make sure that it has {settings}. {never}",
+            "cannot determine whether acknowledged changes survive a Redis crash, because CONFIG GET isn't "
+            "allowed: make sure that the server has {settings}. {never}",
             event="redis_persistence_unknown",
             settings=", ".join(f"{name} {value}" for name, value in _DURABLE.items()),
             never=_NEVER_BY_RESTART,
@@ -117,12 +120,12 @@ async def _setting(pool: RedisPool, name: str) -> str:
 
 
 def _commands(names: list[str]) -> str:
-    """How to change these settings so that nothing is lost on the way."""
+    """Return the commands that change these settings without losing data."""
     steps = []
     for name in names:
         steps.append(f"redis-cli CONFIG SET {name} {_DURABLE[name]}")
         if name == "appendonly":
-            # Only then is everything in the append-only file.
+            # The append-only file is complete only after the rewrite finishes.
             steps.append(
                 "wait until redis-cli INFO persistence has aof_rewrite_scheduled:0 and aof_rewrite_in_progress:0"
             )

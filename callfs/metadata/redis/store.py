@@ -1,8 +1,8 @@
 """
-Keeps metadata in a Redis server that any number of nodes share.
+A metadata store in a Redis server that any number of nodes can share.
 
-How commands are decided and applied is in ``callfs.metadata.redis.apply``, the keys and records in
-``lua/common.lua``. Everything is read and written by scripts, each of which sees and leaves a whole state.
+``callfs.metadata.redis.apply`` describes how commands are decided and applied, and ``lua/common.lua`` describes the
+keys and records. All reads and writes go through scripts, each of which sees and leaves a consistent state.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ class RedisStore(StoreReads):
     """
     A metadata store in one Redis server.
 
-    :param access: the way to the server.
-    :param token_bytes: makes the identity of a new store, and the ids of commands.
-    :param op_timeout_seconds: how long one operation may take altogether.
-    :param pool_size: how many connections.
-    :param db: the number of the server's database.
-    :param key_prefix: what all keys begin with; stores with different ones share a server.
-    :param clock: measures time; the reactor when ``None``.
-    :param read_only: for a tool that only looks: a store is neither made nor upgraded.
-    :param opened: the identity of the store where another process of this node has it open: nothing is made or
-        checked then, nor has the server to answer yet.
-    :param observer: is told of faults.
+    :param access: the server's connection settings.
+    :param token_bytes: generates command IDs and the ID of a new store.
+    :param op_timeout_seconds: the overall timeout for one operation.
+    :param pool_size: the number of connections.
+    :param db: the Redis database number.
+    :param key_prefix: the prefix of all keys. Stores with different prefixes can share a server.
+    :param clock: the clock used for timeouts. Defaults to the reactor.
+    :param read_only: if true, the store is neither created nor upgraded. Meant for inspection tools.
+    :param opened: the store's ID, if another process of this node already has the store open. If given, nothing is
+        created or checked, and the server does not have to be reachable yet.
+    :param observer: the metrics that count faults.
     """
 
     queries = RedisQueries
@@ -107,12 +107,13 @@ class RedisStore(StoreReads):
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """
-        Connect, and find or make the store.
+        Connect, and find or create the store.
 
-        :param importing: open also a store with an unfinished import.
-        :param expected_id: the identity that the store has to have; no other one is made, upgraded or used.
-        :raises callfs.metadata.interfaces.StoreUnusable: as its message says; nothing is held then.
-        :raises callfs.errors.MetadataUnavailable: the server can't be reached; it may be tried again.
+        :param importing: whether to accept a store with an unfinished import.
+        :param expected_id: the ID that the store must have. No other store is created, upgraded or used.
+        :raises callfs.metadata.interfaces.StoreUnusable: the store cannot be used, for the reason in the message.
+            No resources remain open.
+        :raises callfs.errors.MetadataUnavailable: the server is unreachable. The call may be retried.
         """
         try:
             pool = self._new_pool()
@@ -134,12 +135,12 @@ class RedisStore(StoreReads):
 
     @property
     def opened(self) -> str:
-        """What another process of this node has to know of the store to use it as well."""
+        """The information that another process of this node needs to use the same store."""
         return self.store_id
 
     @returns_deferred
     async def close(self) -> None:
-        """Finish the commands under way, then disconnect."""
+        """Wait for in-flight commands, then disconnect."""
         self._commands = None
         if self._under_way:
             await DeferredList([_ended(each) for each in self._under_way])
@@ -150,10 +151,10 @@ class RedisStore(StoreReads):
     @returns_deferred
     async def apply(self, command: Command[R]) -> R:
         """
-        Apply a command: stored when the Deferred fires.
+        Apply a command. The change is stored when the Deferred fires.
 
-        Commands of this node that meet are applied in the order they were given, see
-        ``callfs.metadata.command_order``. A cancelled one may have been applied.
+        Conflicting commands from this node are applied in submission order (see ``callfs.metadata.command_order``).
+        A canceled command may still have been applied.
         """
         commands, pool = self._commands, self._pool
         if commands is None or pool is None:
@@ -173,16 +174,18 @@ class RedisStore(StoreReads):
             over.callback(None)
 
     def check(self) -> Deferred[None]:
-        """Fires when the server answers for this store."""
+        """Check that the server responds and holds this store."""
         return self._threaded(RedisQueries.check)
 
     def export(self, consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
-        """Give out everything; ``consume`` is called on the reactor's thread. It fails when anything is changed."""
+        """
+        Export all records, failing if the store changes meanwhile. ``consume`` is called on the reactor thread.
+        """
         return self._threaded(RedisQueries.export, consume)
 
     @returns_deferred
     async def _threaded(self, query: Callable[..., Coroutine[Any, Any, R]], *args: Any, limited: bool = True) -> R:
-        """Ask the server; each script has the usual time limit."""
+        """Run a query. The operation timeout applies to each script call."""
         if self._reader is None:
             raise MetadataUnavailable("the metadata store isn't open")
         result = await query(self._reader, *args)
@@ -190,26 +193,26 @@ class RedisStore(StoreReads):
         return result
 
     def _meaning(self, fault: RedisFault) -> CallFSError:
-        """Report a fault, and make the error for the caller, when nothing was changed."""
+        """Report a fault that changed nothing, and return the error for the caller."""
         meaning = translated(fault)
         kind = fault.code if isinstance(fault, Refused) else "timeout"
         self._observer.error("metadata", kind)
         if isinstance(meaning, InternalError):
             self._log.critical("a script of the metadata store FAILED: {text}", text=str(fault), code=kind)
         elif kind == self._refusal:
-            return meaning  # said already, and nothing was answered since
+            return meaning  # already logged, and no request has succeeded since
         elif kind == "FOREIGN":
             self._log.critical(
                 "the store's data are GONE from the Redis server. {advice}", advice=LOST_DATA, code=kind
             )
         elif isinstance(fault, Refused):
-            self._log.error("the Redis server refuses metadata operations: {text}", text=str(fault), code=kind)
+            self._log.error("the Redis server is rejecting metadata operations: {text}", text=str(fault), code=kind)
         self._refusal = kind
         return meaning
 
 
 def _ended(deferred: Deferred[Any]) -> Deferred[Any]:
-    """Fires with the other one."""
+    """Return a new Deferred that fires with the result of ``deferred``."""
     ended: Deferred[Any] = Deferred()
     deferred.addBoth(ended.callback)
     return ended

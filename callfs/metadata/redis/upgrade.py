@@ -1,7 +1,7 @@
 """
-Converts a store of format 1 or 2, which had a list of all paths, to the format of today.
+Converts a store of format 1 or 2, which kept a list of all paths, to the current format.
 
-``lua/upgrade.lua`` takes the steps, each of which is whole; what is between two of them outlives any crash.
+``lua/upgrade.lua`` performs the steps. Each step is atomic, and the state between steps survives a crash.
 """
 
 from __future__ import annotations
@@ -21,27 +21,29 @@ from callfs.redis.pool import RedisPool
 
 FORMAT = 3
 """
-The number of the form that keys and records have; a store with a greater one is of a newer version.
+The version of the key and record format. A store with a higher number was written by a newer CallFS.
 
-1 had no list of the blobs on each node's disk, and no replication queue. 2 stored the path of each inode.
+Format 1 had no per-node list of blobs and no replication queue. Format 2 stored the path of each inode.
 """
 
 NEWER = "one that a newer version of CallFS has upgraded"
-"""What versions that know only an older format find where the identity was: it ends up in their refusal."""
+"""The text that replaces the store ID at its old location. Older versions show it in their error message."""
 
 _AT_ONCE = 500
 
 Ask = Callable[..., Awaitable[list[bytes]]]
-"""Takes a step: its name and arguments."""
+"""A function that runs one upgrade step, given its name and arguments."""
 
 
 async def upgrade(pool: RedisPool, key: str, store_id: str) -> None:
     """
-    Bring a store to the format of today, or go on where that was cut short. Each step has the usual time limit.
+    Upgrade a store to the current format, or resume an interrupted upgrade.
 
-    :param key: the beginning of all keys.
+    The operation timeout applies to each step.
+
+    :param key: the prefix of all keys.
     :raises StoreUnusable: the store is damaged.
-    :raises callfs.redis.errors.RedisFault: the server refuses, or doesn't answer.
+    :raises callfs.redis.errors.RedisFault: the server returned an error or did not respond.
     """
 
     async def ask(step: str, *words: Argument) -> list[bytes]:
@@ -56,7 +58,7 @@ async def upgrade(pool: RedisPool, key: str, store_id: str) -> None:
 
 
 async def _convert(ask: Ask, progress: UpgradeProgress) -> None:
-    """Make the new keys, page by page."""
+    """Create the new keys, page by page."""
     while True:
         total, done, at, *parts = await ask("read", _AT_ONCE)
         if not parts:
@@ -67,10 +69,10 @@ async def _convert(ask: Ask, progress: UpgradeProgress) -> None:
 
 
 def _effect(member: bytes, record: bytes) -> tuple[Argument, ...]:
-    """What makes an inode of an entry in the list of paths, and its old record."""
+    """Return the effect that creates an inode from an entry in the path list and its old record."""
     path, _, inode_id = member.decode().partition("\0")
     if not record:
-        raise StoreUnusable(f"the metadata in Redis are damaged: nothing is known of {path}; restore a backup")
+        raise StoreUnusable(f"the metadata in Redis is damaged: {path} has no record; restore a backup")
     inode = _inode(inode_id, path, record)
     if inode_id == ROOT_INODE_ID:
         return "root", inode_record(inode)
@@ -92,7 +94,7 @@ _read_rest = msgspec.msgpack.Decoder(_Rest).decode
 
 
 def _inode(inode_id: str, path: str, record: bytes) -> Inode:
-    """The inode in an old record, whose texts all have their length before them in two bytes."""
+    """Decode an old inode record, in which every string has a two-byte length prefix."""
     mtime, ctime, generation, _, is_directory = _HEAD.unpack_from(record)
     texts = _texts(record, _HEAD.size)
     parent_id, _, owner = (next(texts)[0].decode() for _ in range(3))
@@ -117,7 +119,7 @@ def _inode(inode_id: str, path: str, record: bytes) -> Inode:
 
 
 def _texts(record: bytes, at: int) -> Iterator[tuple[bytes, int]]:
-    """The texts from a position on, each with the position behind it."""
+    """Yield the strings from offset ``at`` onward, each with the offset that follows it."""
     while True:
         start = at + 2
         at = start + int.from_bytes(record[at:start])
@@ -125,7 +127,7 @@ def _texts(record: bytes, at: int) -> Iterator[tuple[bytes, int]]:
 
 
 def _blob(record: bytes, at: int) -> BlobRef:
-    """The blob at the end of an old record: size, digest, and the place and id of each copy."""
+    """Decode the blob part of an old record: size, digest, and the location and ID of each copy."""
     size = int.from_bytes(record[at : at + 8])
     sha256, at = next(_texts(record, at + 8))
     texts = _texts(record, at + 1)

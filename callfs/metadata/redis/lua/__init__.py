@@ -1,4 +1,4 @@
-"""The Lua scripts of the Redis store, put together from the parts beside this file."""
+"""The Lua scripts of the Redis store, assembled from the ``.lua`` files in this directory."""
 
 from __future__ import annotations
 
