@@ -1,7 +1,8 @@
 """
-Speaks to a Redis server, for the metadata store and the locks.
+The Redis client that the metadata store and the lock service share.
 
-- ``pool``: connections that are kept open, and scripts on them
-- ``connection``: one connection
-- ``errors``: what can go wrong, and what it means to the caller
+- ``pool``: persistent connections, and script execution
+- ``connection``: a single connection
+- ``access``: the server's address, credentials and TLS settings
+- ``errors``: the client's errors, and their translation for callers
 """

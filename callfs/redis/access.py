@@ -1,4 +1,4 @@
-"""How a Redis server is reached: its address, a user's name and password, and TLS."""
+"""Connection settings for a Redis server: address, credentials and TLS."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFIC
 
 
 class UnusableAuthorities(Exception):
-    """The file with the certificate authorities can't be used; the message is for the operator."""
+    """The CA file cannot be used. The message is meant for the operator."""
 
 
 @dataclass(frozen=True)
 class RedisAccess:
     """
-    The way to one server.
+    The connection settings for one server.
 
     :param address: ``host:port``, ``host``, ``:port``, ``[v6]:port``, or ``unix:/path``.
-    :param username: a user of the server's access control list; ``None``: the default user.
-    :param password: of that user.
-    :param tls: whether the connection is encrypted, and the server's certificate verified.
-    :param ca_file: a PEM file of the authorities that may have signed it; ``None``: those that the system trusts.
+    :param username: a user in the server's access control list, or ``None`` for the default user.
+    :param password: the user's password.
+    :param tls: whether to encrypt the connection and verify the server's certificate.
+    :param ca_file: a PEM file of trusted CAs, or ``None`` to use the system's trust store.
     """
 
     address: str
@@ -41,10 +41,10 @@ class RedisAccess:
 
     def endpoint(self, reactor: Any, connect_seconds: float) -> IStreamClientEndpoint:
         """
-        Make the endpoint.
+        Create the client endpoint.
 
-        :param connect_seconds: how long making a connection may take.
-        :raises UnusableAuthorities: ``ca_file`` has no certificates.
+        :param connect_seconds: the connection timeout.
+        :raises UnusableCAFile: ``ca_file`` contains no certificates.
         """
         if self.address.startswith("unix:"):
             return UNIXClientEndpoint(reactor, self.address.removeprefix("unix:"), timeout=connect_seconds)
@@ -57,14 +57,14 @@ class RedisAccess:
         return wrapped
 
     def login(self) -> tuple[str, ...]:
-        """The command that logs in; empty where there is nothing to log in with."""
+        """Return the ``AUTH`` command, or an empty tuple if there are no credentials."""
         if self.username is not None:
-            # A user with ``nopass`` takes any password.
+            # A user with ``nopass`` accepts any password.
             return ("AUTH", self.username, self.password or "")
         return () if self.password is None else ("AUTH", self.password)
 
     def redacted(self, text: str) -> str:
-        """``text`` without the password."""
+        """Return ``text`` with the password masked."""
         return text.replace(self.password, "***") if self.password else text
 
 
@@ -72,7 +72,7 @@ def split_address(address: str) -> tuple[str, int]:
     """
     Split an address into host and port.
 
-    :raises ValueError: the port is no number.
+    :raises ValueError: the port is not a number.
     """
     if address.startswith("["):
         host, _, rest = address[1:].partition("]")

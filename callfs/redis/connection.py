@@ -23,7 +23,7 @@ ConnectionEvent = Callable[["Connection"], None]
 
 
 class Connection(RedisProtocol):
-    """Sends commands on one connection. Replies are bytes, never numbers made of text."""
+    """A connection to a Redis server. Bulk replies are returned as bytes and never converted to numbers."""
 
     transport: Any
 
@@ -37,17 +37,17 @@ class Connection(RedisProtocol):
         self.tls_error = ""
 
     def connectionMade(self) -> Any:
-        """For Twisted: the connection can be used."""
+        """Enable keepalives and report the new connection. Called by Twisted."""
         keep_alive(self.transport)
         made = super().connectionMade()
         self._made(self)
         return made
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """For Twisted: commands without a reply fail."""
+        """Report the lost connection and fail all pending commands. Called by Twisted."""
         if isinstance(reason.value, SSL.Error):
             details = reason.value.args[0] if reason.value.args else ()
-            self.tls_error = ", ".join(str(detail[-1]) for detail in details) or "the server speaks no TLS"
+            self.tls_error = ", ".join(str(detail[-1]) for detail in details) or "the server does not support TLS"
         self._lost(self)
         super().connectionLost(reason)  # type: ignore[no-untyped-call]
 
@@ -55,10 +55,10 @@ class Connection(RedisProtocol):
         """
         Send a request.
 
-        :param seconds: how long to wait for its reply.
-        :return: the reply. Cancelled, the reply is thrown away when it comes.
-        :raises callfs.redis.errors.Refused: the server's error.
-        :raises callfs.redis.errors.Unanswered: the connection broke, or no reply came in time.
+        :param seconds: the timeout for the reply.
+        :return: a Deferred that fires with the reply. If it is canceled, the reply is discarded on arrival.
+        :raises callfs.redis.errors.Refused: the server replied with an error.
+        :raises callfs.redis.errors.Unanswered: the connection broke, or the reply timed out.
         """
         answer: Deferred[Any] = Deferred()
         if not self.waiting:
@@ -76,23 +76,26 @@ class Connection(RedisProtocol):
 
         maybeDeferred(self.execute_command, *request).addBoth(ended)
         if self.waiting == 1:
-            # Several at once share a packet. One alone doesn't wait: a lock is on its way back before the client
-            # has an answer, so that a node that dies right after it leaves nothing locked.
+            # Concurrent requests share a packet, but a lone request is flushed immediately. A lock release is thus
+            # sent before the client gets its response, and a node that dies right after responding leaves nothing
+            # locked.
             send_now(self.transport)
         return answer
 
     def _build_command(self, *words: Argument, **_options: Any) -> bytes:
-        """Encode a command. txredisapi's own method takes a third of the time of a short script's call."""
+        """
+        Encode a command. This replaces txredisapi's method, which takes a third of the time of a short script call.
+        """
         parts = [word if type(word) is bytes else str(word).encode() for word in words]
         return b"*%d\r\n%b" % (len(parts), b"".join([b"$%d\r\n%b\r\n" % (len(part), part) for part in parts]))
 
     def silent_seconds(self) -> float:
-        """For how long no reply has come although one is due."""
+        """Return how long the server has been silent while a reply is pending, or 0 if none is pending."""
         return self._clock.seconds() - self.heard_at if self.waiting else 0.0
 
     def _too_late(self, answer: Deferred[Any]) -> None:
         if not answer.called:
-            answer.errback(Unanswered("no reply came in time"))
+            answer.errback(Unanswered("timed out waiting for a reply"))
 
 
 def _meaning(failure: Failure) -> Failure:
@@ -104,7 +107,7 @@ def _meaning(failure: Failure) -> Failure:
 
 
 class Connections(Factory):
-    """Makes connections for ``ClientService``."""
+    """The connection factory for ``ClientService``."""
 
     noisy = False
 
@@ -121,6 +124,6 @@ class Connections(Factory):
 
 def retry_seconds(attempt: int) -> float:
     """
-    How long to wait before the next attempt to connect: briefly at first, so that a restarted server is found soon.
+    Return the delay before the next connection attempt. It starts short, to detect a restarted server quickly.
     """
     return min(_RETRY_SECONDS * 1.5 ** min(attempt, 20), _LONGEST_RETRY_SECONDS)

@@ -1,4 +1,4 @@
-"""Errors between CallFS and a Redis server, and what they mean to the caller."""
+"""Errors of the Redis client, and their translation into errors for the caller."""
 
 from __future__ import annotations
 
@@ -13,22 +13,26 @@ _WRAPPED = re.compile(r"^Error running script .*?: -?(?P<inner>[A-Z]{3,} .*)$", 
 
 
 class RedisFault(Exception):
-    """Base class of what :class:`callfs.redis.pool.RedisPool` raises."""
+    """
+    The base class of the errors that :class:`callfs.redis.pool.RedisPool` raises.
+
+    The names of its subclasses appear in metric labels.
+    """
 
 
 class NotAsked(RedisFault):
-    """There was no connection in time, so nothing was sent."""
+    """No connection became available in time, so the command was not sent."""
 
 
 class Unanswered(RedisFault):
-    """The command was sent and no reply came, so it isn't known whether it was carried out."""
+    """The command was sent but no reply arrived, so it may or may not have been executed."""
 
 
 class Refused(RedisFault):
     """
-    The server replied with an error and did nothing.
+    The server replied with an error and did not execute the command.
 
-    :ivar code: its first word.
+    :ivar code: the first word of the error.
     """
 
     def __init__(self, text: str) -> None:
@@ -39,36 +43,39 @@ class Refused(RedisFault):
 
     @property
     def is_passing(self) -> bool:
-        """Whether the server will answer soon: it loads its data, or runs a long script."""
+        """
+        Whether the condition is transient, for example because the server is loading data or running a long script.
+        """
         return self.code in _PASSING
 
     @property
     def is_elsewhere(self) -> bool:
-        """Whether this server isn't the one that takes writes (any more), so that connecting again may help."""
+        """Whether this server is not (or no longer) the one that accepts writes, so that reconnecting may help."""
         return self.code in _MOVED_AWAY
 
     @property
     def is_known(self) -> bool:
-        """Whether this is a state of the server, rather than a mistake in what was asked."""
+        """Whether the error reflects the server's state rather than a mistake in the request."""
         return _CODE.fullmatch(self.code) is not None and self.code not in ("ERR", "WRONGTYPE", "NOSCRIPT")
 
 
 def translated(fault: RedisFault) -> CallFSError:
     """
-    Make the error for the caller, when it is certain that nothing was changed. It has no address and no script in
-    it.
+    Translate a fault for the caller, given that nothing was changed. The result contains no address or script.
 
-    :return: ``InsufficientStorage`` when the server is at its memory limit, ``InternalError`` when a script was
-        wrong, else ``MetadataUnavailable``.
+    :return: ``InsufficientStorage`` if the server is at its memory limit, ``InternalError`` if a script failed,
+        otherwise ``MetadataUnavailable``.
     """
     if not isinstance(fault, Refused):
-        return MetadataUnavailable("the Redis server doesn't answer; nothing was changed")
+        return MetadataUnavailable("the Redis server is not responding; nothing was changed")
     if fault.code == "OOM":
         return InsufficientStorage("the memory of the metadata store is full; nothing was changed")
     if fault.code == "FOREIGN":
         return MetadataUnavailable(
-            "the Redis server doesn't have this store's data; its operator has to act", retry_after_seconds=60
+            "the Redis server doesn't have this store's data; contact the operator", retry_after_seconds=60
         )
     if fault.is_known:
-        return MetadataUnavailable(f"the Redis server refuses for now ({fault.code}); nothing was changed")
-    return InternalError("the metadata store couldn't do this")
+        return MetadataUnavailable(
+            f"the Redis server is temporarily rejecting requests ({fault.code}); nothing was changed"
+        )
+    return InternalError("the metadata store operation failed")

@@ -1,10 +1,9 @@
 """
-Keeps connections to one Redis server open, and runs scripts on them.
+Maintains persistent connections to one Redis server, and runs scripts on them.
 
-The connections are txredisapi's protocol; the pool isn't, because txredisapi's gives up for good when a server
-refuses a password once, waits without a limit for a free connection, and keeps one request on a connection at a
-time. Here requests share connections: Redis answers in order, and the next request doesn't wait for the reply to
-the last.
+The connections use txredisapi's protocol but not its pool. That pool gives up permanently after one rejected
+password, waits indefinitely for a free connection, and allows only one request per connection at a time. This pool
+pipelines requests on shared connections, which works because Redis replies in order.
 """
 
 from __future__ import annotations
@@ -35,8 +34,8 @@ class Script:
     """
     A Lua script.
 
-    :param body: its text.
-    :ivar digest: what ``EVALSHA`` calls it.
+    :param body: the source code.
+    :ivar digest: the SHA-1 digest that identifies the script in ``EVALSHA``.
     """
 
     body: str
@@ -49,14 +48,14 @@ class Script:
 
 class RedisPool:
     """
-    Shares a few connections among all commands, and makes them again when they break.
+    A small pool of connections that all commands share. Broken connections are reestablished automatically.
 
-    :param access: the way to the server.
-    :param clock: measures time; the reactor when ``None``.
-    :param size: how many connections.
-    :param op_timeout_seconds: a connection that is silent for longer is given up.
-    :param db: the number for ``SELECT``.
-    :param component: how faults are called towards the observer.
+    :param access: the server's connection settings.
+    :param clock: the clock used for timeouts. Defaults to the reactor.
+    :param size: the number of connections.
+    :param op_timeout_seconds: the operation timeout. A connection that is unresponsive for this long is aborted.
+    :param db: the database number for ``SELECT``.
+    :param component: the component label under which faults are reported.
     """
 
     _log = Logger()
@@ -97,7 +96,9 @@ class RedisPool:
 
     @property
     def refusal(self) -> Refused | None:
-        """Why the server refused the last connection, as long as none is open."""
+        """
+        The error with which the server rejected the latest connection. It is cleared when a connection succeeds.
+        """
         return self._refusal
 
     @property
@@ -106,37 +107,37 @@ class RedisPool:
         return bool(self._ready)
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting."""
         for service in self._services:
             service.startService()
 
     @returns_deferred
     async def stop(self) -> None:
-        """Close all connections; commands that wait for one fail with :class:`NotAsked`."""
+        """Close all connections. Commands that are waiting for a connection fail with :class:`NotAsked`."""
         self._tell_waiters(NotAsked("the pool is closed"))
         stopped = [service.stopService() for service in self._services]
         for connection in self._all:
-            # A silent server wouldn't take what is left to be written.
+            # Abort rather than close, because an unresponsive server would never drain the write buffer.
             connection.transport.abortConnection()
         await DeferredList(stopped)
 
     def deadline(self) -> float:
-        """When a request that begins now has to be over, in seconds of the clock."""
+        """Return the deadline for a request that starts now, in seconds on the clock."""
         return self.clock.seconds() + self.op_timeout_seconds
 
     async def ask(self, *request: Argument, deadline: float) -> Any:
         """
-        Send one request when there is a connection.
+        Wait for a connection, then send one request and return its reply.
 
-        :param deadline: on the clock.
-        :raises callfs.redis.errors.RedisFault: as it says.
+        :param deadline: the deadline on the pool's clock.
+        :raises callfs.redis.errors.RedisFault: the request was not sent, got no reply or was rejected.
         """
         connection = await self._connection(deadline)
         try:
             return await connection.ask(request, deadline - self.clock.seconds())
         except Unanswered:
             if connection.silent_seconds() >= self.op_timeout_seconds * 0.9 and connection in self._ready:
-                self._report("silent", f"a connection to {self._server} is given up: no reply came in time")
+                self._report("silent", f"closing a connection to {self._server}: timed out waiting for a reply")
                 connection.transport.abortConnection()
             raise
         except Refused as refusal:
@@ -146,9 +147,9 @@ class RedisPool:
 
     async def run(self, script: Script, keys: tuple[str, ...], *arguments: Argument, deadline: float) -> Any:
         """
-        Run a script, which the server keeps from the first time on; wait while the server is loading or busy.
+        Run a script, loading it into the server on first use. Retry while the server is loading or busy.
 
-        :raises callfs.redis.errors.RedisFault: as it says.
+        :raises callfs.redis.errors.RedisFault: the request was not sent, got no reply or was rejected.
         """
         request = ("EVALSHA", script.digest, len(keys), *keys, *arguments)
         while True:
@@ -164,9 +165,9 @@ class RedisPool:
 
     async def run_again(self, script: Script, keys: tuple[str, ...], *arguments: Argument, deadline: float) -> Any:
         """
-        Run a script that may run any number of times; it is run again when the connection breaks.
+        Run an idempotent script, retrying if the connection breaks.
 
-        :raises callfs.redis.errors.RedisFault: as it says.
+        :raises callfs.redis.errors.RedisFault: the request was not sent, got no reply or was rejected.
         """
         while True:
             try:
@@ -177,7 +178,7 @@ class RedisPool:
                 await self.pause(_AGAIN_SECONDS)
 
     def pause(self, seconds: float) -> Deferred[None]:
-        """Fires after a while."""
+        """Return a Deferred that fires after ``seconds``."""
         pause: Deferred[None] = Deferred(lambda _: timer.cancel())
         timer = self.clock.callLater(seconds, lambda: pause.callback(None))
         return pause
@@ -192,7 +193,9 @@ class RedisPool:
         self._waiters.append(waiter)
 
         def give_up() -> None:
-            waiter.errback(NotAsked("no connection in time") if self._refusal is None else self._refusal)
+            waiter.errback(
+                NotAsked("timed out waiting for a connection") if self._refusal is None else self._refusal
+            )
 
         timer = self.clock.callLater(max(deadline - self.clock.seconds(), 0.0), give_up)
 
@@ -211,9 +214,10 @@ class RedisPool:
 
     async def _prepare(self, connection: Connection) -> None:
         """
-        Make a new connection ready, or end it.
+        Initialize a new connection, or abort it if that fails.
 
-        Not by ``prepareConnection`` of ``ClientService``, which breaks when it is stopped in the meantime.
+        This does not use the ``prepareConnection`` hook of ``ClientService``, which breaks if the service is
+        stopped while the hook is running.
         """
         try:
             if login := self._access.login():
@@ -232,13 +236,19 @@ class RedisPool:
             self._tell_waiters(None)
 
     def _retry_seconds(self, attempt: int) -> float:
-        """``ClientService`` forgets failed attempts with a connection, which may then be of no use."""
+        """
+        Return the reconnection delay, taking rejected connections into account.
+
+        ``ClientService`` resets its attempt count on every connection, even one that turns out to be unusable.
+        """
         if attempt > 1 and not self._all:
-            self._report("unreachable", f"no connection to {self._server} can be made; trying again")
+            self._report("unreachable", f"cannot connect to {self._server}; retrying")
         return retry_seconds(max(attempt, self._rejections))
 
     async def _greet(self, connection: Connection) -> None:
-        """A server that wants a password says so only when it is asked something; one that loads is fine."""
+        """
+        Send a ``PING``, because a server demands a password only in reply to a command. Accept a loading server.
+        """
         try:
             await connection.ask(("PING",), self.op_timeout_seconds)
         except Refused as refusal:
@@ -247,17 +257,19 @@ class RedisPool:
 
     def _rejected(self, fault: Refused | Unanswered, tls_error: str) -> None:
         """
-        Report a new connection that can't be used. A refusal won't pass by itself, so those who wait for a
-        connection get it.
+        Report a new connection that cannot be used.
+
+        An error reply will not resolve by itself, so it is passed on to the commands that are waiting for a
+        connection.
         """
         self._rejections += 1
         self._refusal = fault if isinstance(fault, Refused) else None
         text = f"TLS failed: {tls_error}" if tls_error else self._access.redacted(str(fault))
         if self._access.tls and not tls_error and isinstance(fault, Unanswered):
-            text += ". Does it speak TLS at this port, as redis_tls says?"
+            text += ". Does the server use TLS on this port, as redis_tls specifies?"
         kind = fault.code if isinstance(fault, Refused) else "silent"
         self._report(
-            kind, f"{self._server} doesn't take a connection: {text}", is_news=bool(self._refusal or tls_error)
+            kind, f"{self._server} did not accept a connection: {text}", is_news=bool(self._refusal or tls_error)
         )
         if isinstance(fault, Refused) and not self._ready:
             self._tell_waiters(fault)
@@ -267,7 +279,7 @@ class RedisPool:
         if connection in self._ready:
             self._ready.remove(connection)
             if not self._ready and self._services[0].running:
-                self._report("disconnected", f"all connections to {self._server} are lost; connecting again")
+                self._report("disconnected", f"all connections to {self._server} were lost; reconnecting")
 
     def _tell_waiters(self, outcome: Exception | None) -> None:
         waiters, self._waiters = self._waiters, []
@@ -277,9 +289,10 @@ class RedisPool:
 
     def _report(self, kind: str, sentence: str, is_news: bool = False) -> None:
         """
-        Tell the operator that the server can't be used, once for each outage.
+        Count a fault, and log once per outage that the server is unavailable.
 
-        :param is_news: whether that is to be said during an outage, too: what refuses a connection can be mended.
+        :param actionable: whether to log the message even during an ongoing outage, unless it repeats the last one.
+            This is for rejected connections, which the operator can fix.
         """
         self._observer.error(self.component, kind)
         if not self._outage.begin("{sentence}", sentence=sentence) and is_news and sentence != self._complaint:
