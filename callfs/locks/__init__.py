@@ -1,9 +1,10 @@
 """
-Locks on paths. They save work; correctness rests on the metadata command.
+Path locks. They only avoid wasted work; the metadata commands guarantee correctness.
 
-- ``interfaces``: the interface of the lock services, :class:`ILockService`
+- ``interfaces``: the lock service interface, :class:`ILockService`
 - ``local``: locks within one process (``dlm.type: local``)
-- ``redis/``, ``raft/``: locks that several nodes share
+- ``redis/``, ``raft/``: distributed locks that several nodes share
+- ``shared``: gives workers access to the main process's lock service
 - ``instrumented``: counts and times the operations of a lock service
 """
 

@@ -1,4 +1,4 @@
-"""Counts and times what is done with locks."""
+"""Counts and times lock operations."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from callfs.runtime.deferreds import is_settled, returns_deferred
 T = TypeVar("T")
 Observe = Callable[[str, str, float], None]
 """
-Called with the operation (``acquire``, ``release``), its status (``success``, ``timeout``, ``cancelled``,
-``error``), and how long it took in seconds.
+A callback that receives the operation (``acquire``, ``release``), its status (``success``, ``timeout``,
+``cancelled``, ``error``) and its duration in seconds.
 """
 
 
 @implementer(ILease)
 class _Lease:
-    """Gives a lock back through what reports it."""
+    """A lease wrapper that routes its release through the instrumented service."""
 
     __slots__ = ("_lease", "_release", "fencing", "key")
 
@@ -40,11 +40,13 @@ class _Lease:
 @implementer(ILockService)
 class InstrumentedLocks:
     """
-    Locks that report their operations. Many writes take one, mostly a free one of this process: what is settled at
-    once takes no callback, which would cost as much as the lock.
+    A lock service wrapper that reports each operation.
 
-    :param active: called with how many leases are held whenever that changes.
-    :param now_seconds: a clock that never goes back.
+    Many writes take a lock, usually an uncontended one in this process. An operation that completes synchronously
+    is therefore recorded without adding a callback, which would cost as much as the lock itself.
+
+    :param active: called with the number of held leases whenever that number changes.
+    :param now_seconds: a monotonic clock.
     """
 
     def __init__(
@@ -106,7 +108,7 @@ class InstrumentedLocks:
 
 
 def _status(failure: Failure) -> str:
-    """How an acquisition failed, in a word."""
+    """Return the status label for a failed acquisition."""
     if failure.check(ResourceLocked):
         return "timeout"
     return "cancelled" if failure.check(CancelledError) else "error"

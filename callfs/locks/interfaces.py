@@ -7,39 +7,42 @@ from zope.interface import Attribute, Interface
 
 
 class ILease(Interface):
-    """A lock that is held. It renews itself until it is released or lost."""
+    """A held lock. It is renewed automatically until it is released or lost."""
 
-    key: str = Attribute("What is locked.")
-    fencing: int = Attribute("Grows with every lease of the same key: an older number has lost.")
+    key: str = Attribute("The locked key.")
+    fencing: int = Attribute(
+        "The fencing token, which increases with every lease of a key. A lower token belongs to a stale lease."
+    )
 
     def release() -> Deferred[None]:
-        """Give the lock back. Releasing twice, or after the lease was lost, does nothing."""
+        """Release the lock. Releasing twice, or after the lease was lost, has no effect."""
 
 
 class ILockService(Interface):
     """
-    Locks keys, first come first served; each is held by one lease at a time.
+    A service that grants exclusive locks on keys, first come, first served.
 
-    A lock saves work; it is never what correctness rests on, because the metadata command decides again.
+    A lock only avoids wasted work. Correctness never depends on it, because the metadata command checks everything
+    again.
     """
 
     def acquire(keys: tuple[str, ...], wait_seconds: float) -> Deferred[tuple[ILease, ...]]:
         """
-        Take all of ``keys``, in one fixed order whatever the order given, so that two callers can't deadlock.
+        Lock all of ``keys``. They are taken in a fixed order, so that two callers cannot deadlock.
 
-        :param keys: canonical paths; a key that is given twice is taken once.
-        :param wait_seconds: how long to wait for all of them together.
-        :return: a lease for each key. Cancelling the Deferred gives back what was got already.
-        :raises callfs.errors.ResourceLocked: not all could be got in time; none is held.
-        :raises callfs.errors.MetadataUnavailable: the server that keeps the locks doesn't answer; none is held.
+        :param keys: canonical paths, in any order. Duplicates are ignored.
+        :param wait_seconds: the total time to wait for all keys.
+        :return: one lease per key. Canceling the Deferred releases any locks acquired so far.
+        :raises callfs.errors.ResourceLocked: not all keys could be locked in time. No lock is held.
+        :raises callfs.errors.MetadataUnavailable: the lock server is not responding. No lock is held.
         """
 
     def check() -> Deferred[None]:
         """
-        Fires when locks can be had, for readiness.
+        Check that locks can be acquired. Used for readiness checks.
 
-        :raises callfs.errors.MetadataUnavailable: the server of the locks doesn't answer.
+        :raises callfs.errors.MetadataUnavailable: the lock server is not responding.
         """
 
     def close() -> Deferred[None]:
-        """End the service: waiters fail with ``ResourceLocked``, leases are released."""
+        """Shut down the service. Waiters fail with ``ResourceLocked``, and all leases are released."""

@@ -21,7 +21,7 @@ def _locked() -> ResourceLocked:
 
 @implementer(ILease)
 class _Lease:
-    """A key that is held."""
+    """A held lock on one key."""
 
     __slots__ = ("_service", "fencing", "key")
 
@@ -36,7 +36,7 @@ class _Lease:
 
 
 class _Lock:
-    """A key's holder and the acquisitions that wait for it; forgotten when it is free."""
+    """A key's holder and its queue of waiting acquisitions. It is discarded when the key becomes free."""
 
     __slots__ = ("holder", "waiting")
 
@@ -46,7 +46,7 @@ class _Lock:
 
 
 class _Acquisition:
-    """A request for some keys, which are taken one after the other in sorted order."""
+    """A request for a set of keys, which are taken one at a time in sorted order."""
 
     def __init__(self, keys: tuple[str, ...], withdraw: Callable[[_Acquisition], None]) -> None:
         self.keys = keys
@@ -55,21 +55,21 @@ class _Acquisition:
         self.expiry: IDelayedCall | None = None
 
     def next_key(self) -> str | None:
-        """The first key that isn't held yet."""
+        """Return the first key that is not held yet, or ``None`` if all are held."""
         return self.keys[len(self.leases)] if len(self.leases) < len(self.keys) else None
 
 
 @implementer(ILockService)
 class LocalLocks:
     """
-    Locks keys within this process, first come, first served.
+    A lock service within this process that grants locks first come, first served.
 
-    Whoever is next is given the lock at the release itself, and told in a loop, never from inside the call that
-    told the one before: a thousand waiters in a row don't pile up on the stack.
+    A release hands the lock directly to the next waiter. Waiters are notified in a loop rather than recursively, so
+    a long queue cannot overflow the stack.
 
-    :param clock: measures the waiting.
-    :param first_fencing: where the fencing numbers begin; more than any number of an earlier process, for instance
-        the instant of the start.
+    :param clock: the clock used for wait timeouts.
+    :param first_fencing: the first fencing token. It must exceed every token of an earlier process, as the start
+        timestamp does.
     """
 
     def __init__(self, clock: IReactorTime, first_fencing: int = 1) -> None:
@@ -81,9 +81,9 @@ class LocalLocks:
         self._closed = False
 
     def acquire(self, keys: tuple[str, ...], wait_seconds: float) -> Deferred[tuple[ILease, ...]]:
-        """See :meth:`ILockService.acquire`. The leases come in the order of the keys' names."""
+        """See :meth:`ILockService.acquire`. The leases are sorted by key."""
         if len(keys) == 1 and keys[0] not in self._locks and not self._closed:
-            # As nearly always: one key that is free, and nothing to remember of who asks.
+            # Fast path for the common case: a single free key needs no acquisition state.
             return succeed((self._hold(keys[0]),))
         acquisition = _Acquisition(tuple(sorted(set(keys))), self._withdraw)
         if self._closed:
@@ -110,7 +110,7 @@ class LocalLocks:
                 acquisition.result.errback(Failure(_locked()))
 
     def release(self, lease: _Lease) -> None:
-        """Take a lease back and give the key to whoever waits longest; nothing when it isn't held any more."""
+        """Release a lease and hand the key to the longest waiter. Do nothing if the lease is no longer held."""
         lock = self._locks.get(lease.key)
         if lock is None or lock.holder is not lease:
             return
@@ -126,11 +126,11 @@ class LocalLocks:
             self._tell()
 
     def held(self) -> int:
-        """How many keys are held."""
+        """Return the number of held keys."""
         return len(self._locks)
 
     def _take(self, acquisition: _Acquisition) -> bool:
-        """Take keys as far as they are free, then queue up for the next one; whether all are held."""
+        """Take keys until one is busy, and queue for that one. Return whether all keys are held."""
         while (key := acquisition.next_key()) is not None:
             lock = self._locks.get(key)
             if lock is not None:
@@ -140,19 +140,19 @@ class LocalLocks:
         return True
 
     def _hold(self, key: str) -> _Lease:
-        """Take a key that is free."""
+        """Lock a key that is free."""
         lease = self._lease(key)
         self._locks[key] = _Lock(lease)
         return lease
 
     def _lease(self, key: str) -> _Lease:
-        """The next lease of a key."""
+        """Create a lease with the next fencing token."""
         lease = _Lease(self, key, self._next_fencing)
         self._next_fencing += 1
         return lease
 
     def _tell(self) -> None:
-        """Fire the acquisitions that have all of their keys."""
+        """Fire the acquisitions that hold all of their keys."""
         if self._telling:
             return
         self._telling = True
@@ -164,13 +164,13 @@ class LocalLocks:
             self._telling = False
 
     def _give_up(self, acquisition: _Acquisition) -> None:
-        """End an acquisition that didn't get all of its keys in time."""
+        """Fail an acquisition that did not get all of its keys in time."""
         acquisition.expiry = None
         self._withdraw(acquisition)
         acquisition.result.errback(Failure(_locked()))
 
     def _withdraw(self, acquisition: _Acquisition) -> None:
-        """Leave the queue and give back what was got."""
+        """Remove an acquisition from its queue and release the keys that it holds."""
         self._stop_clock(acquisition)
         key = acquisition.next_key()
         lock = None if key is None else self._locks.get(key)

@@ -1,4 +1,4 @@
-"""Lets further processes of a node use the lock service that its main process has."""
+"""Gives a node's workers access to the lock service of its main process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from callfs.runtime.other_processes import Answers, Ask
 
 
 class _Wanted(msgspec.Struct, frozen=True, array_like=True):
-    """An acquisition; the number names it between the two processes."""
+    """A worker's request to acquire locks. ``number`` identifies the acquisition in both processes."""
 
     number: int
     keys: tuple[str, ...]
@@ -24,11 +24,11 @@ class _Wanted(msgspec.Struct, frozen=True, array_like=True):
 
 class _Got(msgspec.Struct, frozen=True, array_like=True):
     """
-    What became of it.
+    The response to an acquisition request.
 
-    :param leases: the key and the fencing number of each.
-    :param refusal: why there are none.
-    :param is_locked: whether that is because others have them.
+    :param leases: the key and fencing token of each lease.
+    :param refusal: the error message if the acquisition failed, otherwise empty.
+    :param is_locked: whether it failed because other requests hold the locks.
     """
 
     leases: tuple[tuple[str, int], ...]
@@ -45,10 +45,10 @@ _decode_number = msgspec.msgpack.Decoder(int).decode
 
 class LocksOfProcess:
     """
-    The locks that one other process has, in the process with the service.
+    The main process's side of one worker's locks.
 
-    :param locks: the service.
-    :ivar answers: to what :class:`SharedLocks` asks.
+    :param locks: the node's lock service.
+    :ivar handlers: the handlers for the requests that :class:`SharedLocks` sends.
     """
 
     def __init__(self, locks: ILockService) -> None:
@@ -88,7 +88,7 @@ class LocksOfProcess:
         return succeed(None) if lease is None else lease.release()
 
     def _leave(self, data: bytes) -> None:
-        """Whoever asked has gone, perhaps while the answer was on its way."""
+        """Cancel an acquisition. Its response may already be in flight, so also release any leases that it got."""
         number = _decode_number(data)
         acquiring = self._acquiring.get(number)
         if acquiring is not None:
@@ -97,11 +97,11 @@ class LocksOfProcess:
             lease.release()
 
     def _check(self, _body: bytes) -> Deferred[bytes]:
-        """Answer with the reason why there are no locks."""
+        """Respond with the reason why locks are unavailable, or with an empty body if they are available."""
         return self._locks.check().addCallbacks(lambda _: b"", _reason)
 
     def release_all(self) -> Deferred[None]:
-        """Release all that the process has, and end its waiting: it stops, or has died."""
+        """Release all of the worker's locks and cancel its acquisitions, because it is stopping or has died."""
         for acquiring in list(self._acquiring.values()):
             acquiring.cancel()
         held, self._held = self._held, {}
@@ -111,7 +111,7 @@ class LocksOfProcess:
 
 @implementer(ILease)
 class _Lease:
-    """A key that is held by the service of the other process."""
+    """A lock that the main process's service holds on behalf of this worker."""
 
     def __init__(self, ask: Ask, number: int, key: str, fencing: int) -> None:
         self.key = key
@@ -130,9 +130,9 @@ class _Lease:
 @implementer(ILockService)
 class SharedLocks:
     """
-    The lock service of a further process. What it holds when it dies is released.
+    The lock service of a worker. If the worker dies, its locks are released.
 
-    :param ask: the process with the service.
+    :param call: sends a request to the main process.
     """
 
     def __init__(self, ask: Ask) -> None:
@@ -173,7 +173,7 @@ class SharedLocks:
         return self._ask("check_locks", b"").addCallback(_checked)
 
     def close(self) -> Deferred[None]:
-        """See :meth:`ILockService.close`; the service of the other process goes on."""
+        """See :meth:`ILockService.close`. The main process's service keeps running."""
         if self._closed:
             return succeed(None)
         self._closed = True

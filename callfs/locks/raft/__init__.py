@@ -1,10 +1,10 @@
 """
-``dlm.type: raft``: locks that the nodes of a cluster keep in their replicated state.
+Distributed locks in the cluster's replicated state (``dlm.type: raft``).
 
 ===============  ==========================================================
 ``service.py``   Acquires and renews locks, and expires those of dead nodes
-``batcher.py``   Puts several commands into one entry of the log
-``commands.py``  The commands and their answers
-``table.py``     The tables of the replicated state
+``batcher.py``   Batches several commands into one log entry
+``commands.py``  The commands and their results
+``table.py``     The lock tables in the replicated state
 ===============  ==========================================================
 """

@@ -1,10 +1,10 @@
 """
-Batches lock commands into entries of the log.
+Batches lock commands into log entries.
 
-One proposal is under way at a time, and what comes meanwhile goes together in the next. So there are few entries
-however many locks are taken, and the commands of a node are carried out in the order in which it gave them, also
-when a proposal has to be repeated or its outcome isn't known: a claim that is given up is released right
-behind it.
+Only one proposal is in flight at a time, and commands that arrive meanwhile form the next batch. This keeps the
+number of entries low however many locks are taken. It also ensures that a node's commands are applied in submission
+order, even if a proposal is retried or its outcome is unknown. The release of an abandoned claim therefore always
+follows the claim.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from callfs.locks.raft.commands import (
 )
 
 _MAX_BYTES = 1024 * 1024
-"""Of the commands in one entry; one goes however long it is."""
+"""The maximum size of the commands in one entry. A single command may exceed it."""
 
-_REFUSED = "the cluster can't keep locks just now; nothing was changed"
+_REFUSED = "the cluster currently cannot provide locks; nothing was changed"
 
 
 class QueuedCommand:
     """
-    A command in the queue, and its answer.
+    A queued command and its result.
 
-    :ivar answer: fires when it was carried out; fails with ``MetadataUnavailable`` when it wasn't, or may not
-        have been.
-    :ivar sent: whether it may reach the log.
-    :ivar lost: it certainly isn't in the log, and won't be.
+    :ivar result: fires when the command has been applied. It fails with ``MetadataUnavailable`` if the command was
+        not applied, or may not have been.
+    :ivar sent: whether the command has left the queue, and so may reach the log.
+    :ivar lost: whether the command is definitely not in the log and never will be.
     """
 
     __slots__ = ("answer", "data", "lost", "sent", "size")
@@ -57,9 +57,9 @@ class QueuedCommand:
 
 class CommandBatcher:
     """
-    Queues lock commands, and proposes them in batches, one at a time.
+    A queue that proposes lock commands in batches, one batch at a time.
 
-    :param propose: has an entry applied on all nodes, and gives what came of it.
+    :param propose: replicates and applies an entry, and returns its result.
     """
 
     _log = Logger()
@@ -77,7 +77,7 @@ class CommandBatcher:
         return queued
 
     def withdraw(self, queued: QueuedCommand) -> bool:
-        """Remove a command, which gets no answer then; false when it is, or may come to be, in the log."""
+        """Withdraw a command, which then gets no result. Return false if it is in the log or may still reach it."""
         if queued.sent:
             return queued.lost
         self._queue.remove(queued)
@@ -109,8 +109,9 @@ class CommandBatcher:
             lost = isinstance(result.value, CallFSError) and not isinstance(result.value, OutcomeUnknown)
             behind: deque[QueuedCommand] = deque()
             if isinstance(result.value, (MetadataUnavailable, OutcomeUnknown)):
-                # Who waits behind what waited in vain as long as anybody may would wait twice as long. What is
-                # asked for from now on is tried: who is told may well know better.
+                # The batch may have used up a whole timeout, so fail the queued commands too instead of making them
+                # wait twice as long. Commands added from now on are still tried, because a notified caller may have
+                # newer information.
                 behind, self._queue = self._queue, behind
             for queued in batch:
                 queued.lost = lost
@@ -129,14 +130,14 @@ class CommandBatcher:
         if isinstance(error, MetadataUnavailable):
             return error
         if not isinstance(error, CallFSError):
-            self._log.failure("a proposal about locks failed", failure, event="locks_failed")
-            return InternalError("the locks couldn't be taken; nothing was changed")
-        # The interface has one error for all that keeps a caller from getting locks.
+            self._log.failure("a lock proposal failed", failure, event="locks_failed")
+            return InternalError("the locks couldn't be acquired; nothing was changed")
+        # The interface reports every kind of unavailability with this one error.
         return MetadataUnavailable(_REFUSED)
 
 
 def _answers(data: bytes, count: int) -> tuple[Place | None, ...]:
     answers = decode_answers(data)
     if len(answers) != count:
-        raise UnknownAnswer(f"{len(answers)} answers to {count} commands")
+        raise UnknownAnswer(f"got {len(answers)} results for {count} commands")
     return answers

@@ -1,4 +1,4 @@
-"""The lock commands in the replicated log, several of them in one entry, and their answers."""
+"""The lock commands in the replicated log, and their results. One log entry holds a batch of commands."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from typing import Annotated, TypeAlias
 import msgspec
 
 MAX_TOGETHER = 1024
-"""Commands in one entry."""
+"""The maximum number of commands in one entry."""
 
 Name = Annotated[bytes, msgspec.Meta(min_length=1, max_length=64)]
 
 
 class LockRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="claim"):
     """
-    Queues a claim for keys. Answered with a :class:`Place`.
+    A command that queues a claim for a set of keys. Its result is a :class:`Place`.
 
-    :param session: whose it is.
-    :param claim: its own, random.
+    :param session: the ID of the session that owns the claim.
+    :param claim: the claim's random ID.
     """
 
     session: Name
@@ -27,23 +27,24 @@ class LockRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
 
 
 class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="release"):
-    """Gives up some keys of a claim, held or not. A claim that doesn't exist is no error."""
+    """A command that releases some of a claim's keys, whether held or awaited. An unknown claim is ignored."""
 
     claim: Name
     keys: tuple[str, ...]
 
 
 class Renew(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="renew"):
-    """Renews a session's lease."""
+    """A command that renews a session's lease."""
 
     session: Name
 
 
 class EndSession(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="end_session"):
     """
-    Releases all claims of a session.
+    A command that releases all claims of a session.
 
-    :param heard: only if it wasn't heard of in a later entry than this; ``None``: whatever was heard.
+    :param heard: a log index. The command is ignored if a later entry renewed the session. ``None`` ends the
+        session unconditionally.
     """
 
     session: Name
@@ -57,8 +58,8 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
     """
     The position of a claim in the queues.
 
-    :param number: grows with every claim: the fencing number.
-    :param held: whether it held its keys at once.
+    :param number: the fencing token, which increases with every claim.
+    :param held: whether the claim acquired its keys immediately.
     """
 
     number: int
@@ -66,11 +67,11 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 
 
 class UnknownLockCommand(Exception):
-    """Raised for bytes that aren't lock commands known to this version."""
+    """The data is not a batch of lock commands that this version knows."""
 
 
 class UnknownAnswer(Exception):
-    """Raised for bytes that aren't answers to lock commands."""
+    """The data is not a batch of lock command results."""
 
 
 _Commands = Annotated[tuple[LockCommand, ...], msgspec.Meta(max_length=MAX_TOGETHER)]
@@ -85,7 +86,7 @@ def encode_command(command: LockCommand) -> bytes:
 
 
 def encode_commands(commands: Sequence[msgspec.Raw | LockCommand]) -> bytes:
-    """Encode the commands of one entry, in order; at most :data:`MAX_TOGETHER`."""
+    """Encode the commands of one entry in order. There may be at most :data:`MAX_BATCH_SIZE`."""
     return _encode(commands)
 
 
@@ -93,7 +94,7 @@ def decode_commands(data: bytes) -> tuple[LockCommand, ...]:
     """
     Decode the commands of an entry.
 
-    :raises UnknownLockCommand: it is of another kind.
+    :raises UnknownLockCommand: the entry does not hold known lock commands.
     """
     try:
         return _COMMANDS.decode(data)
@@ -102,15 +103,15 @@ def decode_commands(data: bytes) -> tuple[LockCommand, ...]:
 
 
 def encode_answers(answers: Sequence[Place | None]) -> bytes:
-    """Encode an answer for each command of an entry."""
+    """Encode the results of an entry, one per command."""
     return _encode(answers)
 
 
 def decode_answers(data: bytes) -> tuple[Place | None, ...]:
     """
-    Decode the answers of an entry.
+    Decode the results of an entry.
 
-    :raises UnknownAnswer: the entry was refused as a whole.
+    :raises UnknownResult: the entry was rejected as a whole.
     """
     try:
         return _ANSWERS.decode(data)

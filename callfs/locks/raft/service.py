@@ -1,8 +1,8 @@
 """
-The lock service on the replicated state: acquires and renews this node's locks, and expires those of dead nodes.
+The Raft lock service, which acquires and renews this node's locks and expires those of dead nodes.
 
-A caller that wants locks adds a claim to the log, and holds them when this node's copy of the state says so. A
-claim that is given up, for whatever reason, is released by another entry behind it.
+To acquire locks, a caller appends a claim to the log. It holds the locks once this node's replica of the state
+shows the claim as granted. A claim that is abandoned for any reason is released by a later entry.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 
 class SessionExpiry:
     """
-    Finds the sessions whose lease has expired, by this node's own clock.
+    A tracker that finds sessions whose lease has expired, by this node's clock.
 
-    A node that begins to lead, or was itself at a standstill, grants every session a whole lease: its state may
-    be old.
+    A node that has just become leader, or was itself paused, gives every session a full lease period, because its
+    state may be stale.
 
-    :param lease_seconds: how long a session may be silent.
-    :param heartbeat_seconds: how often :meth:`expired_sessions` is asked.
+    :param lease_seconds: how long a session may go without renewal.
+    :param heartbeat_seconds: the interval at which :meth:`expired_sessions` is called.
     """
 
     def __init__(self, clock: IReactorTime, lease_seconds: float, heartbeat_seconds: float) -> None:
@@ -47,7 +47,7 @@ class SessionExpiry:
         self._asked_at = clock.seconds()
 
     def applied(self, changes: LockChanges) -> None:
-        """Note the sessions that were renewed or ended."""
+        """Record the sessions that were renewed or ended."""
         now = self._clock.seconds()
         if changes.all_claims is not None:
             self._heard = {}
@@ -57,9 +57,9 @@ class SessionExpiry:
 
     def expired_sessions(self, term: int | None) -> Mapping[bytes, int]:
         """
-        Return the sessions to be ended, with the entry that each was last renewed in.
+        Return the sessions to end, each with the index of the entry that last renewed it.
 
-        :param term: in which this node leads, if it does.
+        :param term: the term in which this node is leader, or ``None`` if it is not the leader.
         """
         now = self._clock.seconds()
         asked_at, self._asked_at = self._asked_at, now
@@ -72,14 +72,14 @@ class SessionExpiry:
 
 
 LOCKS = b"l"
-"""The first byte of a command about locks."""
+"""The first byte of a log entry that holds lock commands."""
 
 LEASE_SECONDS = 15.0
 _ID_BYTES = 16
 _HEARTBEATS_PER_LEASE = 3
 _RETRY_SECONDS = 1.0
 _ANSWER_SECONDS = 1.0
-"""How much longer than asked for a caller waits to learn whether the lock is free."""
+"""The extra time, beyond the requested wait, that a caller waits to learn whether the lock is free."""
 _END_SESSION_SECONDS = 1.0
 
 
@@ -88,7 +88,7 @@ def _locked() -> ResourceLocked:
 
 
 def _no_answer() -> MetadataUnavailable:
-    return MetadataUnavailable("the cluster that keeps the locks doesn't answer; nothing was changed")
+    return MetadataUnavailable("the cluster that stores the locks is not responding; nothing was changed")
 
 
 @implementer(ILease)
@@ -104,7 +104,7 @@ class ReplicatedLease:
 
     @returns_deferred
     async def release(self) -> None:
-        """See :meth:`ILease.release`. Without an answer of the cluster the release is repeated later."""
+        """See :meth:`ILease.release`. If the cluster does not respond, the release is retried later."""
         if not self._released:
             self._released = True
             await self._service.release(self._claim, self.key)
@@ -112,10 +112,10 @@ class ReplicatedLease:
 
 class _Waiter:
     """
-    A caller that waits for its claim.
+    A caller that is waiting for its claim.
 
-    :ivar granted: fires with the place when the claim holds its keys; fails when it is over.
-    :ivar expired: there is no time left to wait in line.
+    :ivar granted: fires with the claim's position once the claim holds its keys, or fails if the wait ends first.
+    :ivar expired: whether the wait timeout has passed.
     """
 
     def __init__(self, claim: bytes, keys: tuple[str, ...], expired: bool) -> None:
@@ -127,7 +127,7 @@ class _Waiter:
         self.granted: Deferred[int] = Deferred()
 
     def answered(self, place: Place | None) -> None:
-        """Take the answer: the claim is in the log."""
+        """Handle the command's result, which means that the claim is in the log."""
         self.is_queued = True
         if place is not None and place.held:
             self.grant(place.number)
@@ -135,12 +135,12 @@ class _Waiter:
             self.refuse(_locked())
 
     def grant(self, place: int) -> None:
-        """Tell the caller that it holds its keys."""
+        """Notify the caller that it holds its keys."""
         if not self.granted.called:
             self.granted.callback(place)
 
     def refuse(self, error: Exception | Failure) -> None:
-        """Tell the caller that it doesn't get its keys."""
+        """Notify the caller that it will not get its keys."""
         if not self.granted.called:
             self.granted.errback(error)
 
@@ -150,12 +150,12 @@ class ReplicatedLocks:
     """
     The lock service of a cluster node.
 
-    :param replicator: the cluster.
-    :param table: the locks' part of this node's copy of the state.
-    :param token_bytes: makes the names of sessions and claims.
-    :param clock: measures waiting and leases; must not jump.
-    :param lease_seconds: after so long the locks of a node that died are free.
-    :param lost: told when this node's session was ended although it held locks.
+    :param replicator: the Raft node that replicates the commands.
+    :param table: the lock tables in this node's replica of the state.
+    :param token_bytes: generates session and claim IDs.
+    :param clock: a monotonic clock for timeouts and leases.
+    :param lease_seconds: the time after which a dead node's locks are released.
+    :param lost: called if this node's session is ended while it holds locks.
     """
 
     _log = Logger()
@@ -187,13 +187,13 @@ class ReplicatedLocks:
         table.changed = self._changed
 
     def start(self) -> None:
-        """Start to renew this node's session, and to expire those of others while it leads."""
+        """Start renewing this node's session, and expiring other sessions whenever this node is the leader."""
         if self._heartbeat is None and not self._closed:
             self._heartbeat = self._clock.callLater(self._heartbeat_seconds, self._on_heartbeat)
 
     @returns_deferred
     async def acquire(self, keys: tuple[str, ...], wait_seconds: float) -> tuple[ILease, ...]:
-        """See :meth:`ILockService.acquire`. All keys of a caller have the same fencing number."""
+        """See :meth:`ILockService.acquire`. All leases from one call have the same fencing token."""
         if self._closed:
             raise _locked()
         wanted = tuple(dict.fromkeys(keys))
@@ -211,14 +211,14 @@ class ReplicatedLocks:
         return tuple(ReplicatedLease(self, waiter.claim, key, place) for key in wanted)
 
     async def _wait_for_claim(self, waiter: _Waiter) -> int:
-        """Return the claim's place once it holds its keys. A claim that fails is released."""
+        """Return the claim's position once it holds its keys. Release the claim on failure."""
         self._waiting[waiter.claim] = waiter
         waiter.queued = self._queue.add(LockRequest(self._session, waiter.claim, waiter.keys))
         waiter.queued.answer.addCallbacks(waiter.answered, waiter.refuse)
         try:
             return await waiter.granted
         except ResourceLocked:
-            # A caller that is refused has left the queue, unless that takes too long.
+            # Leave the queue before reporting the failure, unless that takes too long.
             await with_timeout(self._withdraw(waiter), _ANSWER_SECONDS, self._clock, _locked)
             raise
         except BaseException:
@@ -228,7 +228,7 @@ class ReplicatedLocks:
             self._waiting.pop(waiter.claim, None)
 
     def _withdraw(self, waiter: _Waiter) -> Deferred[None]:
-        """Release a claim; fires when that is done, or known to take longer. May be cancelled."""
+        """Release a claim. The cancelable Deferred fires when that is done or has been scheduled for a retry."""
         assert waiter.queued is not None
         if self._queue.withdraw(waiter.queued) or self._closed:
             done: Deferred[None] = Deferred()
@@ -237,7 +237,7 @@ class ReplicatedLocks:
         return shielded(self._send(Release(waiter.claim, waiter.keys)))
 
     def _expired(self, waiter: _Waiter) -> None:
-        """End the wait for a lock. A claim on its way to the log may still get its keys at once."""
+        """End the wait for a lock. A claim that is in flight to the log may still get its keys immediately."""
         waiter.expired = True
         assert waiter.queued is not None
         if waiter.is_queued or not waiter.queued.sent:
@@ -247,7 +247,7 @@ class ReplicatedLocks:
             waiter.granted.addBoth(_cancel_timer, timer)
 
     def release(self, claim: bytes, key: str) -> Deferred[None]:
-        """Release a key of a claim."""
+        """Release one key of a claim."""
         held = self._held.get(claim, set())
         held.discard(key)
         if not held:
@@ -260,10 +260,10 @@ class ReplicatedLocks:
 
     @returns_deferred
     async def _send(self, command: LockCommand) -> None:
-        """Have a command applied, or repeat it later in the background."""
+        """Submit a command, and retry it in the background if it fails."""
         try:
             await self._queue.add(command).answer
-        except Exception:  # Together has logged what is worth it
+        except Exception:  # CommandBatcher has already logged unexpected errors
             if not self._closed:
                 self._retry_later(command)
 
@@ -281,7 +281,7 @@ class ReplicatedLocks:
     def _propose(self, commands: bytes) -> Deferred[bytes]:
         return self._replicator.propose(LOCKS + commands).addCallback(lambda applied: applied.result)
 
-    # What is applied to this node's copy
+    # Changes applied to this node's replica
 
     def _changed(self, changes: LockChanges) -> None:
         self._sessions.applied(changes)
@@ -296,7 +296,7 @@ class ReplicatedLocks:
 
     def _claims_ended(self, all_claims: frozenset[bytes]) -> None:
         """
-        Give up all claims but these: they aren't in the queues any more, so their callers would wait for nothing.
+        Abandon every claim that is not in ``all_claims``. It has left the queues, so it would never be granted.
         """
         lost = self._held.keys() - all_claims
         gone = [
@@ -307,10 +307,14 @@ class ReplicatedLocks:
         for claim in lost:
             del self._held[claim]
         if lost:
-            self._log.error("the leases of this node's locks ran out", event="lock_lease_lost", count=len(lost))
+            self._log.error("the leases on this node's locks expired", event="lock_lease_lost", count=len(lost))
             self._lost()
         for waiter in gone:
-            waiter.refuse(MetadataUnavailable("the cluster took this node for dead; nothing was changed"))
+            waiter.refuse(
+                MetadataUnavailable(
+                    "the cluster considered this node dead and ended its lock session; nothing was changed"
+                )
+            )
 
     def _on_heartbeat(self) -> None:
         self._heartbeat = self._clock.callLater(self._heartbeat_seconds, self._on_heartbeat)
@@ -323,13 +327,13 @@ class ReplicatedLocks:
 
     @returns_deferred
     async def _try_once(self, command: LockCommand) -> None:
-        """Send a command without repeating it: the next heartbeat does."""
+        """Submit a command without retrying. The next heartbeat repeats it if necessary."""
         try:
             await self._queue.add(command).answer
         except MetadataUnavailable as error:
-            self._log.debug("the locks' beat failed: {reason}", reason=error.message)
+            self._log.debug("the lock heartbeat failed: {reason}", reason=error.message)
         except Exception as error:
-            self._log.debug("the locks' beat failed: {reason}", reason=str(error))
+            self._log.debug("the lock heartbeat failed: {reason}", reason=str(error))
 
     @returns_deferred
     async def check(self) -> None:
@@ -337,7 +341,7 @@ class ReplicatedLocks:
 
     @returns_deferred
     async def close(self) -> None:
-        """See :meth:`ILockService.close`. If the cluster doesn't answer, the session expires by itself."""
+        """See :meth:`ILockService.close`. If the cluster does not respond, the session is left to expire."""
         if self._closed:
             return
         self._closed = True
@@ -352,7 +356,9 @@ class ReplicatedLocks:
         try:
             await with_timeout(ending, _END_SESSION_SECONDS, self._clock, _locked)
         except ResourceLocked:
-            self._log.info("the locks of this node run out by themselves", event="locks_left")
+            self._log.info(
+                "this node's locks could not be released and will expire automatically", event="locks_left"
+            )
 
 
 def _cancel_timer(result: int | Failure, timer: IDelayedCall) -> int | Failure:

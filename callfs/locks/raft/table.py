@@ -1,10 +1,12 @@
 """
-The lock table: the part of the replicated state that has the cluster's locks.
+The lock table: the part of the replicated state that holds the cluster's locks.
 
-A *claim* names keys and stands in line for each of them from the moment its entry is in the log; it holds its keys
-once it is first in line for all. All lines have the order of the log, so claims never wait for each other in a
-circle, and the place in the log is the fencing number. A claim belongs to a *session*, one start of a node, which
-is heard of again and again: a session that is silent for too long is ended by the leader, and all its claims go.
+A *claim* lists keys and joins the queue of each key when its entry is applied. It holds its keys once it is first
+in all of those queues. Every queue is in log order, so claims cannot deadlock, and the position in the log serves
+as the fencing token.
+
+A claim belongs to a *session*, which corresponds to one run of a node and is renewed periodically. The leader ends
+a session that has not been renewed for too long, which removes all of its claims.
 """
 
 from __future__ import annotations
@@ -67,13 +69,13 @@ _END_SESSION = (
 
 class LockChanges(msgspec.Struct, frozen=True):
     """
-    The changes of locks that callers wait for.
+    The lock changes that the lock service must react to.
 
-    :param held: claims that have moved up and hold their keys now, with their places.
-    :param heard: sessions that were heard of, with the index of the entry.
-    :param ended: sessions that were ended.
-    :param all_claims: if set, another state is in force: all claims that there are, of which ``held`` are those
-        that hold their keys, and ``heard`` are all sessions.
+    :param held: the claims that have been granted, with their positions.
+    :param renewed: the sessions that were renewed, with the index of the renewing entry.
+    :param ended: the sessions that were ended.
+    :param all_claims: all existing claims if the whole state was replaced, otherwise ``None``. After a replacement,
+        ``held`` has all granted claims and ``renewed`` has all sessions.
     """
 
     held: dict[bytes, int] = msgspec.field(default_factory=dict)
@@ -84,9 +86,9 @@ class LockChanges(msgspec.Struct, frozen=True):
 
 class LockTable:
     """
-    Applies lock commands to the tables of the replicated state.
+    The state machine that applies lock commands to the tables of the replicated state.
 
-    :ivar changed: called on the reactor's thread when something has happened; set by the lock service.
+    :ivar changed: called on the reactor thread with each set of committed changes. The lock service sets it.
     """
 
     schema = _SCHEMA
@@ -97,31 +99,31 @@ class LockTable:
         self._changes = LockChanges()
 
     def begun(self) -> None:
-        """Forget the changes of an earlier transaction that was rolled back."""
+        """Discard the changes of an earlier transaction that was rolled back."""
         self._changes = LockChanges()
 
     def apply(self, connection: sqlite3.Connection, index: int, command: bytes) -> bytes:
         """
-        Apply commands in the transaction that is open, on a thread.
+        Apply an entry's commands in the open transaction. Runs in a thread.
 
-        :raises UnknownLockCommand: they are none.
+        :raises UnknownLockCommand: the entry does not hold known lock commands.
         """
         entry = _Entry(connection, index)
         answers = [entry.carry_out(number, wanted) for number, wanted in enumerate(decode_commands(command))]
-        # Not before all has gone well: what fails is rolled back.
+        # Merge the changes only after all commands have succeeded, because a failed entry is rolled back.
         self._changes.held.update(entry.changes.held)
         self._changes.heard.update(entry.changes.heard)
         self._changes.ended.update(entry.changes.ended)
         return encode_answers(answers)
 
     def committed(self) -> None:
-        """Report the committed changes, on the reactor's thread."""
+        """Report the committed changes. Runs on the reactor thread."""
         changes, self._changes = self._changes, LockChanges()
         if changes != LockChanges():
             self.changed(changes)
 
     def replaced(self, connection: sqlite3.Connection) -> None:
-        """Read all claims, because another state is in force."""
+        """Reload all claims after the whole state was replaced."""
         held = dict(connection.execute(_ALL_HELD).fetchall())
         heard = dict(connection.execute("SELECT session, heard FROM lock_sessions").fetchall())
         all_claims = frozenset(row[0] for row in connection.execute("SELECT claim FROM lock_claims").fetchall())
@@ -129,7 +131,7 @@ class LockTable:
 
 
 class _Entry:
-    """Applies one entry of the log."""
+    """The application of one log entry."""
 
     def __init__(self, connection: sqlite3.Connection, index: int) -> None:
         self._connection = connection
@@ -137,7 +139,7 @@ class _Entry:
         self.changes = LockChanges()
 
     def carry_out(self, number: int, wanted: LockCommand) -> Place | None:
-        """Execute a command; ``number`` is its place in the entry."""
+        """Execute a command. ``number`` is its position in the entry."""
         match wanted:
             case LockRequest():
                 return self._claim(self._index * MAX_TOGETHER + number, wanted)
@@ -191,7 +193,7 @@ class _Entry:
         self.changes.heard[session] = self._index
 
     def _move_up(self, keys: Iterable[str]) -> None:
-        """Grant free keys to the claims that are first in the queue for all their keys."""
+        """Grant each claim that is now first in the queues of all of its keys."""
         for key in keys:
             rows = self._rows(_FIRST_IN_LINE, key)
             if rows and self._is_first(rows[0][0]):

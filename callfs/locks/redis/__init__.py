@@ -1,9 +1,9 @@
 """
-Keeps locks in a Redis server (``dlm.type: redis``).
+Distributed locks in a Redis server (``dlm.type: redis``).
 
-- ``service``: takes and releases locks
-- ``renewal``: renews the leases while they are held
-- ``lease``: the leases that this node holds, and its queues for them
-- ``notifications``: hears from Redis when a lock is free
+- ``service``: acquires and releases locks
+- ``renewal``: renews held leases
+- ``lease``: this node's leases, wait queues and pending releases
+- ``notifications``: subscribes to lock releases
 - ``scripts``: the Lua scripts
 """

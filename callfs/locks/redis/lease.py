@@ -1,4 +1,4 @@
-"""The leases that a node holds in Redis, its queues for them, and releases that are still to be sent."""
+"""A node's leases in Redis, its local wait queues, and the releases that it has yet to send."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from callfs.locks.interfaces import ILease
 
 
 class Releases(Protocol):
-    """Takes leases back."""
+    """The part of the lock service that releases leases."""
 
     def release(self, lease: Lease) -> Deferred[None]:
-        """Give the key back."""
+        """Release the lease's key."""
 
 
 @implementer(ILease)
 class Lease:
     """
-    A key that is held.
+    A held lock on one key.
 
-    :ivar lost: whether it ran out before it was released.
+    :ivar lost: whether the lease expired before it was released.
     """
 
     def __init__(self, service: Releases, key: str, token: str, fencing: int, until: float) -> None:
@@ -37,12 +37,14 @@ class Lease:
         self._service = service
 
     def release(self) -> Deferred[None]:
-        """See :meth:`ILease.release`. When the server can't be told now it is told later, or the lease runs out."""
+        """
+        See :meth:`ILease.release`. If the server is unreachable, the release is sent later or the lease expires.
+        """
         return self._service.release(self)
 
 
 class WaitQueue:
-    """The acquisitions of this node that wait for one key. The first of them has it, or asks Redis for it."""
+    """This node's acquisitions for one key. The first one holds the key or is requesting it from Redis."""
 
     def __init__(self) -> None:
         self.waiting: OrderedDict[object, Deferred[None]] = OrderedDict()
@@ -50,7 +52,7 @@ class WaitQueue:
 
 
 class PendingReleases:
-    """Releases that Redis couldn't be told yet. They are dropped when the lease has run out there by itself."""
+    """Releases that could not be sent to Redis yet. Each is dropped once its lease has expired on the server."""
 
     def __init__(self) -> None:
         self._keys: OrderedDict[str, tuple[str, float]] = OrderedDict()
@@ -59,19 +61,19 @@ class PendingReleases:
         return len(self._keys)
 
     def add(self, key: str, token: str, until: float) -> None:
-        """Keep a release; the later it is added, the later its lease runs out."""
+        """Add a release. Releases must be added in order of their expiry time, ``until``."""
         self._keys[token] = (key, until)
 
     def forget(self, now: float) -> None:
-        """Drop what has run out."""
+        """Drop the releases whose leases have expired."""
         while self._keys and next(iter(self._keys.values()))[1] <= now:
             self._keys.popitem(last=False)
 
     def first(self, count: int) -> dict[str, str]:
-        """The oldest releases, at most ``count``: the key by token."""
+        """Return up to ``count`` of the oldest releases, as a mapping from token to key."""
         return {token: key for token, (key, _) in islice(self._keys.items(), count)}
 
     def told(self, tokens: Iterable[str]) -> None:
-        """Drop releases that Redis has been told."""
+        """Drop releases that have been sent to Redis."""
         for token in tokens:
             self._keys.pop(token, None)

@@ -1,4 +1,4 @@
-"""Hears from Redis that a lock has become free, so that waiting nodes needn't ask often."""
+"""Subscribes to lock releases in Redis, so that waiting nodes do not have to poll frequently."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _SHORTEST_RETRY_SECONDS = 0.5
 
 
 class _Subscriber(SubscriberProtocol):
-    """Subscribes to one channel, and passes each message on."""
+    """A protocol that subscribes to one channel and forwards each message."""
 
     transport: Any
 
@@ -29,7 +29,7 @@ class _Subscriber(SubscriberProtocol):
         self._channel = channel
 
     def connectionMade(self) -> Any:
-        """Subscribe; what was published while there was no connection is found by asking."""
+        """Subscribe to the channel. Polling covers any releases that were published while disconnected."""
         keep_alive(self.transport)
         made = super().connectionMade()
         requests: list[Deferred[Any]] = []
@@ -41,7 +41,7 @@ class _Subscriber(SubscriberProtocol):
         return made
 
     def messageReceived(self, pattern: Any, channel: Any, message: bytes) -> None:
-        """For txredisapi: a lock is free."""
+        """Forward the key of a released lock. Called by txredisapi."""
         self._received(message.decode())
 
 
@@ -59,10 +59,10 @@ class _Subscribers(Factory):
 
 class ReleaseNotifications:
     """
-    Keeps one connection subscribed to the channel of free locks.
+    A persistent subscription to the channel of lock releases.
 
-    :param channel: where the names are published.
-    :param received: called with each name.
+    :param channel: the channel on which released keys are published.
+    :param received: called with each released key.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class ReleaseNotifications:
         )
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting."""
         self._service.startService()
 
     def stop(self) -> Deferred[None]:

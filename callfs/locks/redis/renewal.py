@@ -1,4 +1,4 @@
-"""Renews the leases that a node holds in Redis, and notices those that ran out."""
+"""Renews the leases that a node holds in Redis, and detects those that have expired."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _RENEWED_AT_ONCE = 500
 
 class LeaseRenewal:
     """
-    Renews all leases of a node together.
+    The batched renewal of all of a node's leases.
 
-    :param held: the leases by token, kept up to date by the lock service.
-    :param keys: what every script gets as its keys.
-    :param observer: is told of lost leases.
+    :param held: the leases by token. The lock service keeps this mapping up to date.
+    :param keys: the ``KEYS`` argument of every script.
+    :param observer: the metrics that count lost leases.
     """
 
     _log = Logger()
@@ -46,7 +46,7 @@ class LeaseRenewal:
         self._observer = observer
 
     def renew(self) -> None:
-        """Begin to renew every lease that isn't lost."""
+        """Start renewing every lease that has not been lost."""
         leases = [lease for lease in self._held.values() if not lease.lost]
         for start in range(0, len(leases), _RENEWED_AT_ONCE):
             Deferred.fromCoroutine(self._renew_some(leases[start : start + _RENEWED_AT_ONCE]))
@@ -70,4 +70,4 @@ class LeaseRenewal:
         if lease.token in self._held and not lease.lost:
             lease.lost = True
             self._observer.error("locks", "lease_lost")
-            self._log.error("the lease of a lock ran out: {lock}", event="lock_lease_lost", lock=lease.key)
+            self._log.error("the lease on a lock expired: {lock}", event="lock_lease_lost", lock=lease.key)

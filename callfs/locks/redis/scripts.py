@@ -1,9 +1,9 @@
 """
-The Lua scripts of the locks in Redis.
+The Lua scripts of the Redis lock service.
 
-A lock is a key with a time to live whose value is the holder's token and fencing number. Who waits has a ticket
-in a sorted set by order of arrival, and keeps it alive by asking again: a ticket that nobody asked for in time is
-dropped, so a node that died in the queue doesn't hold up the others. All times are the server's.
+A lock is a key with a TTL whose value is the holder's token and fencing number. Each waiter has a ticket in a
+sorted set, ordered by arrival, and keeps the ticket alive by polling. A ticket that is not refreshed in time is
+dropped, so a node that dies while queued does not block the others. All times are on the server's clock.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ end
 ACQUIRE = Script(
     _COMMON
     + """
--- ARGV: the name, the caller's token, the lease in milliseconds, the ticket's life in milliseconds or 0 for none.
--- The reply: the fencing number, or nothing.
+-- ARGV: lock name, caller's token, lease TTL in milliseconds, ticket TTL in milliseconds (0 to skip queueing).
+-- Returns the fencing number, or an empty string if the lock was not acquired.
 local lock, queue, tickets = keys_of(ARGV[1])
 local token, lease, life = ARGV[2], ARGV[3], tonumber(ARGV[4])
 local mine = is_mine(lock, token)
@@ -48,7 +48,7 @@ while true do
   redis.call('ZREM', tickets, first)
 end
 if redis.call('EXISTS', lock) == 0 and (not first or first == token) then
-  -- More than any number before, also when the server has lost its data.
+  -- Using the time keeps the number increasing even if the server has lost its data.
   local before = tonumber(redis.call('GET', base .. 'fencing') or 0)
   local fencing = string.format('%.0f', math.max(before + 1, time))
   redis.call('SET', base .. 'fencing', fencing)
@@ -72,7 +72,7 @@ return ''
 RELEASE = Script(
     _COMMON
     + """
--- ARGV: the channel, then names and tokens in turn. Only the holder's token gives a lock back.
+-- ARGV: channel, then pairs of lock name and token. Only the holder's token releases a lock.
 for i = 2, #ARGV, 2 do
   local lock, queue, tickets = keys_of(ARGV[i])
   local freed = is_mine(lock, ARGV[i + 1])
@@ -92,7 +92,7 @@ return ''
 RENEW = Script(
     _COMMON
     + """
--- ARGV: the lease in milliseconds, then names and tokens in turn. The reply: 1 for each that is still held, else 0.
+-- ARGV: lease TTL in milliseconds, then pairs of lock name and token. Returns 1 per lock still held, else 0.
 local reply = {}
 for i = 2, #ARGV, 2 do
   local lock = keys_of(ARGV[i])

@@ -1,10 +1,12 @@
 """
-Locks paths for all nodes, in a Redis server.
+The Redis lock service, which locks paths across all nodes.
 
-Within a node an acquisition waits in a queue for its key, and only the first of the queue asks Redis; so nodes
-take turns, and the waiters of a node go in the order they came. A lease renews itself at least three times in
-its time to live. When the server can't be reached for longer the lease is lost, which its holder isn't stopped
-for: a lock saves work, the metadata command decides.
+Within a node, acquisitions wait in a queue per key, and only the first in the queue contacts Redis. Nodes therefore
+take turns, and each node's waiters are served in arrival order.
+
+A lease is renewed at least three times per TTL. If the server is unreachable for longer than the TTL, the lease is
+lost. Its holder is not interrupted, because a lock only avoids wasted work and the metadata command guarantees
+correctness.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ _SHORTEST_ASK_SECONDS = 1.0
 _RELEASED_AT_ONCE = 500
 _LONGEST_TICK_SECONDS = 2.0
 _TAKING_BACK_SECONDS = 0.25
-"""How long somebody who got no lock waits for what was begun to be taken back, which goes on without him."""
+"""How long a failed acquisition waits for its rollback, which then continues in the background."""
 
 
 def _locked() -> ResourceLocked:
@@ -44,22 +46,22 @@ def _locked() -> ResourceLocked:
 
 
 def _unavailable() -> MetadataUnavailable:
-    return MetadataUnavailable("the Redis server of the locks doesn't answer; nothing was changed")
+    return MetadataUnavailable("the Redis lock server is not responding; nothing was changed")
 
 
 @implementer(ILockService)
 class RedisLocks:
     """
-    Takes locks in Redis, renews them while they are held, and gives them back.
+    A lock service that acquires, renews and releases locks in Redis.
 
-    :param access: the way to the server.
-    :param token_bytes: makes the tokens by which holders are known.
-    :param op_timeout_seconds: how long the server may take for one answer.
-    :param lease_seconds: after so long the locks of a node that died are free.
-    :param pool_size: how many connections, besides one on which the server tells of free locks.
-    :param key_prefix: what all keys begin with.
-    :param clock: measures waiting and leases; the reactor when ``None``.
-    :param observer: is told of faults and lost leases.
+    :param access: the server's connection settings.
+    :param token_bytes: generates the tokens that identify holders.
+    :param op_timeout_seconds: the timeout for one request to the server.
+    :param lease_seconds: the time after which a dead node's locks are released.
+    :param pool_size: the number of connections, not counting the one for release notifications.
+    :param key_prefix: the prefix of all keys.
+    :param clock: the clock used for wait timeouts and leases. Defaults to the reactor.
+    :param observer: the metrics that count faults and lost leases.
     """
 
     _log = Logger()
@@ -121,7 +123,7 @@ class RedisLocks:
         self._closed = False
 
     def start(self) -> None:
-        """Begin to connect; the first :meth:`acquire` does it otherwise."""
+        """Start connecting. The first :meth:`acquire` does this automatically."""
         if not self._started:
             self._started = True
             self._pool.start()
@@ -130,9 +132,9 @@ class RedisLocks:
 
     def acquire(self, keys: tuple[str, ...], wait_seconds: float) -> Deferred[tuple[ILease, ...]]:
         """
-        See :meth:`ILockService.acquire`. The leases come in the order of the keys' names.
+        See :meth:`ILockService.acquire`. The leases are sorted by key.
 
-        :raises callfs.errors.MetadataUnavailable: the server can't be asked.
+        :raises callfs.errors.MetadataUnavailable: the server is unavailable.
         """
         if self._closed:
             refused: Deferred[tuple[ILease, ...]] = Deferred()
@@ -176,7 +178,7 @@ class RedisLocks:
             for key in keys:
                 leases.append(await self._acquire_one(key, deadline))
         except MetadataUnavailable:
-            # The server is silent: what is held is given back when it can be told, and nobody waits for that.
+            # The server is not responding. Release the held keys later instead of making the caller wait.
             for lease in leases:
                 self._held.pop(lease.token, None)
                 self._release_later(lease.key, lease.token)
@@ -188,7 +190,7 @@ class RedisLocks:
         return tuple(leases)
 
     async def _acquire_one(self, key: str, deadline: float | None) -> Lease:
-        """Wait in the queue, then ask Redis until the key is ours; what was begun is taken back when it isn't."""
+        """Wait in the local queue, then poll Redis until the key is acquired. Roll back on failure."""
         token = self._token_bytes(16).hex()
         await self._enter_queue(key, token, deadline is not None)
         work: Deferred[int] | None = None
@@ -215,8 +217,10 @@ class RedisLocks:
 
     async def _take_back(self, key: str, token: str, work: Deferred[int] | None) -> None:
         """
-        Give back a key that may have been granted. The request for it has to arrive first: connections don't keep
-        the order.
+        Release a key that may have been granted.
+
+        This waits for the acquire request to finish first, because requests on different connections are not
+        ordered.
         """
         try:
             if work is not None:
@@ -226,7 +230,7 @@ class RedisLocks:
             self._leave_queue(key, token)
 
     async def _soon(self, work: Deferred[Any]) -> None:
-        """Wait until ``work`` is over, or for a moment. It goes on after that."""
+        """Wait briefly for ``work``. If it takes longer, it continues in the background."""
         self._taking_back.add(work)
         over = _quiet(work).addCallback(lambda _: self._taking_back.discard(work))
         pause = self._pool.pause(_TAKING_BACK_SECONDS)
@@ -234,7 +238,7 @@ class RedisLocks:
         try:
             await either
         except CancelledError:
-            pass  # whoever waits is told so anyway, by the exception that this is the end of
+            pass  # the caller is about to re-raise the exception that triggered this rollback
         finally:
             pause.cancel()
 
@@ -255,13 +259,11 @@ class RedisLocks:
             )
         except RedisFault as fault:
             self._observer.error("locks", type(fault).__name__.lower())
-            raise MetadataUnavailable(
-                "the Redis server of the locks doesn't answer; nothing was changed"
-            ) from fault
+            raise MetadataUnavailable("the Redis lock server is not responding; nothing was changed") from fault
         return int(reply or 0)
 
     async def _until_freed(self, key: str) -> None:
-        """Wait until Redis says that the key is free, or for a while, since the message may be lost."""
+        """Wait for a release notification, but at most one poll interval, because the notification may be lost."""
         queue = self._queues[key]
         queue.wake = Deferred()
         timer = self._clock.callLater(_POLL_SECONDS, self._freed, key)
@@ -306,7 +308,7 @@ class RedisLocks:
 
     @returns_deferred
     async def release(self, lease: Lease) -> None:
-        """For a lease: give the key back; nothing when it isn't held any more."""
+        """Release a lease's key. Do nothing if the lease is no longer held."""
         if self._held.pop(lease.token, None) is None:
             return
         try:
@@ -316,8 +318,10 @@ class RedisLocks:
 
     async def _give_back(self, key: str, token: str) -> None:
         """
-        Tell Redis that a token neither holds nor waits. Without a connection it is told later: nobody waits for
-        that, and the lease runs out meanwhile.
+        Remove a token from Redis, as a holder or as a waiter.
+
+        If there is no connection, the release is sent later without making the caller wait. The lease may expire
+        first.
         """
         if not self._pool.is_connected:
             self._release_later(key, token)
@@ -328,7 +332,7 @@ class RedisLocks:
             self._release_later(key, token)
 
     def _release_later(self, key: str, token: str) -> None:
-        """Until the server can be told, or the lease has run out anyway."""
+        """Queue a release until the server is reachable or the lease has expired."""
         self._pending_releases.add(key, token, self._clock.seconds() + self._lease_seconds)
 
     async def _tell_released(self, tokens: dict[str, str]) -> None:
@@ -336,7 +340,7 @@ class RedisLocks:
         await self._pool.run_again(RELEASE, self._keys, self._channel, *words, deadline=self._pool.deadline())
 
     def _tick(self) -> None:
-        """Renew the leases that are held, and send the releases that couldn't be sent; called regularly."""
+        """Renew the held leases and send the pending releases. Called periodically."""
         self._next_tick = self._clock.callLater(self._tick_seconds, self._tick)
         self._renewal.renew()
         self._pending_releases.forget(self._clock.seconds())
@@ -371,7 +375,7 @@ class RedisLocks:
 
 
 def _quiet(deferred: Deferred[Any]) -> Deferred[None]:
-    """Fires when the other one has, which keeps its result for others."""
+    """Return a Deferred that fires with ``None`` when ``deferred`` does, without consuming its result."""
     ended: Deferred[None] = Deferred()
 
     def over(result: Any) -> Any:
