@@ -1,22 +1,23 @@
 """
-Configuration: from files and the environment to one frozen, checked value.
+Loads the configuration from a file and the environment into one frozen, validated value.
 
 ===================  ==========================================================================
-``schema.py``        Defines every key with its type and its default
+``schema.py``        Defines every key with its type and default
 ``loader.py``        Loads the configuration from defaults, a file and the environment
 ``files.py``         Finds and reads the configuration file
-``parsers.py``       Reads YAML and JSON strictly
+``parsers.py``       Parses YAML and JSON strictly
 ``environment.py``   Reads settings from environment variables
-``sources.py``       Values as they were given, with where that was, and the problems with them
-``merge.py``         Merges the given values into a configuration
-``unknown_keys.py``  What is said of an unknown key, with the nearest known one
-``types.py``         The base of all types of values; optional values, lists, maps
-``scalars.py``       The types of single values: numbers, durations, text, paths, addresses
-``addresses.py``     Reads addresses and URLs
-``secret.py``        Keeps secrets out of everything that is printed
-``rules.py``         Rules between keys, and options without effect
-``reload.py``        Which changed keys a running daemon takes over
-``display.py``       Writes the effective configuration as YAML
+``sources.py``       Raw values, their source locations, and the problems found in them
+``merge.py``         Merges the raw values into a configuration
+``unknown_keys.py``  Reports an unknown key and suggests the closest known one
+``types.py``         The base class of value types, and the optional, list and map types
+``scalars.py``       Scalar value types: numbers, durations, text, paths, addresses
+``addresses.py``     Parses addresses and URLs
+``secret.py``        Keeps secrets out of all output
+``rules.py``         Cross-key validation, and warnings about options that have no effect
+``reload.py``        Determines which changed keys a running daemon can apply
+``display.py``       Renders the effective configuration as YAML
+``edit.py``          Edits a configuration file
 ===================  ==========================================================================
 """
 

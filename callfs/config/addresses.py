@@ -1,4 +1,4 @@
-"""Reads the addresses that operators write: where to listen, and where other machines are."""
+"""Parses the listen addresses, peer addresses and base URLs in the configuration."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 ENDPOINT_NAMES = frozenset(("tcp", "tcp6", "ssl", "unix", "systemd", "stdio", "haproxy"))
 BACKLOG = 1024
-"""Connections that may wait to be accepted: Twisted's own 50 is too few when a thousand clients come at once."""
+"""The listen backlog. Twisted's default of 50 is too small when a thousand clients connect simultaneously."""
 
 _LAST_PORT = 65535
 _ENDPOINT = re.compile(r"([a-z][a-z0-9_]*):(.+)", re.DOTALL)
@@ -23,7 +23,7 @@ class HostPort:
     """
     A host and a port.
 
-    :param host: a name or an address, without brackets; empty for every address of this machine.
+    :param host: a host name or an IP address without brackets. Empty means all addresses of this machine.
     """
 
     host: str
@@ -34,7 +34,7 @@ class HostPort:
 
 
 def parse_host_port(text: str) -> HostPort | None:
-    """Read ``host:port``, ``:port`` or ``[v6]:port``; ``None`` for anything else."""
+    """Parse ``host:port``, ``:port`` or ``[v6]:port``. Return ``None`` for anything else."""
     match = _HOST_PORT.fullmatch(text)
     if match is None or int(match["port"]) > _LAST_PORT:
         return None
@@ -45,7 +45,7 @@ def parse_host_port(text: str) -> HostPort | None:
 
 
 def is_host(text: str) -> bool:
-    """Whether ``text`` can be a host: a name, or an IP address (IPv6 without brackets)."""
+    """Return whether ``text`` is a valid host name or IP address (IPv6 without brackets)."""
     if _is_v6(text):
         return True
     if _DIGITS_AND_DOTS.fullmatch(text):
@@ -71,43 +71,44 @@ def _is_v6(text: str) -> bool:
 
 def is_endpoint_string(text: str) -> bool:
     """
-    Whether ``text`` is for Twisted's ``serverFromString`` rather than a host and a port.
+    Return whether ``text`` is an endpoint string for Twisted's ``serverFromString`` rather than ``host:port``.
 
-    ``tcp:8080`` is an endpoint, ``localhost:8080`` a host and a port: the names of Twisted's own endpoints aren't
-    taken for hosts, and what has the form ``name:rest`` without being a host and a port is an endpoint.
+    ``tcp:8080`` is an endpoint, and ``localhost:8080`` is a host and a port. The names of Twisted's built-in
+    endpoints are never treated as hosts. Any other ``name:rest`` is an endpoint unless it parses as a host and a
+    port.
     """
     match = _ENDPOINT.fullmatch(text)
     return match is not None and (match[1] in ENDPOINT_NAMES or parse_host_port(text) is None)
 
 
 def is_listen_address(text: str) -> bool:
-    """Whether ``text`` says where to listen."""
+    """Return whether ``text`` is a valid listen address."""
     if is_endpoint_string(text):
         name, _, rest = text.partition(":")
         if name in ("tcp", "tcp6"):
             match = re.fullmatch(r"([0-9]{1,5})(:.+)?", rest)
             return match is not None and int(match[1]) <= _LAST_PORT
-        # Of an endpoint that a plug-in brings little is known; without any structure it's rather a mistyped port.
+        # Plugin endpoints cannot be validated. One without any structure is more likely a mistyped port.
         return name in ENDPOINT_NAMES or (re.search(r"[:=/]", rest) is not None and not rest.startswith("//"))
     return parse_host_port(text) is not None
 
 
 def endpoint_description(listen_addr: str, dual_stack: bool) -> str:
     r"""
-    Make the Twisted endpoint string of a ``listen_addr``.
+    Convert a ``listen_addr`` to a Twisted endpoint string.
 
-    ``:port`` means every address of the machine. A socket on ``::`` takes IPv4 as well, as mapped addresses
-    (``::ffff:192.0.2.1``), but only where the kernel has IPv6 and doesn't separate the two, which the caller has
-    to find out; anywhere else the safe choice is every IPv4 address.
+    ``:port`` means all addresses of the machine. A socket on ``::`` also accepts IPv4 connections as mapped
+    addresses (``::ffff:192.0.2.1``), but only if the kernel supports IPv6 and dual-stack sockets. The caller must
+    determine that. Without such support, the safe choice is all IPv4 addresses.
 
-    :param dual_stack: whether a socket on ``::`` takes connections by IPv4, too.
-    :return: ``tcp:8443``, ``tcp6:8443:interface=\:\:``, ...; an endpoint string is returned as it is.
+    :param dual_stack: whether a socket on ``::`` also accepts IPv4 connections.
+    :return: for example ``tcp:8443`` or ``tcp6:8443:interface=\:\:``. An endpoint string is returned unchanged.
     """
     if is_endpoint_string(listen_addr):
         return listen_addr
     address = parse_host_port(listen_addr)
     if address is None:
-        raise ValueError("not an address to listen on")
+        raise ValueError("not a valid listen address")
     if address.host == "":
         where = f"tcp6:{address.port}:interface=\\:\\:" if dual_stack else f"tcp:{address.port}"
         return f"{where}:backlog={BACKLOG}"
@@ -116,7 +117,7 @@ def endpoint_description(listen_addr: str, dual_stack: bool) -> str:
 
 
 def socket_path(listen_addr: str) -> str | None:
-    """Return the path of the UNIX socket that a ``listen_addr`` names; ``None`` for any other address."""
+    """Return the path of the UNIX socket in a ``listen_addr``, or ``None`` for any other kind of address."""
     if not listen_addr.startswith("unix:"):
         return None
     path = re.split(r"(?<!\\):", listen_addr)[1].removeprefix("address=")
@@ -125,10 +126,11 @@ def socket_path(listen_addr: str) -> str | None:
 
 def base_url(text: str, default_scheme: str) -> str | None:
     """
-    Read a base URL, and take away the slash at its end.
+    Parse a base URL and strip its trailing slash.
 
-    :param default_scheme: what to put in front when ``text`` has no scheme.
-    :return: ``None`` when ``text`` is no usable base: another scheme than http and https, no host, a query, a user.
+    :param default_scheme: the scheme to prepend if ``text`` has none.
+    :return: the URL, or ``None`` if it is not a valid base URL: its scheme is not http or https, it has no host, or
+        it has a query or a user name.
     """
     if "://" not in text:
         text = f"{default_scheme}://{text}"
@@ -145,9 +147,7 @@ def base_url(text: str, default_scheme: str) -> str | None:
 
 
 def default_base_url(listen_addr: str, scheme: str) -> str:
-    """
-    Make the base URL that follows from ``listen_addr``: its host, or ``localhost`` without one, and its port.
-    """
+    """Derive a base URL from the host and port of ``listen_addr``. The host defaults to ``localhost``."""
     address = _tcp_address(listen_addr)
     if address is None:
         return f"{scheme}://localhost"
@@ -156,7 +156,7 @@ def default_base_url(listen_addr: str, scheme: str) -> str:
 
 
 def exclude_each_other(first: str, second: str) -> bool:
-    """Whether two ``listen_addr`` surely can't be listened on at once: one port, and one host or all of them."""
+    """Return whether two listen addresses definitely conflict: same port, and same or wildcard host."""
     one, other = _tcp_address(first), _tcp_address(second)
     if one is None or other is None:
         return first == second and first.startswith("unix:")
@@ -164,7 +164,7 @@ def exclude_each_other(first: str, second: str) -> bool:
 
 
 def is_localhost(url: str) -> bool:
-    """Whether a base URL names ``localhost``, which is another machine wherever it is read."""
+    """Return whether a base URL's host is ``localhost``, which means a different machine for every reader."""
     return urlsplit(url).hostname == "localhost"
 
 

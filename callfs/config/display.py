@@ -1,4 +1,4 @@
-"""Writes the effective configuration as YAML, secrets masked."""
+"""Renders the effective configuration as YAML, with secrets masked."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from callfs.config.types import Optional, ValueType
 
 def shown(config: Config, sources: Mapping[str, str] | None = None) -> str:
     """
-    Write the configuration as YAML that can be read back, but for its masked secrets.
+    Render the configuration as YAML that can be loaded again, except for its masked secrets.
 
-    :param sources: where each key was given: written behind each value as a comment; ``None``: no comments.
+    :param sources: the source of each key, which is appended to its value as a comment. ``None`` omits the
+        comments.
     """
     return "".join(f"{line}\n" for line in _lines(config, sources))
 
@@ -45,7 +46,7 @@ def _comment(key: str, sources: Mapping[str, str] | None) -> str:
 
 
 def _written(kind: ValueType, value: Any) -> Any:
-    """Write durations and sizes as an operator would."""
+    """Format durations and sizes with units, as an operator would write them."""
     if isinstance(kind, Optional):
         kind = kind.kind
     if isinstance(kind, Duration) and value is not None:
@@ -54,7 +55,7 @@ def _written(kind: ValueType, value: Any) -> Any:
 
 
 def _text(value: Any) -> str:
-    """Write a value in YAML's flow style, for which JSON will do."""
+    """Format a value as JSON, which is valid YAML flow style."""
     return json.dumps(_plain(value))
 
 
@@ -68,6 +69,6 @@ def _plain(value: Any) -> Any:
     if isinstance(value, Mapping):
         return {name: _plain(entry) for name, entry in value.items()}
     if isinstance(value, tuple):
-        # One secret in a list of one is what most people write as a plain value.
+        # Most people write a single secret as a plain value rather than as a list of one.
         return _plain(value[0]) if len(value) == 1 and isinstance(value[0], Secret) else [_plain(v) for v in value]
     return str(value)

@@ -1,4 +1,4 @@
-"""Changes one value in the text of a configuration file, and leaves the rest, comments included, as it is."""
+"""Changes one value in the text of a configuration file, preserving everything else, including comments."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ Value = Mapping[str, Any] | Sequence[Any]
 
 
 class CannotEdit(Exception):
-    """The file is written in a way that can't be changed safely."""
+    """The file's layout does not allow it to be edited safely."""
 
 
 def with_value(text: str, is_json: bool, section: str, name: str, value: Value) -> str:
     """
-    Put a map or a list in the place of what a setting has.
+    Replace the value of a setting with a map or a list.
 
-    :param is_json: what ``text`` is; else YAML.
+    :param is_json: whether ``text`` is JSON rather than YAML.
     :return: the new text.
-    :raises CannotEdit: the section isn't written in lines of its own.
+    :raises CannotEdit: the section is not written in block style.
     """
     if is_json:
         tree = parse_json(text)
@@ -39,7 +39,7 @@ def with_value(text: str, is_json: bool, section: str, name: str, value: Value) 
             return changed
     if _is(changed := _edited(lines, section, name, value), expected):
         return changed
-    raise CannotEdit(f"{section}.{name} is written in a way that only people can change")
+    raise CannotEdit(f"{section}.{name} is written in a form that cannot be edited automatically")
 
 
 def _is(text: str, expected: Mapping[str, Any]) -> bool:
@@ -53,9 +53,9 @@ def _with_entries(
     lines: list[str], starts: Mapping[int, str], before: Mapping[str, Any], value: Mapping[str, Any]
 ) -> str:
     """
-    Change only those entries of a map that are different, so that people's notes between them stay.
+    Rewrite only the entries of a map that changed, so that comments between them are preserved.
 
-    :param starts: the number of the line where each entry begins.
+    :param starts: the key of each entry, by the index of its first line.
     """
     if not starts:
         return ""
@@ -106,7 +106,7 @@ def _find(lines: list[str], start: int, end: int, indent: str, name: str) -> int
 
 
 def _end(lines: list[str], start: int, indent: str) -> int:
-    """The line after the last one that belongs to the entry which begins at ``start``."""
+    """Return the index of the line after the entry that begins at ``start``."""
     last = start
     for number in range(start + 1, len(lines)):
         line = lines[number]

@@ -1,4 +1,4 @@
-"""Reads settings from environment variables: ``CALLFS_`` and the key, ``__`` between its levels."""
+"""Reads settings from environment variables, named ``CALLFS_`` plus the key with ``__`` between levels."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ FILE_SUFFIX = "__FILE"
 @dataclass(frozen=True)
 class EnvironmentValues:
     """
-    The settings that the environment gives.
+    The settings from the environment.
 
-    :param values: by full key.
-    :param entries: single entries of maps, by full key and name.
-    :param warnings: about variables that look like ours and aren't.
+    :param values: the values by full key.
+    :param entries: individual map entries, by full key and entry name.
+    :param warnings: warnings about variables that have the CallFS prefix but match no key.
     """
 
     values: Mapping[str, Given]
@@ -33,12 +33,13 @@ class EnvironmentValues:
 
 def read_environment(environ: Mapping[str, str], base: Path, read_text: Callable[[Path], str]) -> EnvironmentValues:
     """
-    Read the variables of CallFS.
+    Read the CallFS environment variables.
 
-    The last part of a map entry's variable is the name in lower case. With ``__FILE`` at its end a variable is the
-    path of a file that holds the value; given as well as the variable itself it wins.
+    For a map entry, the last part of the variable name, converted to lowercase, is the entry's name. A variable
+    that ends in ``__FILE`` is the path of a file that holds the value. It takes precedence over the variable
+    without the suffix.
 
-    :param base: the folder from which relative paths count.
+    :param base: the directory against which relative paths are resolved.
     """
     values: dict[str, Given] = {}
     entries: dict[str, dict[str, Given]] = {}
@@ -73,7 +74,7 @@ _BY_VARIABLE = {variable_of(key): key for key in KINDS}
 
 
 def _target(stem: str) -> tuple[str, str | None] | None:
-    """The full key that a variable is about and, for an entry of a map, the entry's name."""
+    """Return the full key that a variable sets and, for a map entry, the entry's name."""
     if key := _BY_VARIABLE.get(stem):
         return key, None
     for variable, key in _BY_VARIABLE.items():

@@ -1,4 +1,4 @@
-"""Finds and reads the configuration file, and the files that it names."""
+"""Finds and reads the configuration file and the files that it references."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ LARGEST_BYTES = 1024 * 1024
 @dataclass(frozen=True)
 class ConfigFile:
     """
-    A configuration file that was read.
+    A parsed configuration file.
 
-    :param tree: its content; a map.
-    :param lines: the lines of what is in it; empty for JSON.
+    :param tree: the file's content, which is a map.
+    :param lines: the line number of each element. Empty for JSON.
     """
 
     path: Path
@@ -34,9 +34,9 @@ class ConfigFile:
 
 def find_file(given: Path | None, cwd: Path, system_file: Path = SYSTEM_FILE) -> Path | None:
     """
-    Find the file to read: the one given, else the first of the known names that is there, else none.
+    Return the file to read: ``given`` if specified, otherwise the first default location that exists, if any.
 
-    One that is there and can't be read is chosen all the same: it is a problem, not a reason to take another.
+    A file that exists but is unreadable is still chosen, so that it is reported instead of being skipped.
     """
     if given is not None:
         return cwd / given
@@ -44,7 +44,7 @@ def find_file(given: Path | None, cwd: Path, system_file: Path = SYSTEM_FILE) ->
 
 
 def _is_there(path: Path) -> bool:
-    """Whether something has this name, as far as can be told: in a folder that is closed to us it may."""
+    """Return whether ``path`` exists. A path in an inaccessible directory is assumed to exist."""
     try:
         os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -56,9 +56,9 @@ def _is_there(path: Path) -> bool:
 
 def read_file(path: Path) -> ConfigFile:
     """
-    Read a configuration file, as YAML or JSON by its ending.
+    Read a configuration file as YAML or JSON, depending on its extension.
 
-    :raises callfs.config.sources.ConfigurationError: it can't be read, or isn't what its ending says.
+    :raises callfs.config.sources.ConfigurationError: the file cannot be read or parsed.
     """
     try:
         text = read_text(path)
@@ -67,9 +67,9 @@ def read_file(path: Path) -> ConfigFile:
         raise ConfigurationError([Problem("", f"the configuration can't be read: {error}", str(path))]) from None
     except InvalidYaml as error:
         where = f"{path}, line {error.line}" if error.line else str(path)
-        raise ConfigurationError([Problem("", f"not usable as YAML: {error}", where)]) from None
+        raise ConfigurationError([Problem("", f"invalid YAML: {error}", where)]) from None
     except InvalidJson as error:
-        raise ConfigurationError([Problem("", f"not usable as JSON: {error}", str(path))]) from None
+        raise ConfigurationError([Problem("", f"invalid JSON: {error}", str(path))]) from None
     if tree is None:
         tree = {}
     if not isinstance(tree, dict):
@@ -86,9 +86,10 @@ def _parse_json(path: Path, text: str) -> tuple[Any, dict[Steps, int]]:
 
 def read_text(path: Path) -> str:
     """
-    The text of a file, in UTF-8, or in UTF-16 with the byte order mark that Windows' editors write.
+    Return the text of a file in UTF-8, or in UTF-16 with a byte order mark as Windows editors write it.
 
-    :raises callfs.config.sources.UnreadableFile: it isn't there, isn't for us, is too large, or isn't such text.
+    :raises callfs.config.sources.UnreadableFile: the file is missing, inaccessible, too large or in another
+        encoding.
     """
     try:
         with open(path, "rb") as file:
@@ -110,9 +111,9 @@ def read_text(path: Path) -> str:
 
 def read_value(path: Path) -> str:
     """
-    The value that a file holds: its text without the line ends at its end.
+    Return the value stored in a file: its text without trailing newlines.
 
-    :raises callfs.config.sources.UnreadableFile: as :func:`read_text`; or it is empty.
+    :raises callfs.config.sources.UnreadableFile: the file is empty, or :func:`read_text` failed.
     """
     text = read_text(path).rstrip("\r\n")
     if not text:

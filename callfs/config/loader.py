@@ -1,4 +1,4 @@
-"""Loads the configuration from defaults, a file and the environment; the later wins."""
+"""Loads the configuration from defaults, a file and the environment, in increasing order of precedence."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from callfs.config.types import Optional
 @dataclass(frozen=True)
 class Loaded:
     """
-    A configuration that passed every check.
+    A validated configuration.
 
-    :param sources: where each full key was given or what its value follows from, and each entry of a map under
-        ``key.name``; what has its default isn't in it.
-    :param warnings: what an operator should know, without a secret in it.
+    :param sources: the source of each full key, or the setting that implied its value. Map entries are listed as
+        ``key.name``. Keys that were left at their defaults are omitted.
+    :param warnings: warnings for the operator. They never contain secrets.
     :param path: the file that was read, if any.
     """
 
@@ -37,12 +37,13 @@ def load(
     config_path: Path | None, environ: Mapping[str, str], cwd: Path, system_file: Path = SYSTEM_FILE
 ) -> Loaded:
     """
-    Load and check the configuration. Reads files; blocks.
+    Load and validate the configuration. This does blocking file I/O.
 
-    :param config_path: the file to read; ``None``: the first of the known names in ``cwd``, else ``system_file``,
-        else none.
-    :param cwd: the folder from which relative paths of the environment, the command line and the defaults count.
-    :raises callfs.config.sources.ConfigurationError: it can't be used; with every problem.
+    :param config_path: the file to read. If ``None``, the first default file name that exists in ``cwd`` is used,
+        then ``system_file``, and otherwise no file.
+    :param cwd: the directory against which relative paths from the environment, the command line and the defaults
+        are resolved.
+    :raises callfs.config.sources.ConfigurationError: the configuration is invalid. The error lists all problems.
     """
     path = find_file(config_path, cwd, system_file)
     in_file, unusable = _given_in_file(path)
@@ -56,7 +57,7 @@ def load(
     if problems:
         given = {*environment.values, *environment.entries}
         if path is None and not any(key.startswith("auth.") for key in given):
-            # Where nothing was given at all, the other problems are only that everything is missing.
+            # If nothing was configured at all, the other problems only say that everything is missing.
             problems = [_no_file(cwd, system_file), *(problems if given else ())]
         raise ConfigurationError(dict.fromkeys(problems))
     config, sources = with_implied(config, sources)
@@ -65,11 +66,11 @@ def load(
 
 def _no_file(cwd: Path, system_file: Path) -> Problem:
     looked_for = f"no configuration was found, neither {' nor '.join(NAMES)} in {cwd}, nor {system_file}"
-    return Problem("", f"{looked_for}: make one with 'callfs config init', or name yours with -c")
+    return Problem("", f"{looked_for}: create one with 'callfs config init', or specify yours with -c")
 
 
 def _given_in_file(path: Path | None) -> tuple[dict[str, Given] | None, tuple[Problem, ...]]:
-    """The values in the file, ``None`` if it can't be read at all: then no rule can be judged."""
+    """Return the file's values and problems. The values are ``None`` if it is unreadable, so no rule applies."""
     if path is None:
         return {}, ()
     try:
@@ -81,7 +82,7 @@ def _given_in_file(path: Path | None) -> tuple[dict[str, Given] | None, tuple[Pr
 
 
 def _follows(key: str, refused: set[str]) -> bool:
-    """Whether a rule's problem only follows from values that were refused on their own."""
+    """Return whether a rule violation is only a consequence of values that were already rejected."""
     return any(other == key or other.startswith((f"{key}.", f"{key}[", f"{key} ")) for other in refused if other)
 
 
@@ -98,7 +99,7 @@ def _missing_files(config: Config) -> Iterator[Problem]:
 
 
 def _with_source(problem: Problem, sources: Mapping[str, str]) -> Problem:
-    """Where the key was given, or what it is in."""
+    """Add the source of the problem's key, or of the nearest enclosing key, if the problem has none."""
     if problem.source:
         return problem
     key = problem.key

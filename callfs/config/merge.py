@@ -1,4 +1,4 @@
-"""Merges the given values into a configuration: reads each key by its type, and collects all problems."""
+"""Merges raw values into a configuration, parsing each key by its type and collecting all problems."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ Sources = dict[str, str]
 
 def values_of_tree(tree: Mapping[Any, Any], origin: Origin) -> tuple[dict[str, Given], list[Problem]]:
     """
-    Return the values in a file, by full key, and what in it is no known key.
+    Return a file's values by full key, and the problems for unknown keys and malformed sections.
 
-    :param origin: of the file's top.
+    :param origin: the origin of the file's top level.
     """
     values: dict[str, Given] = {}
     problems = []
@@ -44,11 +44,11 @@ def assemble(
     in_file: Mapping[str, Given], environment: EnvironmentValues, base: Path
 ) -> tuple[Config, Sources, list[Problem]]:
     """
-    Read every value that was given; what is later wins, and entries of the environment go into the maps.
+    Parse all raw values. The environment overrides the file, and its map entries are merged into the maps.
 
-    :param base: the folder from which relative paths among the defaults count.
-    :return: the configuration, with defaults in place of what can't be used; where each key was given (entries of
-        maps also under ``key.name``), without those that have their default; the problems.
+    :param base: the directory against which relative default paths are resolved.
+    :return: the configuration, the sources and the problems. Invalid values are replaced by their defaults. The
+        sources list each key that was set, and each map entry as ``key.name``.
     """
     read: dict[str, Any] = {}
     sources: Sources = {}
@@ -72,9 +72,9 @@ def assemble(
 
 def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, Sources]:
     """
-    What follows from other settings, written out, so that what is shown is what is done.
+    Fill in the values that other settings imply, so that the displayed configuration matches the behavior.
 
-    :return: the configuration, and the sources with what such a value follows from.
+    :return: the configuration, and the sources extended with the setting that implied each such value.
     """
     found = dict(sources)
     if config.raft_metadata and not config.raft.enabled:
@@ -89,7 +89,7 @@ def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, So
 def _read_map(
     key: str, kind: MapOf, whole: Given | None, entries: Mapping[str, Given], sources: Sources
 ) -> tuple[dict[str, Any], list[Problem]]:
-    """The map given as a whole, with single entries on top; and what is wrong with those that can't be read."""
+    """Parse a map, with individual entries overriding those of the whole map. Also return the problems."""
     given: dict[Any, Given] = {}
     if whole is not None:
         plain = kind.entries(key, kind.plain(key, whole.value, whole.origin), whole.origin)

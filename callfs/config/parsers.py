@@ -1,4 +1,4 @@
-"""Reads YAML and JSON strictly: no name may be there twice, and every fault is told with its line."""
+"""Parses YAML and JSON strictly: duplicate keys are rejected, and errors are reported with line numbers."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from typing import Any, NoReturn
 import yaml
 
 Steps = tuple[str | int, ...]
-# A section, a key, an entry of it, an item of that: deeper there is nothing to tell the line of.
+# Line numbers are needed down to four levels: section, key, map entry and list item.
 _DEEPEST = 4
 
 
 _ODD_BLANK = re.compile(r"(?:^[ \t-]*|: *)([\u00a0\u2000-\u200b\u202f\u205f\u3000\ufeff])", re.MULTILINE)
-"""Where YAML wants an ordinary blank: before a name, or after its colon."""
+"""A Unicode space where YAML requires an ASCII space: before a key or after its colon."""
 
 
 class _Loader(yaml.SafeLoader):
-    """Reads numbers as people write them: not ``017`` as 15, nor ``1:30`` as 90, as YAML 1.1 has it."""
+    """A YAML loader without the YAML 1.1 number forms that read ``017`` as 15 and ``1:30`` as 90."""
 
 
 _INTEGER, _FLOAT = "tag:yaml.org,2002:int", "tag:yaml.org,2002:float"
@@ -37,9 +37,9 @@ _Loader.add_implicit_resolver(
 
 class InvalidYaml(Exception):
     """
-    The text is no YAML that can be used.
+    The text is not valid YAML, or uses an unsupported feature.
 
-    :param line: where, from 1; 0 when it can't be told.
+    :param line: the 1-based line number, or 0 if it is unknown.
     """
 
     def __init__(self, message: str, line: int = 0) -> None:
@@ -49,14 +49,14 @@ class InvalidYaml(Exception):
 
 def parse_yaml(text: str) -> tuple[Any, dict[Steps, int]]:
     """
-    Read a YAML text of one document; anchors, aliases and merge keys are allowed.
+    Parse a single YAML document. Anchors, aliases and merge keys are allowed.
 
-    :return: the value, ``None`` for an empty text, and the lines, from 1, of what is in it, by the steps to it.
-    :raises InvalidYaml: it is none, names something twice, has a tag of its own, or blanks that aren't blanks.
+    :return: the value (``None`` for empty text), and the 1-based line number of each element by its key path.
+    :raises InvalidYaml: the text is not YAML, or has a duplicate key, a custom tag or a misplaced Unicode space.
     """
     if odd := _ODD_BLANK.search(text):
         line = text.count("\n", 0, odd.start(1)) + 1
-        raise InvalidYaml(f"a blank that isn't an ordinary one (U+{ord(odd[1]):04X}): type it anew", line)
+        raise InvalidYaml(f"non-ASCII space character (U+{ord(odd[1]):04X}): replace it with a regular space", line)
     try:
         loader = _Loader(text)
         node = loader.get_single_node()
@@ -73,14 +73,14 @@ def parse_yaml(text: str) -> tuple[Any, dict[Steps, int]]:
     except RecursionError:
         raise InvalidYaml("nested too deeply") from None
     except (ValueError, LookupError, AttributeError):
-        # A number of thousands of digits, a date that isn't one, or a tag such as !!bool before something else.
-        raise InvalidYaml("a number or date that can't be read; put text in quotes") from None
+        # A number with thousands of digits, an invalid date, or a tag such as !!bool on a value of another type.
+        raise InvalidYaml("invalid number or date; if it is meant as text, put it in quotes") from None
 
 
 def _described(error: yaml.MarkedYAMLError) -> str:
-    problem = error.problem or error.context or "not understood"
+    problem = error.problem or error.context or "syntax error"
     if "'\\t'" in problem:
-        return "a tab where only blanks are allowed: indent with blanks"
+        return "a tab where only spaces are allowed: indent with spaces"
     if "could not determine a constructor" in problem:
         return "tags such as !name aren't allowed"
     return problem
@@ -91,7 +91,7 @@ def _line(mark: Any) -> int:
 
 
 def _refuse_repeated_names(top: yaml.Node) -> None:
-    """Before merge keys are resolved: what is merged in may be named again."""
+    """Reject duplicate keys. This runs before merge keys are resolved, so merged entries may be overridden."""
     open_nodes, seen = [top], set()
     while open_nodes:
         node = open_nodes.pop()
@@ -109,14 +109,14 @@ def _refuse_repeated_names_in(node: yaml.MappingNode) -> None:
     lines: dict[tuple[str, str], int] = {}
     for key, _ in node.value:
         if not isinstance(key, yaml.ScalarNode):
-            raise InvalidYaml("a name must be plain text", _line(key.start_mark))
+            raise InvalidYaml("a key must be plain text", _line(key.start_mark))
         if first := lines.get((key.tag, key.value)):
-            raise InvalidYaml(f"{key.value!r} is there twice, first in line {first}", _line(key.start_mark))
+            raise InvalidYaml(f"duplicate key {key.value!r}, first defined on line {first}", _line(key.start_mark))
         lines[key.tag, key.value] = _line(key.start_mark)
 
 
 def _lines(node: yaml.Node, steps: Steps) -> Iterator[tuple[Steps, int]]:
-    """Merged entries come first, so that an entry of the map's own decides."""
+    """Yield each element's key path and line. Merged entries come first, so a map's own entries override them."""
     if len(steps) >= _DEEPEST:
         return
     if isinstance(node, yaml.MappingNode):
@@ -130,14 +130,14 @@ def _lines(node: yaml.Node, steps: Steps) -> Iterator[tuple[Steps, int]]:
 
 
 class InvalidJson(Exception):
-    """The text is no JSON that can be used; the message says why and never repeats a value."""
+    """The text is not valid JSON. The message gives the reason and never quotes a value."""
 
 
 def parse_json(text: str) -> Any:
     """
-    Read a JSON text.
+    Parse JSON text.
 
-    :raises InvalidJson: it is none, names something twice, or is nested beyond reason.
+    :raises InvalidJson: the text is not JSON, has a duplicate key, or is nested too deeply.
     """
     try:
         return json.loads(text, object_pairs_hook=_unique, parse_constant=_refuse_constant)
@@ -153,10 +153,10 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result: dict[str, Any] = {}
     for name, value in pairs:
         if name in result:
-            raise InvalidJson(f"the name {json.dumps(name)} is there twice")
+            raise InvalidJson(f"duplicate key {json.dumps(name)}")
         result[name] = value
     return result
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise InvalidJson(f"{name} is no JSON number")
+    raise InvalidJson(f"{name} is not a valid JSON number")

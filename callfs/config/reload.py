@@ -1,4 +1,4 @@
-"""Decides which changed keys a running daemon takes over, and which need a restart."""
+"""Determines which changed keys a running daemon can apply and which require a restart."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ AT_ONCE = (
     "limits.",
     *CERTIFICATE,
 )
-"""Keys, or what keys begin with, that take effect on SIGHUP; all others need a restart."""
+"""Keys and key prefixes that take effect on SIGHUP. All other keys require a restart."""
 
 
 @dataclass(frozen=True)
 class Changes:
     """
-    Changed keys, in the order of the reference.
+    The changed keys, in the order of the configuration reference.
 
-    :param at_once: those that take effect now.
-    :param after_restart: those of which an operator has to be told that they don't.
+    :param reloadable: the keys that take effect immediately.
+    :param after_restart: the keys that require a restart, which must be reported to the operator.
     """
 
     at_once: tuple[str, ...]
@@ -32,10 +32,10 @@ class Changes:
 
 
 def reloadable_changes(old: Config, new: Config) -> Changes:
-    """Compare two configurations by what a running daemon takes over."""
+    """Compare two configurations, and split the changed keys by whether they can be reloaded."""
     before = dict(old.items())
     changed = [key for key, value in new.items() if value != before[key]]
-    # An open port keeps its scheme.
+    # A listening port cannot switch between HTTP and HTTPS.
     at_once = AT_ONCE if old.tls == new.tls else tuple(name for name in AT_ONCE if name not in CERTIFICATE)
     return Changes(
         tuple(key for key in changed if key.startswith(at_once)),
@@ -44,7 +44,7 @@ def reloadable_changes(old: Config, new: Config) -> Changes:
 
 
 def taken_over(old: Config, new: Config) -> Config:
-    """The configuration of a running daemon that has reread it: what needs a restart stays as it was."""
+    """Return the effective configuration after a reload. Keys that require a restart keep their old values."""
     server = old.server
     if new.tls == old.tls:
         server = replace(server, cert_file=new.server.cert_file, key_file=new.server.key_file)

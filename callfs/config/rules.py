@@ -1,6 +1,4 @@
-"""
-Checks the configuration as a whole: rules between keys, and options without effect.
-"""
+"""Validates the configuration as a whole: cross-key rules, and options that have no effect."""
 
 from __future__ import annotations
 
@@ -20,7 +18,7 @@ REFUSED_KEYS = frozenset(("default-api-key",))
 REFUSED_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
 REFUSED_LINK_SECRETS = frozenset(("change-me-link-secret",))
 MOST_BY_ITSELF = 8
-"""How many workers a node has at most unless it is told: all changes go through one process."""
+"""The maximum number of workers with ``workers: auto``. It is capped because all writes go through one process."""
 _ON_SERVER = ("postgres", "redis")
 RESERVED_USERS = frozenset((ROOT_USER, INTERNAL_USER))
 _LEGACY_USER = re.compile(r"api-user-[0-9]+")
@@ -49,17 +47,17 @@ _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "erasure.min_file_size": ("erasure.automatic is true", lambda config: config.erasure.automatic),
     "erasure.": ("erasure.enabled is true", lambda config: config.erasure.enabled),
 }
-"""Keys, or what keys begin with, and when they are acted upon; the first that fits counts."""
+"""The condition under which each key or key prefix has an effect. The first match applies."""
 
 _WITHOUT_EFFECT = ("raft.data_dir", "erasure.shard_path")
 """
-The first only says where something would be; relative to a folder, so that its default isn't known here. The other
-has a warning of its own.
+Keys that are exempt from the unused-option warning. The first is only a location, and its default is relative to a
+directory that is not known here. The second has its own warning.
 """
 
 
 def unused_option_warnings(config: Config) -> Iterator[str]:
-    """Name each key that has another value than by default, and isn't acted upon."""
+    """Yield a warning for each key that differs from its default but has no effect."""
     defaults = dict(Config().items())
     for key, value in config.items():
         if key in _WITHOUT_EFFECT or value == defaults[key]:
@@ -71,55 +69,54 @@ def unused_option_warnings(config: Config) -> Iterator[str]:
 
 def unsupported_options(config: Config, sources: Mapping[str, str]) -> list[Problem]:
     """
-    Refuse what other software does with an option, and this one otherwise.
+    Reject option values that work in other software but that CallFS handles differently.
 
-    :param sources: where each full key was given; keys with their default aren't in it.
+    :param sources: the source of each full key. Keys that were left at their defaults are omitted.
     """
     problems = []
     for key, value in config.items():
         if key in sources and key in _LISTENING and str(value).startswith("ssl:"):
-            message = "the certificate belongs in server.cert_file and key_file: write an address without ssl: here"
+            message = "use an address without ssl: here, and set the certificate in server.cert_file and key_file"
             problems.append(Problem(key, message, sources[key]))
     return problems
 
 
 def rule_problems(config: Config) -> list[Problem]:
-    """Return the rules that ``config`` breaks; the problems don't say yet where the keys were given."""
+    """Return the rule violations in ``config``. The problems do not have their sources yet."""
     return [problem for rule in _RULES for problem in rule(config)]
 
 
 def rule_warnings(config: Config) -> list[str]:
-    """Warn of what is allowed and better done otherwise."""
+    """Return warnings about settings that are allowed but discouraged."""
     warnings = []
     if config.auth.api_keys:
         warnings.append(
-            "auth.api_keys: who a key of this list is, api-user-<n>, depends on its position: name the users in "
-            "auth.api_key_users instead"
+            "auth.api_keys: the user of each key, api-user-<n>, depends on the key's position in the list: name "
+            "the users in auth.api_key_users instead"
         )
     known = config.auth.keys_by_user()
-    # Without the name: somebody may have written a key where the user's id belongs.
+    # Omit the name, in case someone entered an API key instead of a user ID.
     warnings += [
         f"auth.admins[{i}]: this user has no key" for i, user in enumerate(config.auth.admins) if user not in known
     ]
     if config.is_url_guessed and _has_neighbours(config):
         warnings.append(guessed_url_warning(config))
     if config.erasure.shard_path is not None:
-        warnings.append("erasure.shard_path: has no effect: shards are kept among the other files' bytes")
+        warnings.append("erasure.shard_path: has no effect: shards are stored alongside the other blobs")
     return [*warnings, *unused_option_warnings(config)]
 
 
 def _has_neighbours(config: Config) -> bool:
-    """Whether the configuration says by itself that there are other nodes, or shall be."""
+    """Return whether the configuration indicates that there are, or will be, other nodes."""
     named = config.instance_discovery.peer_endpoints.keys() - {config.instance_discovery.instance_id}
     return config.raft_metadata or bool(named) or config.dlm.type == "redis"
 
 
 def guessed_url_warning(config: Config) -> str:
-    """Warn of a node that names itself ``localhost`` to others."""
+    """Return the warning for a node that advertises itself to others as ``localhost``."""
     return (
-        "server.external_url isn't set: other nodes, and everybody who gets a link, are told "
-        f"{config.advertise_url}, which leads back to themselves. Set it to the URL at which they reach this node, "
-        "for instance "
+        f"server.external_url isn't set: other nodes and link recipients are given {config.advertise_url}, which "
+        "points to their own machine. Set it to the URL at which they reach this node, for instance "
         f"{'https' if config.tls else 'http'}://<its address>:8443"
     )
 
@@ -130,11 +127,11 @@ def _users(config: Config) -> Iterator[Problem]:
             yield Problem(f"auth.api_key_users.{user}", "this user id is reserved: choose another")
     for i, user in enumerate(config.auth.admins):
         if user in RESERVED_USERS:
-            yield Problem(f"auth.admins[{i}]", f"{user} may do everything as it is: remove it")
+            yield Problem(f"auth.admins[{i}]", f"{user} already has all permissions: remove it")
 
 
 def _named_keys(config: Config) -> Iterator[tuple[str, Secret]]:
-    """Every API key with the full key of the option that it stands in."""
+    """Yield every API key with the full key of the option that contains it."""
     for user, keys in config.auth.api_key_users.items():
         for i, key in enumerate(keys):
             yield f"auth.api_key_users.{user}" + (f"[{i}]" if len(keys) > 1 else ""), key
@@ -147,11 +144,11 @@ def _api_keys(config: Config) -> Iterator[Problem]:
     for name, key in _named_keys(config):
         yield from _strength(name, key, REFUSED_KEYS)
         if key in first:
-            yield Problem(name, f"the same key as {first[key]}: every key may be there once")
+            yield Problem(name, f"the same key as {first[key]}: every key must be unique")
         first.setdefault(key, name)
     if not first:
         yield Problem(
-            "auth.api_key_users", "no API key: nobody could come in; at least one is needed, user id: key"
+            "auth.api_key_users", "no API key: nobody could authenticate; add at least one entry, user id: key"
         )
 
 
@@ -168,13 +165,13 @@ def _secrets(config: Config) -> Iterator[Problem]:
     for secret in config.auth.internal_proxy_secret:
         if secret in keys:
             yield Problem(
-                "auth.internal_proxy_secret", f"also an API key ({keys[secret]}): it must be another secret"
+                "auth.internal_proxy_secret", f"also an API key ({keys[secret]}): it must be a different secret"
             )
 
 
 def _strength(name: str, secret: Secret, refused: frozenset[str]) -> Iterator[Problem]:
     if any(hmac.compare_digest(secret.reveal().encode(), known.encode()) for known in refused):
-        yield Problem(name, "a value from the documentation, which everybody knows: choose a secret of your own")
+        yield Problem(name, "a publicly known example value from the documentation: choose your own secret")
     elif len(secret) < SHORTEST_KEY:
         yield Problem(name, f"too short: at least {SHORTEST_KEY} characters are needed")
 
@@ -188,9 +185,13 @@ def _certificates(config: Config) -> Iterator[Problem]:
         ("server.key_file", server.key_file, server.cert_file),
     ):
         if own is None and (needed or other is not None):
-            yield Problem(key, f"missing: needed {reason if needed else 'beside the other of the two'}")
+            yield Problem(
+                key, f"missing: needed {reason if needed else 'because certificate and key must be set together'}"
+            )
     if server.enable_quic and server.protocol == "http":
-        yield Problem("server.enable_quic", "HTTP/3 is announced over HTTPS: not with server.protocol: http")
+        yield Problem(
+            "server.enable_quic", "HTTP/3 is advertised over HTTPS, so it cannot be used with server.protocol: http"
+        )
 
 
 def _raft_certificates(config: Config) -> Iterator[Problem]:
@@ -203,10 +204,12 @@ def _raft_certificates(config: Config) -> Iterator[Problem]:
 
 
 def _listening(config: Config) -> Iterator[Problem]:
-    """The metrics have a port of their own."""
+    """Check that the metrics listener does not conflict with the server's."""
     metrics = config.metrics.listen_addr
     if metrics and exclude_each_other(config.server.listen_addr, metrics):
-        yield Problem("metrics.listen_addr", "server.listen_addr is there: take another port, or leave it empty")
+        yield Problem(
+            "metrics.listen_addr", "conflicts with server.listen_addr: choose another port, or leave it empty"
+        )
 
 
 def _backends(config: Config) -> Iterator[Problem]:
@@ -222,7 +225,7 @@ def _backends(config: Config) -> Iterator[Problem]:
             yield Problem(key, "localfs needs backend.localfs_root_path")
     if (backend.s3_access_key is None) != (backend.s3_secret_key is None):
         missing = "backend.s3_access_key" if backend.s3_access_key is None else "backend.s3_secret_key"
-        yield Problem(missing, "missing: access key and secret key go together")
+        yield Problem(missing, "missing: access key and secret key must be set together")
     if backend.s3_kms_key_id is not None and backend.s3_server_side_encryption != "aws:kms":
         yield Problem("backend.s3_kms_key_id", "needs backend.s3_server_side_encryption: aws:kms")
 
@@ -230,7 +233,7 @@ def _backends(config: Config) -> Iterator[Problem]:
 def _small_files(config: Config) -> Iterator[Problem]:
     if config.backend.inline_max_size > MOST_INLINE_BYTES:
         yield Problem(
-            "backend.inline_max_size", "more than 64KiB: longer files belong on a backend; 64KiB is the most"
+            "backend.inline_max_size", "exceeds the maximum of 64KiB: larger files must be stored on a backend"
         )
 
 
@@ -239,7 +242,9 @@ def _replication(config: Config) -> Iterator[Problem]:
     if ha.replication_enabled and ha.replica_backend is None:
         yield Problem("ha.replica_backend", "missing: ha.replication_enabled needs it")
     if ha.replica_backend == config.backend.default_backend:
-        yield Problem("ha.replica_backend", "the same as backend.default_backend: a second copy belongs elsewhere")
+        yield Problem(
+            "ha.replica_backend", "the same as backend.default_backend: replicas must be on a different backend"
+        )
     if ha.require_replica_success and not ha.replication_enabled:
         yield Problem("ha.require_replica_success", "needs ha.replication_enabled: true")
 
@@ -249,16 +254,19 @@ def _stores(config: Config) -> Iterator[Problem]:
     if store.type == "postgres" and store.dsn is None:
         yield Problem("metadata_store.dsn", "missing: metadata_store.type: postgres needs it")
     if config.raft.enabled and store.type not in ("raft", "sqlite"):
-        yield Problem("raft.enabled", f"raft keeps the metadata itself: not with metadata_store.type: {store.type}")
+        yield Problem(
+            "raft.enabled",
+            f"raft stores the metadata itself, so it cannot be used with metadata_store.type: {store.type}",
+        )
     if config.dlm.type == "raft" and not config.raft_metadata:
         yield Problem("dlm.type", "raft needs metadata_store.type: raft")
 
 
 def workers_of(config: Config, cores: int) -> int:
     """
-    Return how many processes serve the clients of a node.
+    Return the number of processes that serve a node's clients.
 
-    :param cores: how many there are; by itself a node has as many workers.
+    :param cores: the number of CPU cores. By default a node has one worker per core, up to a limit.
     """
     if config.server.workers != AUTO:
         return int(config.server.workers)
@@ -276,12 +284,15 @@ def _workers(config: Config) -> Iterator[Problem]:
     others = config.further_processes(int(workers)) - int(workers) + 1
     if int(workers) + others > store.pool_size:
         message = "each worker and the main process need one of the connections in metadata_store.pool_size"
-        yield Problem("server.workers", f"{message}: {store.pool_size - others} is the most, or set that higher")
+        yield Problem(
+            "server.workers",
+            f"{message}: use at most {store.pool_size - others} workers, or increase the pool size",
+        )
 
 
 def _raft(config: Config) -> Iterator[Problem]:
     raft = config.raft
-    # A third in exact numbers: 0.1 is no third of 0.3 in floating point.
+    # Round before comparing, because 0.1 * 3 exceeds 0.3 in floating point.
     if round(raft.heartbeat_interval * 3, 9) > round(raft.election_timeout, 9):
         yield Problem("raft.heartbeat_interval", "longer than a third of raft.election_timeout")
     if config.raft_metadata:
@@ -292,7 +303,7 @@ def _raft(config: Config) -> Iterator[Problem]:
 def _erasure(config: Config) -> Iterator[Problem]:
     erasure = config.erasure
     if erasure.data_shards + erasure.parity_shards > MOST_SHARDS:
-        message = f"together with erasure.parity_shards more than {MOST_SHARDS}"
+        message = f"together with erasure.parity_shards, exceeds the maximum of {MOST_SHARDS}"
         yield Problem("erasure.data_shards", message)
     if erasure.automatic and not erasure.enabled:
         yield Problem("erasure.automatic", "needs erasure.enabled: true")

@@ -1,7 +1,7 @@
 """
-The types of single values: numbers, durations and sizes, text, secrets, paths, and addresses.
+Scalar value types: numbers, durations, sizes, text, secrets, paths and addresses.
 
-Durations and sizes are read and written as operators write them, such as ``5m`` and ``10GiB``.
+Durations and sizes are parsed and formatted with units, such as ``5m`` and ``10GiB``.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ for _power, _letter in enumerate("kmgtpe", start=1):
 
 def seconds_from_text(text: str) -> float | None:
     """
-    Read ``250ms``, ``30s``, ``5m``, ``1h``, ``7d``, sums such as ``1h30m``, or a bare number of seconds.
+    Parse ``250ms``, ``30s``, ``5m``, ``1h``, ``7d``, a sum such as ``1h30m``, or a bare number of seconds.
 
-    :return: seconds, or ``None`` when ``text`` is no duration.
+    :return: the seconds, or ``None`` if ``text`` is not a duration.
     """
     text = text.strip()
     if _NUMBER.fullmatch(text):
@@ -68,9 +68,11 @@ def seconds_from_text(text: str) -> float | None:
 
 def bytes_from_text(text: str) -> int | None:
     """
-    Read ``64KiB``, ``10GiB`` (powers of 1024), ``5MB`` (powers of 1000), in any case, or a bare number of bytes.
+    Parse ``64KiB``, ``10GiB`` (powers of 1024), ``5MB`` (powers of 1000) or a bare number of bytes.
 
-    :return: bytes, or ``None`` when ``text`` is no size or no whole number of bytes.
+    Units are case-insensitive.
+
+    :return: the number of bytes, or ``None`` if ``text`` is not a size or not a whole number of bytes.
     """
     match = _SIZE.fullmatch(text.strip())
     unit = _SIZE_UNITS.get(match[2].lower()) if match else None
@@ -81,7 +83,7 @@ def bytes_from_text(text: str) -> int | None:
 
 
 def text_from_seconds(seconds: float) -> str:
-    """Write the shortest text that :func:`seconds_from_text` reads back."""
+    """Format a duration as the shortest text that :func:`seconds_from_text` parses to the same value."""
     milliseconds = round(seconds * 1000)
     if milliseconds == 0 or abs(milliseconds / 1000 - seconds) > 1e-9:
         return f"{seconds:.9f}".rstrip("0").rstrip(".") + "s"
@@ -93,7 +95,7 @@ def text_from_seconds(seconds: float) -> str:
 
 
 def text_from_bytes(size: int) -> str:
-    """Write a number of bytes exactly, in the largest unit that it is a multiple of."""
+    """Format a size exactly, in the largest unit that divides it."""
     for unit in ("TiB", "TB", "GiB", "GB", "MiB", "MB", "KiB", "kB"):
         whole, rest = divmod(size, _SIZE_UNITS[unit.lower()])
         if whole and not rest:
@@ -102,7 +104,7 @@ def text_from_bytes(size: int) -> str:
 
 
 class Boolean(ValueType):
-    """True or false."""
+    """A boolean."""
 
     allowed = "true or false"
 
@@ -136,7 +138,7 @@ class Integer(ValueType):
 
 
 class IntegerOr(Integer):
-    """A whole number, or a word in its place."""
+    """A whole number or a keyword."""
 
     def __init__(self, word: str, least: int = 0, most: int = LARGEST_INTEGER) -> None:
         super().__init__(least, most)
@@ -148,7 +150,7 @@ class IntegerOr(Integer):
 
 
 class Rate(ValueType):
-    """How often in a second."""
+    """A rate per second."""
 
     allowed = "a number above 0"
 
@@ -167,7 +169,9 @@ class Duration(ValueType):
 
     def __init__(self, zero: bool = False) -> None:
         """
-        :param zero: whether 0 is allowed.
+        Create the type.
+
+        :param allow_zero: whether 0 is allowed.
         """
         self._zero = zero
         limit = "at least 0" if zero else "above 0"
@@ -216,8 +220,8 @@ class Text(ValueType):
         empty: bool = False,
     ) -> None:
         """
-        :param accepts: whether a non-empty text is allowed.
-        :param empty: whether empty text is.
+        :param accepts: returns whether a non-empty text is valid.
+        :param empty: whether empty text is allowed.
         """
         self.allowed = allowed
         self.secret = secret
@@ -228,7 +232,7 @@ class Text(ValueType):
         if not isinstance(value, str):
             self.refuse(key, value, origin, self.allowed + _quotes_needed(value))
         if _CONTROL.search(value):
-            self.refuse(key, value, origin, f"{self.allowed}; it has control characters in it, or isn't UTF-8")
+            self.refuse(key, value, origin, f"{self.allowed}; the value contains control characters or isn't UTF-8")
         if not (self._accepts(value) if value else self._empty):
             self.refuse(key, value, origin)
         return value
@@ -236,14 +240,14 @@ class Text(ValueType):
 
 def _quotes_needed(value: object) -> str:
     if isinstance(value, bool):
-        return "; YAML takes yes, no, on, off, true and false for booleans: put text in quotes"
+        return "; YAML reads yes, no, on, off, true and false as booleans: put text in quotes"
     if isinstance(value, int | float):
-        return "; text of digits must be in quotes"
+        return "; numeric text must be in quotes"
     return "" if value is None or isinstance(value, dict | list) else "; put it in quotes"
 
 
 class Matching(Text):
-    """Text of a pattern."""
+    """Text that matches a regular expression."""
 
     def __init__(self, pattern: str, allowed: str, secret: bool = False, empty: bool = False) -> None:
         compiled = re.compile(pattern)
@@ -251,7 +255,7 @@ class Matching(Text):
 
 
 class Choice(Text):
-    """One of a few words, in upper or lower case."""
+    """One of a fixed set of words, matched case-insensitively."""
 
     def __init__(self, *words: str) -> None:
         self._words = {word.lower(): word for word in words}
@@ -269,10 +273,12 @@ class SecretText(ValueType):
 
     def __init__(self, bearer: bool = False) -> None:
         """
-        :param bearer: it is sent as a bearer token: visible ASCII characters alone.
+        Create the type.
+
+        :param bearer: whether the secret is sent as a bearer token, which allows only visible ASCII characters.
         """
         pattern = re.compile(r"[\x21-\x7e]+" if bearer else r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-        self.allowed = "visible ASCII characters without blanks" if bearer else "text without control characters"
+        self.allowed = "visible ASCII characters without spaces" if bearer else "text without control characters"
         self._text = Text(self.allowed, lambda text: pattern.fullmatch(text) is not None, secret=True)
 
     def check(self, key: str, value: object, origin: Origin) -> Secret:
@@ -281,9 +287,9 @@ class SecretText(ValueType):
 
 class FilePath(ValueType):
     """
-    A path; a relative one counts from the folder of the file it stands in.
+    A file system path. A relative path is resolved against the directory of the file that contains it.
 
-    :param must_exist: a file that has to be there and readable when the configuration is loaded.
+    :param must_exist: whether the path must be a readable file when the configuration is loaded.
     """
 
     def __init__(self, must_exist: bool = False) -> None:
@@ -294,18 +300,19 @@ class FilePath(ValueType):
     def check(self, key: str, value: object, origin: Origin) -> Path:
         text = self._text.check(key, value, origin)
         if text.startswith(("~", "$")) and (origin.base / Path(text).parts[0]).exists():
-            # Earlier versions took these signs for a part of the name, and may have made the folder: it has data.
+            # Earlier versions treated these characters literally and may have created this directory, which then
+            # holds data.
             return origin.base / text
         if text.startswith("$"):
-            self.refuse(key, value, origin, "a whole path: variables such as $HOME aren't replaced")
+            self.refuse(key, value, origin, "a full path: variables such as $HOME aren't expanded")
         try:
             return origin.base / Path(text).expanduser()
         except RuntimeError:
-            self.refuse(key, value, origin, "a whole path: the home folder isn't known")
+            self.refuse(key, value, origin, "a full path: the home directory is unknown")
 
 
 class ListenAddress(Text):
-    """Where to listen."""
+    """A listen address."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -325,11 +332,11 @@ class Address(Text):
 
 
 class BaseUrl(ValueType):
-    """The base URL of a node, without a slash at the end when parsed."""
+    """A node's base URL. Parsing strips the trailing slash."""
 
     def __init__(self, scheme_needed: bool = True) -> None:
         example = "https://files.example.org" + ("" if scheme_needed else ", with or without scheme")
-        self.allowed = f"a URL with a host, without user and query, like {example}"
+        self.allowed = f"a URL with a host and without a user name or query, like {example}"
         self._text = Text(self.allowed, lambda text: base_url(text, "" if scheme_needed else "http") is not None)
 
     def check(self, key: str, value: object, origin: Origin) -> str:
@@ -337,13 +344,13 @@ class BaseUrl(ValueType):
 
 
 class NetworkAddress(ValueType):
-    """An IP address or a network of them."""
+    """An IP address or network."""
 
-    allowed = "an IP address, or a network like 10.0.0.0/8 with no bit set behind its prefix"
+    allowed = "an IP address, or a network like 10.0.0.0/8 with no host bits set"
 
     def check(self, key: str, value: object, origin: Origin) -> Network:
         try:
-            # A bare number would be taken for an address.
+            # ip_network would accept a bare integer as an address.
             return ipaddress.ip_network(value) if isinstance(value, str) else self.refuse(key, value, origin)
         except ValueError:
             self.refuse(key, value, origin)

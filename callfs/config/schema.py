@@ -1,9 +1,9 @@
 """
-Defines every key of the configuration with its type and its default.
+Defines every configuration key with its type and default.
 
-An attribute has the name of its key. Durations are seconds, sizes bytes, secrets are
-:class:`callfs.config.secret.Secret`, paths absolute once loaded. ``Config()`` is the built-in default, which
-lacks keys and secrets and so doesn't pass the rules.
+Each attribute is named after its key. Durations are in seconds, sizes are in bytes, secrets are
+:class:`callfs.config.secret.Secret` instances, and paths are absolute once loaded. ``Config()`` holds the built-in
+defaults. It has no API keys or secrets, so it does not pass validation.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ AUTO = "auto"
 
 _USER_ID = (r"[A-Za-z0-9._@-]{1,64}", "1 to 64 of A-Z a-z 0-9 . _ @ -")
 USER_ID = Matching(*_USER_ID)
-# Somebody may have written the key where the user's id belongs.
+# Treated as a secret, in case someone entered an API key instead of a user ID.
 USER_ID_OF_KEY = Matching(*_USER_ID, secret=True)
 INSTANCE_ID = Matching(r"[A-Za-z0-9._-]{1,64}", "1 to 64 of A-Z a-z 0-9 . _ -")
 
@@ -63,7 +63,7 @@ BackendName = Annotated[str, Choice("localfs", "s3")]
 
 @dataclass(frozen=True, kw_only=True)
 class ServerConfig:
-    """``server``: listening, limits of a request, timeouts in seconds."""
+    """The ``server`` section: listeners, request limits and timeouts (in seconds)."""
 
     listen_addr: Annotated[str, ListenAddress()] = ":8443"
     protocol: Annotated[str, Choice("http", "https", "auto")] = "auto"
@@ -92,9 +92,9 @@ class ServerConfig:
 @dataclass(frozen=True, kw_only=True)
 class AuthConfig:
     """
-    ``auth``: API keys, administrators, secrets.
+    The ``auth`` section: API keys, administrators and secrets.
 
-    Of a secret that is a list the first is used, and all are accepted.
+    If a secret is a list, the first entry is used and all entries are accepted.
     """
 
     api_key_users: Annotated[Mapping[str, Keys], MapOf(USER_ID_OF_KEY, OneOrMore(SecretText(bearer=True)))] = field(
@@ -106,14 +106,14 @@ class AuthConfig:
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), nothing=())] = ()
 
     def keys_by_user(self) -> dict[str, Keys]:
-        """Every key with its user, the legacy list included: its n-th key, from 0, is ``api-user-<n>``."""
+        """Return all API keys by user. Key n of the legacy list, counting from 0, belongs to ``api-user-<n>``."""
         legacy = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
         return {**self.api_key_users, **legacy}
 
 
 @dataclass(frozen=True, kw_only=True)
 class LogConfig:
-    """``log``: level, format, slow requests, and the audit log."""
+    """The ``log`` section: level, format, slow requests and the audit log."""
 
     level: Annotated[str, Choice("debug", "info", "warn", "error")] = "info"
     format: Annotated[str, Choice("json", "console")] = "json"
@@ -123,14 +123,14 @@ class LogConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class MetricsConfig:
-    """``metrics``: where they are served; without an address, nowhere."""
+    """The ``metrics`` section: the listen address. Without one, metrics are not served."""
 
     listen_addr: Annotated[str | None, Optional(ListenAddress())] = "127.0.0.1:9090"
 
 
 @dataclass(frozen=True, kw_only=True)
 class BackendConfig:
-    """``backend``: the local disk and S3, where bytes go."""
+    """The ``backend`` section: content storage on the local disk and in S3."""
 
     default_backend: BackendName = "localfs"
     localfs_root_path: Annotated[Path | None, Optional(FilePath())] = Path("/var/lib/callfs")
@@ -152,7 +152,7 @@ class BackendConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class MetadataStoreConfig:
-    """``metadata_store``: where names, owners and links are kept."""
+    """The ``metadata_store`` section: the store for names, owners and links."""
 
     type: Annotated[str, Choice("sqlite", "postgres", "redis", "raft")] = "sqlite"
     sqlite_path: Annotated[Path, FilePath()] = Path("callfs.sqlite3")
@@ -169,7 +169,7 @@ class MetadataStoreConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class RaftConfig:
-    """``raft``: metadata replicated by the nodes themselves."""
+    """The ``raft`` section: metadata replication among the nodes."""
 
     enabled: Flag = False
     node_id: Annotated[str | None, Optional(INSTANCE_ID)] = None
@@ -193,7 +193,7 @@ class RaftConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class DlmConfig:
-    """``dlm``: the lock service."""
+    """The ``dlm`` section: the lock service."""
 
     type: Annotated[str, Choice("local", "redis", "raft")] = "local"
     redis_addr: Annotated[str, Address()] = "localhost:6379"
@@ -205,7 +205,7 @@ class DlmConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class HaConfig:
-    """``ha``: a second copy of every object."""
+    """The ``ha`` section: replication of every file to a second backend."""
 
     replication_enabled: Flag = False
     replica_backend: Annotated[str | None, Optional(Choice("localfs", "s3"))] = None
@@ -214,7 +214,7 @@ class HaConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class InstanceDiscoveryConfig:
-    """``instance_discovery``: the id and the URL of this node, and the URLs of others."""
+    """The ``instance_discovery`` section: this node's ID and URL, and the URLs of its peers."""
 
     instance_id: Annotated[str, INSTANCE_ID] = "callfs-instance-1"
     peer_endpoints: Annotated[Mapping[str, str], MapOf(INSTANCE_ID, BaseUrl())] = field(default_factory=dict)
@@ -223,7 +223,7 @@ class InstanceDiscoveryConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class ErasureConfig:
-    """``erasure``: files cut into shards."""
+    """The ``erasure`` section: erasure coding of files into shards."""
 
     enabled: Flag = False
     data_shards: Annotated[int, Integer(1, 255)] = 4
@@ -239,14 +239,14 @@ class ErasureConfig:
     scrub_interval: Seconds = 86400.0
 
     def write_parity_of(self, parity_shards: int) -> int:
-        """How many of a file's ``parity_shards`` must be durable before its upload succeeds."""
+        """Return how many of a file's ``parity_shards`` must be durable before its upload succeeds."""
         wanted = (parity_shards + 1) // 2 if self.write_parity is None else self.write_parity
         return min(wanted, parity_shards)
 
 
 @dataclass(frozen=True, kw_only=True)
 class LimitsConfig:
-    """``limits``: rates are per client address and second."""
+    """The ``limits`` section. Rates are per client address per second."""
 
     link_generate_rate: Annotated[float, Rate()] = 100.0
     link_generate_burst: Annotated[int, Integer(1)] = 20
@@ -258,7 +258,7 @@ class LimitsConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class Config:
-    """The whole configuration, one attribute for each section."""
+    """The complete configuration, with one attribute per section."""
 
     server: ServerConfig = field(default_factory=ServerConfig)
     auth: AuthConfig = field(default_factory=AuthConfig)
@@ -275,75 +275,77 @@ class Config:
 
     @property
     def tls(self) -> bool:
-        """Whether the server speaks TLS: asked for, or ``auto`` with certificate and key."""
+        """Whether the server uses TLS: the protocol is ``https``, or is ``auto`` with a certificate and key."""
         server = self.server
         has_both = server.cert_file is not None and server.key_file is not None
         return server.protocol == "https" or (server.protocol == "auto" and has_both)
 
     def further_processes(self, workers: int) -> int:
-        """Return how many processes there are besides the main one: so many workers, and one for HTTP/3."""
+        """Return the number of processes besides the main one: the workers, plus one for HTTP/3 if enabled."""
         return 0 if workers == 1 else workers + (self.server.enable_quic and self.tls)
 
     @property
     def external_url(self) -> str:
-        """The base of links and manifests, with its scheme, without a slash at the end."""
+        """The base URL for links and manifests, with a scheme and without a trailing slash."""
         scheme = "https" if self.tls else "http"
         given = addresses.base_url(self.server.external_url, scheme) if self.server.external_url else None
         return given or addresses.default_base_url(self.server.listen_addr, scheme)
 
     @property
     def advertise_url(self) -> str:
-        """Where the other nodes reach this one, by default where clients do."""
+        """The URL at which other nodes reach this one. Defaults to the URL that clients use."""
         given = self.instance_discovery.advertise_url
         return addresses.base_url(given, "https" if self.tls else "http") or "" if given else self.external_url
 
     @property
     def is_url_guessed(self) -> bool:
-        """Whether :attr:`advertise_url` names ``localhost`` for want of anything better."""
+        """Whether :attr:`advertise_url` fell back to ``localhost`` because no URL is configured."""
         guessed = addresses.default_base_url(self.server.listen_addr, "http")
         given = self.instance_discovery.advertise_url or self.server.external_url
         return given is None and addresses.is_localhost(guessed)
 
     @property
     def raft_metadata(self) -> bool:
-        """Whether raft runs: ``raft.enabled``, or implied by ``metadata_store.type``."""
+        """Whether Raft is in use, either through ``raft.enabled`` or through ``metadata_store.type``."""
         return self.raft.enabled or self.metadata_store.type == "raft"
 
     @property
     def raft_node_id(self) -> str:
-        """``raft.node_id``, by default the instance's id."""
+        """The value of ``raft.node_id``, which defaults to the instance ID."""
         return self.raft.node_id or self.instance_discovery.instance_id
 
     @property
     def raft_advertise_addr(self) -> str:
-        """``raft.advertise_addr``, by default ``raft.bind_addr``."""
+        """The value of ``raft.advertise_addr``, which defaults to ``raft.bind_addr``."""
         return self.raft.advertise_addr or self.raft.bind_addr
 
     @property
     def shard_path(self) -> Path | None:
-        """``erasure.shard_path``, by default the folder ``shards`` in the local root; ``None`` without one."""
+        """
+        The value of ``erasure.shard_path``, which defaults to ``shards`` in the data directory, if there is one.
+        """
         root = self.backend.localfs_root_path
         return self.erasure.shard_path or (None if root is None else root / "shards")
 
     @property
     def metadata_path(self) -> Path | None:
-        """The file or folder on this machine that holds the metadata; ``None`` where a server has them."""
+        """The local file or directory that holds the metadata, or ``None`` if a database server holds it."""
         if self.raft_metadata:
             return self.raft.data_dir
         return self.metadata_store.sqlite_path if self.metadata_store.type == "sqlite" else None
 
     def data_paths(self) -> tuple[Path, ...]:
-        """The files and folders on this machine that hold data."""
+        """Return the local files and directories that hold data."""
         return tuple(path for path in (self.metadata_path, self.backend.localfs_root_path) if path is not None)
 
     def secrets(self) -> tuple[str, ...]:
-        """Every secret in clear, for what has to keep them out of logs."""
-        # An access key is a name, often one like "callfs" that stands in many lines of the log.
+        """Return every secret in plain text, for redaction from logs."""
+        # An S3 access key is a name, often one like "callfs" that appears in many log lines.
         values = [value for name, value in self.items() if name != "backend.s3_access_key"]
         return tuple(dict.fromkeys(secret.reveal() for value in values for secret in _secrets_in(value)))
 
     def items(self) -> Iterator[tuple[str, Any]]:
-        """Every full key with its value."""
+        """Yield every full key with its value."""
         for section in fields(self):
             values = getattr(self, section.name)
             for option in fields(values):
@@ -371,4 +373,4 @@ def _kinds() -> Iterator[tuple[str, ValueType]]:
 
 
 KINDS: Mapping[str, ValueType] = dict(_kinds())
-"""The kind of every full key, in the order of the reference."""
+"""The value type of every full key, in the order of the configuration reference."""

@@ -1,4 +1,4 @@
-"""Keeps secrets out of everything that is printed."""
+"""Keeps secrets out of all output."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ MASK = "********"
 
 
 class Secret:
-    """A secret: prints as a mask wherever it ends up, and compares in constant time."""
+    """A secret that always prints as a mask and compares in constant time."""
 
     __slots__ = ("_text",)
 
@@ -16,7 +16,7 @@ class Secret:
         self._text = text
 
     def reveal(self) -> str:
-        """The secret itself, to be used and never to be kept in anything that is printed."""
+        """Return the plain text. Never store it in anything that may be printed."""
         return self._text
 
     def __eq__(self, other: object) -> bool:

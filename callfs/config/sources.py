@@ -1,6 +1,4 @@
-"""
-Values as they were given, with where that was, and the problems with them, so that an operator can mend them.
-"""
+"""Raw configuration values, their source locations, and the problems that are reported to the operator."""
 
 from __future__ import annotations
 
@@ -18,9 +16,9 @@ class Problem:
     """
     A problem in a configuration.
 
-    :param key: the full key, ``server.listen_addr``; empty for the configuration as a whole.
-    :param message: what was given, as a type and never a secret's value, and what is allowed.
-    :param source: where it was given (``config.yaml, line 3``, ``environment CALLFS_LOG__LEVEL``), or empty.
+    :param key: the full key, such as ``server.listen_addr``, or empty for the configuration as a whole.
+    :param message: a description of the value and of what is allowed. It never contains a secret's value.
+    :param source: where the value was set (``config.yaml, line 3``, ``environment CALLFS_LOG__LEVEL``), or empty.
     """
 
     key: str
@@ -34,9 +32,9 @@ class Problem:
 
 class ConfigurationError(Exception):
     """
-    The configuration can't be used.
+    The configuration is invalid.
 
-    :param problems: all that is wrong with it, at least one.
+    :param problems: all problems that were found. There is at least one.
     """
 
     def __init__(self, problems: Iterable[Problem]) -> None:
@@ -47,15 +45,15 @@ class ConfigurationError(Exception):
 DEFAULT = "default"
 _SHOWN_CHARACTERS = 60
 _REDACTION = Redaction()
-"""Of the password in a URL, where none is allowed."""
+"""Masks the password in a URL that was given for a key that does not allow one."""
 
 
 @dataclass(frozen=True)
 class RawText:
     """
-    Text from the environment or from a value's own file: its key decides what it is read as.
+    Unparsed text from the environment or from a referenced file. The key's type determines how it is parsed.
 
-    :param from_file: it is the content of a file: a secret is taken line by line, not split at commas.
+    :param from_file: whether the text is a file's content. If so, secrets are split into lines, not at commas.
     """
 
     text: str
@@ -65,14 +63,14 @@ class RawText:
 @dataclass(frozen=True)
 class Origin:
     """
-    Where a value was given.
+    The source location of a value.
 
-    :param name: the file's path or ``environment NAME``.
-    :param base: the folder from which relative paths count.
-    :param read_text: reads the file of a ``{file: path}``, without the line ends at its end; its
-        :class:`UnreadableFile` becomes a problem.
-    :param lines: line numbers in the file, by the steps from its top.
-    :param path: the steps to this value.
+    :param name: the file's path, or ``environment NAME``.
+    :param base: the directory against which relative paths are resolved.
+    :param read_text: reads the file of a ``{file: path}`` reference, without trailing newlines. An
+        :class:`UnreadableFile` that it raises is reported as a problem.
+    :param lines: the line numbers in the file, by key path.
+    :param path: the key path of this value.
     """
 
     name: str
@@ -82,7 +80,7 @@ class Origin:
     path: tuple[str | int, ...] = ()
 
     def inside(self, step: str | int) -> Origin:
-        """Where an entry of this value was given."""
+        """Return the origin of an entry within this value."""
         return replace(self, path=(*self.path, step))
 
     def __str__(self) -> str:
@@ -94,29 +92,29 @@ class Origin:
 
 @dataclass(frozen=True)
 class Given:
-    """A value and where it was given."""
+    """An unparsed value and its origin."""
 
     value: object
     origin: Origin
 
 
 class UnreadableFile(Exception):
-    """A file can't be read; the message says why, without its path."""
+    """A file cannot be read. The message gives the reason but not the path."""
 
 
 def refuse(key: str, value: object, allowed: str, origin: Origin, secret: bool = False) -> NoReturn:
     """
-    Refuse a value.
+    Reject a value.
 
-    :param allowed: what would have been right.
-    :param secret: name the value's type alone.
+    :param allowed: a description of the valid values.
+    :param secret: if true, report only the value's type.
     :raises callfs.config.sources.ConfigurationError: always.
     """
     raise ConfigurationError([Problem(key, f"{described(value, secret)} given, allowed: {allowed}", str(origin))])
 
 
 def described(value: object, secret: bool = False) -> str:
-    """Describe what was given: the type, and for a plain value that is no secret the value."""
+    """Describe a value by its type, followed by the value itself if it is a scalar and not a secret."""
     if isinstance(value, RawText):
         value = value.text
     kind = type_name(value)
@@ -129,7 +127,7 @@ def described(value: object, secret: bool = False) -> str:
 
 
 def _without_password(text: str) -> str:
-    """Mask the password of a URL up to the last ``@``: a URL that is refused may have any character in it."""
+    """Mask a URL's password up to the last ``@``, because a rejected URL may contain any character."""
     scheme, slashes, rest = text.partition("://")
     login, _, host = rest.rpartition("@")
     user, colon, _ = login.partition(":")
@@ -137,15 +135,15 @@ def _without_password(text: str) -> str:
 
 
 def _number_text(value: int | float) -> str:
-    # Python refuses to print integers of thousands of digits.
+    # Python refuses to print integers with thousands of digits.
     return f"of {value.bit_length()} bits" if isinstance(value, int) and value.bit_length() > 256 else repr(value)
 
 
 def type_name(value: object) -> str:
-    """Name the type of a value in an operator's words."""
+    """Return the name of a value's type in terms that an operator understands."""
     if isinstance(value, str):
         return "text" if value else "empty text"
-    # A boolean is an int, so the order counts.
+    # bool is a subclass of int, so the order matters.
     for types, name in (
         (type(None), "nothing"),
         (bool, "a boolean"),

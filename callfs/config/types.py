@@ -1,8 +1,8 @@
 """
-The base of all types of values, and the types that are made of others: optional values, lists, maps.
+The base class of value types, and the composite types: optional values, lists and maps.
 
-A type reads what was given, whether as YAML or JSON, as text from the environment, or as the content of a
-``{file: path}``, and makes the parsed value or says what would have been allowed.
+A type takes a raw value from YAML or JSON, from the environment, or from a ``{file: path}`` reference. It either
+returns the parsed value or reports which values are allowed.
 """
 
 from __future__ import annotations
@@ -24,47 +24,47 @@ from callfs.config.sources import (
 
 
 class ValueType:
-    """Reads and checks the values of a key."""
+    """The parser and validator for a key's values."""
 
     allowed: str = ""
     secret: bool = False
 
     def read(self, key: str, value: object, origin: Origin) -> Any:
         """
-        Make the parsed value of what was given.
+        Parse a raw value.
 
-        :param key: the full key, for messages.
-        :raises callfs.config.sources.ConfigurationError: it isn't allowed; with every problem inside it.
+        :param key: the full key, for error messages.
+        :raises callfs.config.sources.ConfigurationError: the value is invalid. The error lists all problems in it.
         """
         return self.check(key, self.plain(key, value, origin), origin)
 
     def plain(self, key: str, value: object, origin: Origin) -> object:
-        """What was given, after reading the file that it names and the text that came from outside."""
+        """Resolve a file reference and convert raw text, returning a plain value."""
         if is_file_reference(value):
             value = _content(key, value["file"], origin, self.secret)
         return self.from_text(key, value, origin) if isinstance(value, RawText) else value
 
     def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        """What text from outside stands for; by default itself."""
+        """Convert text from the environment or a file to a plain value. By default, the text is returned as is."""
         return outside.text
 
     def check(self, key: str, value: object, origin: Origin) -> Any:
-        """Make the parsed value of a plain one."""
+        """Validate a plain value and return its parsed form."""
         raise NotImplementedError
 
     def refuse(self, key: str, value: object, origin: Origin, allowed: str | None = None) -> NoReturn:
-        """Say what was given and what is allowed."""
+        """Raise an error that describes the value and the allowed values."""
         refuse(key, value, self.allowed if allowed is None else allowed, origin, self.secret)
 
 
 def is_file_reference(value: object) -> TypeGuard[dict[str, str | RawText]]:
-    """Whether a value is ``{file: path}``."""
+    """Return whether a value has the form ``{file: path}``."""
     return isinstance(value, dict) and value.keys() == {"file"} and isinstance(value["file"], str | RawText)
 
 
 def _content(key: str, path: str | RawText, origin: Origin, secret: bool) -> RawText:
     name = path.text if isinstance(path, RawText) else path
-    # Somebody may have put the secret itself where its file's path belongs.
+    # Someone may have entered the secret itself instead of the path of its file.
     shown = "its file" if secret and "/" not in name else f"the file {described(name)[5:]}"
     try:
         return RawText(origin.read_text(origin.base / name), from_file=True)
@@ -73,11 +73,13 @@ def _content(key: str, path: str | RawText, origin: Origin, secret: bool) -> Raw
 
 
 class Optional(ValueType):
-    """A value of another type, or nothing: null and empty text."""
+    """A value of another type that may also be null or empty text."""
 
     def __init__(self, kind: ValueType, nothing: Any = None) -> None:
         """
-        :param nothing: the parsed value of nothing.
+        Wrap the type ``kind``.
+
+        :param empty_value: the parsed value for null or empty text.
         """
         self.kind = kind
         self._nothing = nothing
@@ -121,7 +123,7 @@ class OneOrMore(ListOf):
 
     def __init__(self, item: ValueType) -> None:
         super().__init__(item)
-        self.allowed = f"{item.allowed}; or a list of such"
+        self.allowed = f"{item.allowed}; or a list of these"
 
     def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
         if outside.from_file:
@@ -152,7 +154,7 @@ class MapOf(ValueType):
         return dict(_read_all(partial(self.read_entry, key, n, v, origin.inside(n)) for n, v in entries.items()))
 
     def entries(self, key: str, value: object, origin: Origin) -> dict[Any, object]:
-        """The unread entries of a given map."""
+        """Return the unparsed entries of a map."""
         if value is None:
             return {}
         if not isinstance(value, dict):
@@ -160,7 +162,7 @@ class MapOf(ValueType):
         return value
 
     def read_entry(self, key: str, name: object, value: object, origin: Origin) -> tuple[str, Any]:
-        """Read one entry."""
+        """Parse one entry, and return its name and value."""
         checked: str = self.name.check(f"{key} (a name in it)", name, origin)
         return checked, self.item.read(f"{key}.{checked}", value, origin)
 
@@ -169,12 +171,12 @@ def _json(key: str, text: str, origin: Origin, allowed: str) -> object:
     try:
         return parse_json(text)
     except InvalidJson as error:
-        message = f"text that is no JSON ({error}) given, allowed: {allowed}"
+        message = f"invalid JSON ({error}) given, allowed: {allowed}"
         raise ConfigurationError([Problem(key, message, str(origin))]) from None
 
 
 def _read_all(readings: Iterable[Callable[[], Any]]) -> list[Any]:
-    """Return all results, or raise all problems."""
+    """Call every parser and return all results, or raise one error with all of their problems."""
     results: list[Any] = []
     problems: list[Problem] = []
     for reading in readings:

@@ -1,4 +1,4 @@
-"""Says that a key or an environment variable is unknown, and which known one is nearest."""
+"""Reports an unknown key or environment variable, and suggests the closest known one."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from callfs.config.sources import Origin, Problem
 
 def unknown_key(key: str, known: Mapping[str, Any], origin: Origin) -> Problem:
     """
-    Describe a key of a file that isn't known.
+    Return the problem for an unknown key in a file.
 
     :param known: all keys or sections that could have been meant.
     """
     if inside := [other for other in KINDS if "." not in key and other.partition(".")[2] == key]:
         return Problem(key, f"unknown here; indent it below its section: {inside[0]}", str(origin))
     near = _nearest(key, known)
-    return Problem(key, f"unknown; the nearest known one is {near}" if near else "unknown", str(origin))
+    return Problem(key, f"unknown; the closest known key is {near}" if near else "unknown", str(origin))
 
 
 def _nearest(key: str, known: Collection[str], separator: str = ".") -> str | None:
-    """The key of the same section whose name is like it, else that of its name in another, else the most alike."""
+    """Return the best match: a similar name in the same section, the same name elsewhere, or any similar key."""
     section, _, name = key.rpartition(separator)
     names = {other.rpartition(separator)[2]: other for other in known if other.rpartition(separator)[0] == section}
     if alike := get_close_matches(name, names, n=1, cutoff=0.75):
@@ -36,11 +36,11 @@ def _nearest(key: str, known: Collection[str], separator: str = ".") -> str | No
 
 def unknown_variable(variable: str, stem: str, known: Collection[str]) -> str:
     """
-    Describe an environment variable that sets no known key.
+    Return the warning for an environment variable that matches no known key.
 
-    :param stem: the variable without the suffix for files.
-    :param known: the variables of all keys.
+    :param stem: the variable's name without the ``__FILE`` suffix.
+    :param known: the variable names of all keys.
     """
     near = _nearest(stem, known, "__")
-    hint = f"; the nearest known one is {near}" if near else ""
+    hint = f"; the closest known variable is {near}" if near else ""
     return f"the environment variable {variable} is unknown and has no effect{hint}"
