@@ -1,17 +1,17 @@
 """
-Keeps the metadata: names, owners, links, and which blob a path has.
+Metadata storage: the directory tree, ownership, links, and the mapping from paths to blobs.
 
-- ``interfaces``: the interface of the stores, :class:`IMetadataStore`
-- ``commands``: every change, as a frozen value
-- ``decisions/``: what each command does, as pure functions
-- ``reads``: the read methods that the stores have in common
+- ``interfaces``: the store interface, :class:`IMetadataStore`
+- ``commands``: every mutation, as a frozen value
+- ``decisions/``: the semantics of each command, as pure functions
+- ``reads``: the read methods shared by all stores
 - ``sqlite/``, ``postgres/``, ``redis/``, ``raft/``: the stores
-- ``sql/``: what the SQLite and PostgreSQL stores share
-- ``instrumented``: counts and times the operations of a store
-- ``command_order``: lets only commands run at once that don't concern the same paths
-- ``upgrade_progress``: says in the log how far an upgrade is
-- ``export_format``, ``export_reader``: a store as lines of JSON, written and read
-- ``copy_store``: moves the metadata of one store into another
+- ``sql/``: code shared by the SQLite and PostgreSQL stores
+- ``instrumented``: operation counts and latencies for a store
+- ``command_scheduler``: concurrent execution of commands that affect different paths
+- ``upgrade_progress``: progress logging for schema upgrades
+- ``export_format``, ``export_reader``: the writer and reader for JSON Lines exports
+- ``copy_store``: export from one store and import into another
 """
 
 from __future__ import annotations

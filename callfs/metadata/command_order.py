@@ -1,13 +1,13 @@
 """
-Schedules the commands of one node, where a store can carry out several at once.
+Schedules a node's commands on stores that can execute several concurrently.
 
-A command locks the paths it changes exclusively and their ancestors shared. Locks are granted in order of
-arrival, so a client that sends commands without waiting gets the result that it would have got by waiting.
-Commands that don't meet run side by side.
+A command takes exclusive locks on the paths it changes and shared locks on their ancestors. Locks are granted in
+arrival order, so a client that pipelines commands gets the same result as one that waits for each response.
+Commands that do not conflict run concurrently.
 
-These locks are an optimisation, and other nodes know nothing of them: the database alone guarantees that the
-result is right. Without them commands would wait for each other's row locks on connections that others could use,
-and would be decided again because one overtook the other.
+These locks are only an optimization and are local to this node. The database guarantees correctness. Without them,
+commands would occupy connections while waiting for each other's row locks, and would be retried after write
+conflicts.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ from callfs.metadata.decisions.unfinished_copies import NoteCopy
 from callfs.metadata.decisions.write_locks import LockPath, RefreshLock, UnlockPath
 
 LockSet = tuple[str, ...]
-"""What a command locks: paths, and names without a leading slash for what has no path."""
+"""The resources that a command locks: paths, and keys without a leading slash for resources that have no path."""
 
 
 def lock_set(command: Command[Any]) -> LockSet:
-    """What a command locks."""
+    """Return the resources that a command locks."""
     things: Callable[[Any], LockSet] = _LOCK_SETS.get(type(command), _queue_of)
     return things(command)
 
@@ -62,7 +62,7 @@ def _path_of(command: CreateFile | PutFile | CreateDirectory | Remove) -> LockSe
 
 
 def _root_of(_: Command[Any]) -> LockSet:
-    """All locks on files are kept at the root, and so are the notes on copies and the marks of nodes."""
+    """Lock the root, whose inode stores all WebDAV locks, in-progress copies and drain flags."""
     return (paths.ROOT,)
 
 
@@ -106,9 +106,9 @@ _LOCK_SETS: Mapping[type[Command[Any]], Callable[[Any], LockSet]] = MappingProxy
 
 class Ticket:
     """
-    The place of a command in the order.
+    A command's position in the schedule.
 
-    :ivar come: fires when it is this one's ticket. Cancelled before, the place is given up.
+    :ivar granted: fires when the command may run. Canceling it before then gives up the position.
     """
 
     __slots__ = ("blocked", "come", "gone", "locks", "number", "under_way")
@@ -123,7 +123,7 @@ class Ticket:
 
 
 class _Lock:
-    """The commands that hold or await one lock, in order of arrival."""
+    """The FIFO queue of commands that hold or wait for one lock."""
 
     __slots__ = ("exclusive", "tickets")
 
@@ -132,14 +132,14 @@ class _Lock:
         self.exclusive = 0
 
     def add(self, ticket: Ticket, exclusive: bool) -> bool:
-        """Put one at the end; whether it has to wait."""
+        """Append a ticket and return whether it has to wait."""
         waits = bool(self.tickets) if exclusive else self.exclusive > 0
         self.tickets[ticket] = exclusive
         self.exclusive += exclusive
         return waits
 
     def remove(self, ticket: Ticket) -> list[Ticket]:
-        """Take one out; returns those that needn't wait for this lock any more."""
+        """Remove a ticket and return the tickets that no longer wait for this lock."""
         was_first, was_exclusive = next(iter(self.tickets)) is ticket, self.tickets[ticket]
         freed = self._shared_behind(ticket) if was_exclusive and not was_first else []
         del self.tickets[ticket]
@@ -152,7 +152,7 @@ class _Lock:
         return _leading_shared(iter(self.tickets.items())) if was_exclusive else []
 
     def _shared_behind(self, ticket: Ticket) -> list[Ticket]:
-        """Those that waited for this one alone, which gives its place up."""
+        """Return the shared tickets that are blocked only by ``ticket``, which is leaving the queue."""
         items = iter(self.tickets.items())
         for earlier, is_exclusive in items:
             if earlier is ticket:
@@ -163,15 +163,15 @@ class _Lock:
 
 
 def _leading_shared(items: Iterator[tuple[Ticket, bool]]) -> list[Ticket]:
-    """Those up to the first exclusive one."""
+    """Return the tickets before the first exclusive one."""
     return [ticket for ticket, _ in takewhile(lambda item: not item[1], items)]
 
 
 class CommandScheduler:
     """
-    Lets commands run as soon as those before them that concern the same things have ended.
+    A scheduler that starts each command once all earlier conflicting commands have finished.
 
-    :param width: how many may be on their way at once; infinity for any number.
+    :param max_concurrency: the maximum number of commands in flight, or infinity for no limit.
     """
 
     def __init__(self, width: float = math.inf) -> None:
@@ -183,7 +183,7 @@ class CommandScheduler:
         self._calling = False
 
     def enter(self, things: LockSet) -> Ticket:
-        """Queue up."""
+        """Queue a command that locks ``resources`` and return its ticket."""
         self._number += 1
         ticket = Ticket(self._number, _locks_of(things), self.leave)
         for name, exclusive in ticket.locks.items():
@@ -197,7 +197,7 @@ class CommandScheduler:
         return ticket
 
     def leave(self, ticket: Ticket) -> None:
-        """The command has ended, or was given up; nothing when it has left before."""
+        """Release the locks of a finished or canceled command. This method is idempotent."""
         if ticket.gone:
             return
         ticket.gone = True
@@ -213,7 +213,7 @@ class CommandScheduler:
         self._call_next()
 
     def _call_next(self) -> None:
-        """A command that starts may end at once; this loop then starts the next, so the stack doesn't grow."""
+        """Start ready commands. A loop avoids recursion when a command finishes synchronously."""
         if self._calling:
             return
         self._calling = True
@@ -229,7 +229,7 @@ class CommandScheduler:
 
 
 def _locks_of(things: LockSet) -> dict[str, bool]:
-    """The locks that a command needs, and whether each is exclusive."""
+    """Return the locks that a command needs, each mapped to whether it is exclusive."""
     locks: dict[str, bool] = {}
     for thing in things:
         locks[thing] = True

@@ -1,9 +1,9 @@
 """
-Defines the commands: every change of metadata is one frozen value, applied whole or not at all.
+Metadata commands. Every mutation is one frozen value that is applied atomically.
 
-A command carries its own timestamp and all new ids, so that applying it reads no clock and draws nothing at random:
-the same commands in the same order give the same state on any store. Each checks again what the file system checked
-before it (permissions, what has to exist, the expected generation), because the state may have changed since.
+A command carries its own timestamp and all new IDs, so applying it needs no clock and no randomness. The same
+commands in the same order produce the same state on any store. Each command repeats the checks that the file system
+layer already made (permissions, existence, the expected generation), because the state may have changed since.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ class Command(
     msgspec.Struct, Generic[R], frozen=True, kw_only=True, tag_field="command", forbid_unknown_fields=True
 ):
     """
-    Base of all commands; ``R`` is what applying it returns.
+    The base class of all commands. ``R`` is the type of the command's result.
 
-    :param at: the instant of the change, taken by whoever made the command.
+    :param at: the timestamp of the change, set by the command's creator.
     """
 
     at: int
@@ -40,9 +40,9 @@ class Command(
 
 class Written(msgspec.Struct, frozen=True):
     """
-    The result of writing a path.
+    The result of writing to a path.
 
-    :param created: whether it is new.
+    :param created: whether the inode is new.
     """
 
     inode: Inode
@@ -51,15 +51,16 @@ class Written(msgspec.Struct, frozen=True):
 
 class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, tag="create_file"):
     """
-    Create a file; missing parents are created as the principal's.
+    Create a file. Missing parent directories are created and owned by the principal.
 
-    :param parent_ids: inode ids for missing parents, at least as many as the path has ancestors.
-    :param replicate: queue the making of a second copy in the same transaction.
-    :param headers: kept with the file; never given where nodes that don't know of them may take part.
-    :param content: the bytes, where the blob's placement is the store itself; only where it keeps contents. Of
-        content in shards the checksums of all chunks; only where it keeps shards.
-    :param mode: of a new file, where it isn't the usual one; only where the store knows copies.
-    :raises callfs.errors.FileAlreadyExists: something is there (``details`` name it).
+    :param parent_ids: inode IDs for missing parents, at least one per ancestor of the path.
+    :param replicate: a replication task to queue in the same transaction.
+    :param headers: headers stored with the file. Never set while the cluster may include nodes without header
+        support.
+    :param content: the file's content if the blob is inline, or the checksums of all chunks if it is erasure-coded.
+        The store must support inline content or shards, respectively.
+    :param mode: the mode of a new file, if not the default. The store must support copy tracking.
+    :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     :raises callfs.errors.Conflict: the blob is condemned.
     """
@@ -80,21 +81,22 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
 
 class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, tag="put_file"):
     """
-    Create a file, or replace the content of one that exists, which keeps its id, owner and mode.
+    Create a file, or replace the content of an existing file while keeping its ID, owner and mode.
 
-    The blob that is replaced, and its replicas, become garbage in the same transaction. What was kept in the store
-    itself may come to be anywhere; all other content stays in its place.
+    The replaced blob and its replicas are queued as garbage in the same transaction. Inline content can be replaced
+    by a blob with any placement. All other content must keep its placement.
 
-    :param garbage_not_before_at: when bytes of a replaced blob that aren't on a local disk may be deleted.
-    :param replicate: queue the making of a second copy in the same transaction.
-    :param content: as for :class:`CreateFile`, as is ``mode``.
-    :raises callfs.errors.PermissionDenied: the file is another's.
-    :raises callfs.errors.PreconditionFailed: as it says.
-    :raises callfs.errors.NotAFile: a directory is there.
+    :param garbage_not_before_at: the earliest time at which replaced blobs that are not on a local disk may be
+        deleted.
+    :param replicate: a replication task to queue in the same transaction.
+    :param content: see :class:`CreateFile`, which also describes ``mode``.
+    :raises callfs.errors.PermissionDenied: the file belongs to another user.
+    :raises callfs.errors.PreconditionFailed: a precondition does not hold.
+    :raises callfs.errors.NotAFile: the path is a directory.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     :raises callfs.errors.Conflict: the blob is condemned.
-    :raises callfs.errors.ContentMoved: the file's bytes have moved to a node or backend other than the new blob's,
-        so that the write has to be done again there.
+    :raises callfs.errors.ContentMoved: the file's content has moved to a node or backend other than the new blob's,
+        so the write must be repeated there.
     """
 
     principal: Principal
@@ -114,9 +116,9 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
 
 class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_directory"):
     """
-    Create a directory with its missing parents; an existing one stays as it is (``created`` false).
+    Create a directory and its missing parents. An existing directory is left unchanged (``created`` is false).
 
-    :raises callfs.errors.FileAlreadyExists: a file is there.
+    :raises callfs.errors.FileAlreadyExists: the path is a file.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     """
 
@@ -128,22 +130,22 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
 
 
 class Removed(msgspec.Struct, frozen=True):
-    """How many inodes went, the named one included; of a tree that is taken apart later, 2."""
+    """The number of inodes removed, including the target. A tree that is purged later always counts as 2."""
 
     count: int
 
 
 class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     """
-    Remove a file, an empty directory, or with ``recursive`` a whole tree; blobs become garbage.
+    Remove a file, an empty directory, or a whole tree (with ``recursive``). Blobs are queued as garbage.
 
-    :param directory_expected: the client said "directory" with a trailing slash.
-    :raises callfs.errors.FileNotFound: nothing is there.
-    :raises callfs.errors.NotADirectory: ``directory_expected`` and it is a file.
-    :raises callfs.errors.BadRequest: the root.
-    :raises callfs.errors.PermissionDenied: it, or anything inside, is another's; nothing was removed.
-    :raises callfs.errors.DirectoryNotEmpty: it has children and ``recursive`` is false.
-    :raises callfs.errors.PreconditionFailed: as it says.
+    :param directory_expected: whether the client's path had a trailing slash.
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
+    :raises callfs.errors.BadRequest: the path is the root.
+    :raises callfs.errors.PermissionDenied: the target or a descendant belongs to another user. Nothing was removed.
+    :raises callfs.errors.DirectoryNotEmpty: the directory has children and ``recursive`` is false.
+    :raises callfs.errors.PreconditionFailed: a precondition does not hold.
     """
 
     principal: Principal
@@ -155,17 +157,17 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
 
 
 class Purged(msgspec.Struct, frozen=True):
-    """How many rows were changed or removed."""
+    """The number of rows changed or removed."""
 
     count: int
 
 
 class TakeApart(Command[Purged], frozen=True, kw_only=True, tag="take_apart"):
     """
-    Remove part of what is in removed trees, from the leaves up; blobs become garbage.
+    Purge a batch of inodes from removed trees, leaves first. Blobs are queued as garbage.
 
-    :param limit: at most so many files and directories, so that the step stays short.
-    :return: how many went; fewer than ``limit`` when nothing is left.
+    :param limit: the maximum number of files and directories, which keeps the transaction short.
+    :return: the number purged, which is less than ``limit`` if nothing is left.
     """
 
     garbage_not_before_at: int
@@ -174,10 +176,10 @@ class TakeApart(Command[Purged], frozen=True, kw_only=True, tag="take_apart"):
 
 class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     """
-    What a PATCH sets besides the path; ``None`` leaves it.
+    The attributes that a PATCH request sets besides the path. ``None`` leaves an attribute unchanged.
 
-    :param owner: administrators only.
-    :param headers: these of the kept ones, the others stay; an empty text takes one away.
+    :param owner: the new owner. Only administrators may set it.
+    :param headers: stored headers to set. An empty value deletes a header, and unlisted headers are unchanged.
     """
 
     mode: int | None = None
@@ -187,37 +189,36 @@ class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     headers: dict[str, str] | None = None
 
     def any(self) -> bool:
-        """Whether anything is to be changed."""
+        """Return whether any attribute is set."""
         return self != AttributeChanges()
 
 
 class Moved(msgspec.Struct, frozen=True):
-    """The inode as it is after the change."""
+    """The inode after the move."""
 
     inode: Inode
 
 
 class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="move"):
     """
-    Rename or move a file or a whole tree, and set attributes, in one step.
+    Atomically rename or move a file or a whole tree, and set its attributes.
 
-    ``destination`` equal to ``source`` only sets attributes. What is overwritten becomes garbage.
+    If ``destination`` equals ``source``, only the attributes are set. Overwritten content is queued as garbage.
 
-    :param overwrite_tree: what is at the destination goes whatever it is, with all that is in it.
-    :param directory_expected: the client said "directory" with a trailing slash at the source.
-    :raises callfs.errors.FileNotFound: no source.
-    :raises callfs.errors.NotADirectory: ``directory_expected`` and the source is a file.
-    :raises callfs.errors.BadRequest: the root; a directory into itself; nothing to change; a missing parent
-        without ``create_parents``; a content type for a directory.
+    :param overwrite_tree: replace the destination regardless of its type, including all of its descendants.
+    :param directory_expected: whether the client's source path had a trailing slash.
+    :raises callfs.errors.FileNotFound: the source does not exist.
+    :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.
+    :raises callfs.errors.BadRequest: either path is the root, a directory would move into itself, nothing would
+        change, a parent is missing without ``create_parents``, or a content type is set on a directory.
     :raises callfs.errors.InvalidPath: a path in the tree would become too long.
-    :raises callfs.errors.PermissionDenied: not the source's owner, no write access to the destination's parent,
-        no right to delete what is overwritten, or ``owner`` set by no administrator.
-    :raises callfs.errors.FileAlreadyExists: the destination is there and ``overwrite`` is false, or it is of
-        the other type.
-    :raises callfs.errors.DirectoryNotEmpty: the destination is a directory with children, and ``overwrite_tree`` is
+    :raises callfs.errors.PermissionDenied: the principal does not own the source, cannot write to the destination's
+        parent, cannot delete the overwritten entry, or sets ``owner`` without being an administrator.
+    :raises callfs.errors.FileAlreadyExists: the destination exists, and ``overwrite`` is false or the types differ.
+    :raises callfs.errors.DirectoryNotEmpty: the destination is a non-empty directory and ``overwrite_tree`` is
         false.
     :raises callfs.errors.ParentNotADirectory: an ancestor of the destination is a file.
-    :raises callfs.errors.PreconditionFailed: as it says, of the source.
+    :raises callfs.errors.PreconditionFailed: a precondition on the source does not hold.
     """
 
     principal: Principal
@@ -234,29 +235,29 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
 
 
 class Relocated(msgspec.Struct, frozen=True):
-    """The inode with its copies as they are now."""
+    """The inode with its updated copies."""
 
     inode: Inode
 
 
 class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True, tag="relocate"):
     """
-    Give a file other copies, or other shards, of the same content: the bytes were copied or made before.
+    Point a file at different copies or shards of the same content, which must already be written.
 
-    Compare-and-set: it happens only when all is still as it was when that began, whatever the path is by now. What
-    is no longer named becomes garbage. Content id, mtime and ctime stay; the generation grows. The entry that the
-    replication queue has for the file goes: the copy was made, or there is another first copy now, or ``replicate``
-    takes its place.
+    This is a compare-and-set: it succeeds only if the file still has the blobs that it had when the relocation
+    began, whatever its path is now. Blobs that are no longer referenced are queued as garbage. The content ID,
+    mtime and ctime are unchanged, and the generation is incremented. The file's entry in the replication queue is
+    removed, because the replica now exists, the primary copy has changed, or ``replicate`` supersedes it.
 
-    :param expected_blob_ids: what the file's blob has to have as :meth:`callfs.model.BlobRef.ids`.
-    :param blob: the copies or shards that it has from now on: kept ones, and new ones. Under the same id shards are
-        of the same coding, so that old and new ones fit together.
-    :param content: of content that is newly in shards: the checksums of all chunks.
-    :param replicate: queue the making of a second copy of ``blob`` in the same transaction.
-    :raises callfs.errors.FileNotFound: there is no file of this id.
-    :raises callfs.errors.PermissionDenied: the file is another's.
-    :raises callfs.errors.Conflict: the file has other copies or shards by now; a new one is condemned; or the new
-        ones can't be of this content, or a kept one is said to be something else than it is.
+    :param expected_blob_ids: the expected value of :meth:`callfs.model.BlobRef.ids` for the file's current blob.
+    :param blob: the file's new set of copies or shards, both retained and new. Shards under the same blob ID use
+        the same coding, so old and new shards are compatible.
+    :param content: the checksums of all chunks, if the content is newly erasure-coded.
+    :param replicate: a replication task for ``blob`` to queue in the same transaction.
+    :raises callfs.errors.FileNotFound: no file has this ID.
+    :raises callfs.errors.PermissionDenied: the file belongs to another user.
+    :raises callfs.errors.Conflict: the file's copies or shards have changed, a new blob is condemned, the new blobs
+        do not match the content, or a retained blob differs from its stored record.
     """
 
     principal: Principal
@@ -270,9 +271,9 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
 
 class PostponeReplication(Command[Purged], frozen=True, kw_only=True, tag="postpone_replication"):
     """
-    Put off the making of a copy that failed, until ``due_at``. Entries that aren't there any more are no error.
+    Postpone a failed replication until ``due_at``. A missing queue entry is not an error.
 
-    :param by: hand it to this node; ``None`` leaves it with the one that has it.
+    :param by: the node to reassign the task to, or ``None`` to keep the current node.
     """
 
     blob_id: str
@@ -282,11 +283,11 @@ class PostponeReplication(Command[Purged], frozen=True, kw_only=True, tag="postp
 
 class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     """
-    Store a link for the file that is at ``path`` now.
+    Store a link to the file that is currently at ``path``.
 
-    :param more: as in :class:`callfs.model.Link`; with it the link can be for a folder, too. Never given where
-        nodes that don't know of it may take part.
-    :raises callfs.errors.FileNotFound: nothing is there, or another inode than ``inode_id``.
+    :param more: the link's terms (see :class:`callfs.model.Link`), which also allow links to directories. Never set
+        while the cluster may include nodes that do not support link terms.
+    :raises callfs.errors.FileNotFound: the path does not exist, or its inode is not ``inode_id``.
     """
 
     principal: Principal
@@ -299,11 +300,11 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
 
 class ConsumeLink(Command[Link], frozen=True, kw_only=True, tag="consume_link"):
     """
-    Use up a link: of any number of these commands for one link, exactly one succeeds.
+    Use up a link. If several of these commands target the same link, exactly one succeeds.
 
-    :raises callfs.errors.LinkNotFound: no such link, or its file is gone.
-    :raises callfs.errors.LinkExpired: at ``at`` its time was over (asked before whether it was used).
-    :raises callfs.errors.LinkUsed: another was first.
+    :raises callfs.errors.LinkNotFound: the link or its file does not exist.
+    :raises callfs.errors.LinkExpired: the link had expired at ``at``. Expiry is checked before use.
+    :raises callfs.errors.LinkUsed: the link was already used.
     """
 
     token_hash: bytes
@@ -311,9 +312,9 @@ class ConsumeLink(Command[Link], frozen=True, kw_only=True, tag="consume_link"):
 
 class PurgeLinks(Command[Purged], frozen=True, kw_only=True, tag="purge_links"):
     """
-    Forget links that expired before ``expired_before_at`` or were used before ``used_before_at``.
+    Delete links that expired before ``expired_before_at`` or were used before ``used_before_at``.
 
-    :param limit: at most so many at once, so that the step stays short.
+    :param limit: the maximum number of links, which keeps the transaction short.
     """
 
     expired_before_at: int
@@ -322,39 +323,39 @@ class PurgeLinks(Command[Purged], frozen=True, kw_only=True, tag="purge_links"):
 
 
 class DropGarbage(Command[Purged], frozen=True, kw_only=True, tag="drop_garbage"):
-    """Remove rows from the garbage queue, whose blobs were deleted. Ids that aren't there are no error."""
+    """Remove garbage queue entries whose blobs have been deleted. Unknown IDs are ignored."""
 
     ids: tuple[int, ...]
 
 
 class Condemned(msgspec.Struct, frozen=True):
-    """Of the blobs that were asked for, those that are condemned now."""
+    """The subset of the requested blobs that is now condemned."""
 
     ids: tuple[str, ...]
 
 
 class Condemn(Command[Condemned], frozen=True, kw_only=True, tag="condemn"):
     """
-    Condemn blobs, the second step of the sweep: from now on a command that names one of them is refused.
+    Quarantine blobs, the second step of the orphan sweep. Later commands that reference them are rejected.
 
-    Blobs that an inode names, or that the garbage queue holds, are left out.
+    Blobs that an inode references or that are in the garbage queue are skipped.
     """
 
     blob_ids: tuple[str, ...]
 
 
 class ForgetCondemned(Command[Purged], frozen=True, kw_only=True, tag="forget_condemned"):
-    """Forget condemnations older than ``before_at``: their bytes are deleted and the ids are never used again."""
+    """Delete condemned-blob records older than ``before_at``. Their data is deleted and IDs are never reused."""
 
     before_at: int
 
 
 class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_instance"):
     """
-    Register this node, its root folder and its address for peers; repeated as the heartbeat.
+    Register this node with its data directory and peer address. Repeated as the node's heartbeat.
 
-    :raises callfs.errors.Conflict: the id is registered with another root folder and ``replace_root`` is false; or
-        an import into the store isn't finished.
+    :raises callfs.errors.Conflict: the ID is registered with a different data directory and ``replace_root`` is
+        false, or the store has an unfinished import.
     """
 
     instance_id: str
@@ -365,14 +366,14 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
 
 class ForgetInstance(Command[Purged], frozen=True, kw_only=True, tag="forget_instance"):
     """
-    Forget a node that was removed for good, and the garbage queued for its disk.
+    Unregister a permanently removed node and drop the garbage queued for its disk.
 
-    An id that isn't registered is no error. It is one step: where very much waits, :class:`DropGarbage` takes it
-    out in parts before.
+    An unknown ID is not an error. The command runs in one transaction, so a large garbage backlog is first removed
+    in batches with :class:`DropGarbage`.
 
-    :return: how many entries of the garbage queue went.
-    :raises callfs.errors.Conflict: a file has a copy on that node still (drain it first), or a replication is
-        queued there.
+    :return: the number of garbage queue entries removed.
+    :raises callfs.errors.Conflict: a file still has a copy on the node (drain it first), or a queued replication
+        involves it.
     """
 
     instance_id: str

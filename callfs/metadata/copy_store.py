@@ -1,8 +1,8 @@
 """
-Exports the metadata of a store as lines, and imports such lines into an empty store.
+Exports a store's metadata as JSON Lines, and imports an export into an empty store.
 
-An import is a sequence of short steps; daemons refuse the store until the last one. Before that, everything is read
-back and has to be what the lines said, record by record.
+An import is a sequence of short transactions, and daemons refuse to open the store until the last one. Before that
+last step, every record is read back and compared with the export.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from callfs.metadata.export_format import Counts, ExportWriter, Header, Record, 
 from callfs.metadata.interfaces import IMetadataStore
 
 Progress = Callable[[int], None]
-"""Told how many records more are done."""
+"""A callback that receives the number of records processed since its previous call."""
 
 _IMPORT_ID_BYTES = 16
 
 
 class ImportMismatch(Exception):
-    """The store doesn't hold what the export has; the message is for the operator."""
+    """Raised when the store does not match the export. The message is meant for the operator."""
 
 
 async def export_metadata(
     store: IMetadataStore, write: Callable[[bytes], object], at: int, progress: Progress
 ) -> Counts:
     """
-    Write a whole store as lines.
+    Write an entire store as JSON Lines.
 
-    :param store: is open.
-    :param write: takes some whole lines; called on any thread. What it raises ends the export.
-    :param at: the instant of the export.
-    :return: how many records there were.
-    :raises callfs.errors.MetadataUnavailable: as :meth:`IMetadataStore.export`.
+    :param store: an open store.
+    :param write: called with one or more complete lines, on any thread. An exception aborts the export.
+    :param at: the timestamp of the export.
+    :return: the record counts.
+    :raises callfs.errors.MetadataUnavailable: see :meth:`IMetadataStore.export`.
     """
     writing = ExportWriter(Header(store_id=store.store_id, at=at))
     write(writing.begin())
@@ -52,10 +52,10 @@ async def export_metadata(
 
 class Import:
     """
-    Fills an empty store: :meth:`begin`, :meth:`add` as often as needed, :meth:`check`, :meth:`finish`.
+    An import into an empty store. Call :meth:`begin`, :meth:`add` repeatedly, :meth:`check`, then :meth:`finish`.
 
-    :param store: is open, for importing.
-    :param now: the wall clock, an instant.
+    :param store: a store opened for importing.
+    :param now: returns the current wall-clock timestamp.
     """
 
     def __init__(self, store: IMetadataStore, *, now: Callable[[], int], token_bytes: TokenBytes) -> None:
@@ -65,21 +65,24 @@ class Import:
 
     async def begin(self, again: bool, has_contents: bool = False, has_shards: bool = False) -> None:
         """
-        Begin; from here on no daemon opens the store.
+        Start the import. Daemons refuse to open the store until it is finished.
 
-        :param again: clear away what an import has left that wasn't finished.
-        :param has_contents: small files will come with their bytes.
-        :param has_shards: files in shards will come.
-        :raises ImportMismatch: the store can't have those; nothing was begun.
-        :raises callfs.errors.Conflict: the store isn't empty, or has an unfinished import and ``again`` is false.
+        :param again: first clear the data left by an unfinished import.
+        :param has_contents: whether the export includes inline content.
+        :param has_shards: whether the export includes erasure-coded files.
+        :raises ImportMismatch: the store does not support these features. The import was not started.
+        :raises callfs.errors.Conflict: the store is not empty, or it has an unfinished import and ``again`` is
+            false.
         """
         if has_shards and not self._store.keeps_shards:
-            raise ImportMismatch("the export has files in shards, which this kind of store can't keep")
+            raise ImportMismatch(
+                "the export contains erasure-coded files, which this type of store doesn't support"
+            )
         if has_contents and not self._store.keeps_contents:
             raise ImportMismatch(
-                "the export has the bytes of small files, which this kind of store can't keep. In the old store, "
-                "set backend.inline_max_size to 0, move them to a backend (PATCH with backend: localfs, for each "
-                "folder in the root), and export it again"
+                "the export contains inline content of small files, which this type of store doesn't support. In "
+                "the old store, set backend.inline_max_size to 0, move the files to a backend (PATCH each "
+                "top-level directory with backend: localfs), and export again"
             )
         await self._store.apply(BeginImport(at=self._now(), import_id=self._id, again=again))
         while again:
@@ -87,15 +90,17 @@ class Import:
             again = cleared.count > 0
 
     async def add(self, records: Sequence[Record]) -> None:
-        """Bring in some more: one of the :func:`callfs.metadata.export_format.portions`, in their order."""
+        """
+        Import one batch from :func:`callfs.metadata.export_format.batch_records`. Batches must be added in order.
+        """
         await self._store.apply(ImportRecords(at=self._now(), import_id=self._id, records=tuple(records)))
 
     async def check(self, expected: Tally, progress: Progress) -> None:
         """
-        Read everything back.
+        Read all records back and verify the store.
 
-        :param expected: of all the records that came in.
-        :raises ImportMismatch: the store holds something else, or what it holds doesn't fit together.
+        :param expected: the tally of all imported records.
+        :raises ImportMismatch: the store's records differ from the export or are inconsistent.
         """
         found = Tally()
 
@@ -105,23 +110,25 @@ class Import:
 
         await self._store.export(consume)
         if found != expected:
-            raise ImportMismatch("what was read back from the store isn't what the export has")
+            raise ImportMismatch("the records read back from the store don't match the export")
         findings = await self._store.verify()
         if findings:
-            raise ImportMismatch(f"the export doesn't fit together: {findings[0]}")
+            raise ImportMismatch(f"the export is inconsistent: {findings[0]}")
 
     async def finish(self, store_id: str) -> None:
         """
-        End it, and open the store as a daemon would.
+        Finish the import, then reopen the store as a daemon would.
 
-        :param store_id: the identity that it takes.
-        :raises ImportMismatch: it has another identity.
-        :raises callfs.metadata.interfaces.StoreUnusable: it can't be opened.
+        :param store_id: the ID that the store adopts.
+        :raises ImportMismatch: the reopened store has a different ID.
+        :raises callfs.metadata.interfaces.StoreUnusable: the store cannot be opened.
         """
-        # Where the answer was lost, opening the store tells.
+        # If the response is lost, reopening the store reveals the outcome.
         with suppress(OutcomeUnknown):
             await self._store.apply(FinishImport(at=self._now(), import_id=self._id, store_id=store_id))
         await self._store.close()
         await self._store.open()
         if self._store.store_id != store_id:
-            raise ImportMismatch("the store has another identity than the export: was it used by somebody else?")
+            raise ImportMismatch(
+                "the store's ID differs from the export's; check whether another process used the store"
+            )

@@ -1,13 +1,16 @@
 """
-Writes the metadata of a whole store as lines of JSON, which any store can import.
+The export format: a store's entire metadata as JSON Lines, which any store can import.
 
-The first line is a header, then comes one record a line, in groups in the order of :data:`Record`, and the last
-line is the end: how many records there are, and the SHA-256 of all lines before it. So a file that was cut off or
-damaged is noticed. Inodes come by their paths, bytewise, so that every directory comes before what is in it. What
-is in a directory whose path is too long for a request comes later, in a part of its own, where ``...`` stands for
-that directory. With a small file come the bytes that the store itself has, with one in shards the checksums of
-their chunks. Bytes are in base64, instants are microseconds since 1970. Numbers in the garbage queue are a store's
-own and stay behind.
+The first line is a header. Each following line holds one record, grouped by type in the order of :data:`Record`.
+The last line is a trailer with the record counts and the SHA-256 of all preceding lines, which detects truncation
+and corruption.
+
+Inodes are sorted bytewise by path, so each directory precedes its entries. If a directory's path is too long for a
+request, its descendants follow later in a separate section, where ``...`` stands for that directory. Small files
+include their inline content, and erasure-coded files include their chunk checksums.
+
+Binary data is base64-encoded, and timestamps are microseconds since 1970. Garbage queue IDs are specific to a store
+and are not exported.
 """
 
 from __future__ import annotations
@@ -25,26 +28,26 @@ FORMAT = "callfs-metadata"
 VERSION = 4
 OLDEST_VERSION = 1
 """
-Version 1 has no replication queue, version 2 no bytes of small files, version 3 no files in shards; such exports
-can still be read.
+The oldest readable format version. Version 2 added the replication queue, version 3 inline content, and version 4
+erasure-coded files.
 """
 
 MOST_RECORDS = 1000
-"""How many records go together in one portion."""
+"""The maximum number of records in a batch."""
 MOST_CONTENT_BYTES = 4 * 1024 * 1024
-"""How much is in one portion, about, with what the store itself has for files; of that never more."""
+"""The approximate maximum size of a batch, including inline data. Inline data by itself never exceeds this."""
 
 
 class _Line(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", forbid_unknown_fields=True):
-    """Base of what a line can be."""
+    """The base class of all line types."""
 
 
 class Header(_Line, frozen=True, kw_only=True, tag="header"):
     """
     The first line.
 
-    :param store_id: the identity of the store, which goes with its records: root folders know it.
-    :param at: when the export began.
+    :param store_id: the store's ID. It is exported with the records because data directories refer to it.
+    :param at: the time at which the export started.
     """
 
     format: str = FORMAT
@@ -55,10 +58,9 @@ class Header(_Line, frozen=True, kw_only=True, tag="header"):
 
 class InodeRecord(_Line, omit_defaults=True, frozen=True, kw_only=True, tag="inode"):
     """
-    A file or a directory, the root included.
+    A file or directory, including the root.
 
-    :param content: what the store itself has: the bytes of a small file (since version 3), or the checksums of one
-        in shards.
+    :param content: the inline data: a small file's content (since version 3) or an erasure-coded file's checksums.
     """
 
     inode: Inode
@@ -66,7 +68,7 @@ class InodeRecord(_Line, omit_defaults=True, frozen=True, kw_only=True, tag="ino
 
 
 class LinkRecord(_Line, frozen=True, kw_only=True, tag="link"):
-    """A link, of which only the hash of its token is known."""
+    """A link. Only the hash of its token is stored."""
 
     link: Link
 
@@ -86,13 +88,13 @@ class CondemnedRecord(_Line, frozen=True, kw_only=True, tag="condemned"):
 
 
 class InstanceRecord(_Line, frozen=True, kw_only=True, tag="instance"):
-    """A node."""
+    """A registered node."""
 
     instance: Instance
 
 
 class ReplicationRecord(_Line, frozen=True, kw_only=True, tag="replication"):
-    """An entry of the replication queue; since version 2."""
+    """A replication queue entry (since version 2)."""
 
     replication: Replication
 
@@ -110,7 +112,7 @@ GROUPS: tuple[type[Any], ...] = (
 
 
 class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How many records of each kind."""
+    """The number of records of each type."""
 
     inodes: int = 0
     links: int = 0
@@ -121,7 +123,7 @@ class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def all(self) -> int:
-        """How many in all."""
+        """The total number of records."""
         return sum(msgspec.structs.astuple(self))
 
 
@@ -129,7 +131,7 @@ class End(_Line, frozen=True, kw_only=True, tag="end"):
     """
     The last line.
 
-    :param sha256: of all lines before it with their line ends, in hexadecimal.
+    :param sha256: the hex digest of all preceding lines, including their line endings.
     """
 
     counts: Counts
@@ -138,9 +140,9 @@ class End(_Line, frozen=True, kw_only=True, tag="end"):
 
 class Tally:
     """
-    Counts records and sums their hashes, in any order: two stores hold the same when their tallies are equal.
+    An order-independent summary of records. Two stores hold the same records if their tallies are equal.
 
-    :ivar fingerprint: the sum, modulo 2^256, of the SHA-256 of every record.
+    :ivar fingerprint: the sum of the SHA-256 digests of all records, modulo 2^256.
     """
 
     def __init__(self) -> None:
@@ -148,7 +150,7 @@ class Tally:
         self.fingerprint = 0
 
     def add(self, records: Iterable[Record]) -> None:
-        """Count some more."""
+        """Add records to the tally."""
         for record in records:
             self._counts[GROUPS.index(type(record))] += 1
             digest = hashlib.sha256(_encode(_placed(record))).digest()
@@ -156,7 +158,7 @@ class Tally:
 
     @property
     def counts(self) -> Counts:
-        """How many of each kind there were."""
+        """The number of records of each type."""
         return Counts(*self._counts)
 
     def __eq__(self, other: object) -> bool:
@@ -166,21 +168,21 @@ class Tally:
 
 
 def kept_blob(record: Record) -> BlobRef | None:
-    """The blob for which the store itself has something: bytes of a small file, or checksums; or ``None``."""
+    """Return the record's blob if it has inline data (content or checksums), otherwise ``None``."""
     blob = record.inode.blob if isinstance(record, InodeRecord) else None
     return blob if blob is not None and blob.kept_bytes is not None else None
 
 
 def kept_blob_ids(records: Iterable[Record]) -> list[str]:
-    """The ids of all such blobs."""
+    """Return the IDs of the records' blobs that have inline data."""
     return [kept.id for record in records if (kept := kept_blob(record)) is not None]
 
 
 def with_contents(records: Sequence[Record], contents: Mapping[str, bytes]) -> Sequence[Record]:
     """
-    Records together with what the store itself has for them.
+    Return the records with their inline data attached.
 
-    :param contents: by the ids of blobs. What is missing there comes without, and no store imports it.
+    :param contents: inline data by blob ID. A record whose data is missing gets none, and no store will import it.
     """
     return [
         msgspec.structs.replace(record, content=contents.get(kept.id, b""))
@@ -192,9 +194,9 @@ def with_contents(records: Sequence[Record], contents: Mapping[str, bytes]) -> S
 
 def _placed(record: Record) -> Record:
     """
-    A record as it is counted: by its parent and its name where its path is long.
+    Normalize a record for the tally. An inode with an overlong path is identified by its parent and name.
 
-    Earlier versions wrote paths of any length, and read back they have another form.
+    Earlier versions exported paths of any length, and such paths have a different form when they are read back.
     """
     if not isinstance(record, InodeRecord) or paths.is_nameable(record.inode.path):
         return record
@@ -203,7 +205,7 @@ def _placed(record: Record) -> Record:
 
 
 def portions(records: Iterable[Record]) -> Iterator[list[Record]]:
-    """Divide records into lists that are short enough for one step, a message in a cluster, and the memory."""
+    """Split records into batches that are small enough for one transaction, one cluster message, and memory."""
     portion: list[Record] = []
     size = 0
     for record in records:
@@ -217,7 +219,7 @@ def portions(records: Iterable[Record]) -> Iterator[list[Record]]:
 
 
 def _size_bytes(record: Record) -> int:
-    """What a record takes, with what the store itself has for it, which may still have to be read."""
+    """Return the encoded size of a record, including inline data that may not have been loaded yet."""
     kept = kept_blob(record)
     is_there = isinstance(record, InodeRecord) and record.content
     return len(_pack(record)) + (0 if kept is None or is_there else kept.kept_bytes or 0)
@@ -229,9 +231,9 @@ _encode = msgspec.json.Encoder().encode
 
 class ExportWriter:
     """
-    Makes the lines of an export, in this order: :meth:`begin`, :meth:`records` as often as needed, :meth:`end`.
+    The encoder for an export. Call :meth:`begin`, :meth:`records` repeatedly, then :meth:`end`.
 
-    :ivar tally: of the records so far.
+    :ivar tally: the tally of the records written so far.
     """
 
     def __init__(self, header: Header) -> None:
@@ -240,16 +242,16 @@ class ExportWriter:
         self.tally = Tally()
 
     def begin(self) -> bytes:
-        """The first line."""
+        """Return the header line."""
         return self._lines([self._header])
 
     def records(self, records: Sequence[Record]) -> bytes:
-        """A line for each record."""
+        """Return one line per record."""
         self.tally.add(records)
         return self._lines(records)
 
     def end(self) -> bytes:
-        """The last line."""
+        """Return the trailer line."""
         return _encode(End(counts=self.tally.counts, sha256=self._hash.hexdigest())) + b"\n"
 
     def _lines(self, values: Iterable[Any]) -> bytes:

@@ -1,4 +1,4 @@
-"""Reads the lines of an export, and refuses a file that isn't whole or that no store could have written."""
+"""Parses an export and rejects a file that is incomplete or that no store could have written."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ from callfs.model import (
 
 MAX_LINE_BYTES = 16 << 20
 """
-More than a record can need: what has longer lines is something else. The root has the locks of all of WebDAV's
-clients.
+The maximum line length, which is more than any valid record needs. The root's record is large because it holds all
+WebDAV locks.
 """
 
 _MAX_INTEGER = (1 << 63) - 1
@@ -59,16 +59,18 @@ _decode = msgspec.json.Decoder(Header | Record | End).decode
 
 
 class ExportUnreadable(Exception):
-    """The lines are no whole export that this version can read; the message is for the operator."""
+    """
+    Raised when the input is not a complete export that this version can read. The message is for the operator.
+    """
 
 
 class ExportReader:
     """
-    Takes the lines of an export and checks all that can be told from them.
+    An incremental parser that validates an export as far as possible without a store.
 
-    :ivar tally: of the records so far.
-    :ivar has_contents: whether one of them is a small file with its bytes.
-    :ivar has_shards: whether one of them is a file in shards.
+    :ivar tally: the tally of the records read so far.
+    :ivar has_contents: whether any record is a small file with inline content.
+    :ivar has_shards: whether any record is an erasure-coded file.
     """
 
     def __init__(self) -> None:
@@ -78,47 +80,49 @@ class ExportReader:
         self._ended = False
         self._group = 0
         self._path = ""
-        # The directories that the last path begins with; what begins with any other has all been there.
+        # Directories whose paths are prefixes of the latest path. All other directories have been read completely.
         self._directories: list[tuple[str, str]] = []
         self._top_id = ROOT_INODE_ID
-        # Directories whose path is too long, each with a part that hasn't begun yet.
+        # Directories with overlong paths whose sections have not started yet.
         self._waiting: set[str] = set()
         self.tally = Tally()
         self.has_contents = self.has_shards = False
 
     @property
     def header(self) -> Header:
-        """The first line; only once it was read."""
+        """The header. Available only after the first line has been read."""
         if self._header is None:
             raise ExportUnreadable("it is empty")
         return self._header
 
     def line(self, line: bytes) -> Record | None:
         """
-        Take the next line, its line end included. A byte order mark, line ends of Windows, and a missing last line
-        end are no damage: editors and transfers make them.
+        Parse the next line, including its line ending.
 
-        :return: the record in it; ``None`` for the first and the last line.
-        :raises ExportUnreadable: it can't be what it should be.
+        A byte order mark, CRLF line endings and a missing final newline are accepted, because editors and file
+        transfers introduce them.
+
+        :return: the line's record, or ``None`` for the header and the trailer.
+        :raises ExportUnreadable: the line is invalid.
         """
         self._number += 1
         if self._ended:
             if line.isspace():
                 return None
-            raise self._wrong("something follows the end")
+            raise self._wrong("unexpected data after the end of the export")
         if self._number == 1:
             line = _recognised(line)
         if line.endswith(b"\r\n"):
             line = line[:-2] + b"\n"
         if not line.endswith(b"\n") and not self._is_end(line):
-            raise self._wrong("it is cut off" if len(line) < MAX_LINE_BYTES else "it is too long")
+            raise self._wrong("the line is truncated" if len(line) < MAX_LINE_BYTES else "the line is too long")
         if self._header is None:
             self._header = self._first(line)
             self._hash.update(line)
             return None
         value = self._decoded(line)
         if isinstance(value, Header):
-            raise self._wrong("a second header")
+            raise self._wrong("unexpected second header")
         if isinstance(value, End):
             self._check_end(value)
             return None
@@ -133,14 +137,14 @@ class ExportReader:
 
     def end(self) -> None:
         """
-        There are no more lines.
+        Signal the end of the input.
 
-        :raises ExportUnreadable: the last one is missing.
+        :raises ExportUnreadable: the trailer is missing.
         """
         if self._number == 0:
             raise ExportUnreadable("it is empty")
         if not self._ended:
-            raise ExportUnreadable(f"it was cut off: the line that ends it is missing after line {self._number}")
+            raise ExportUnreadable(f"it is truncated: the end record is missing after line {self._number}")
 
     def _first(self, line: bytes) -> Header:
         try:
@@ -151,12 +155,12 @@ class ExportReader:
             raise ExportUnreadable("it isn't an export of CallFS metadata")
         if not OLDEST_VERSION <= promised.version <= VERSION:
             raise ExportUnreadable(
-                f"it has version {promised.version} of the format, this program knows {OLDEST_VERSION} to "
-                f"{VERSION}: use the version of CallFS that wrote it"
+                f"it uses format version {promised.version}, but this program supports {OLDEST_VERSION} to "
+                f"{VERSION}; use the version of CallFS that wrote it"
             )
         value = self._decoded(line)
         if not isinstance(value, Header) or not _is_id(value.store_id):
-            raise self._wrong("it is no header")
+            raise self._wrong("invalid header")
         return value
 
     def _is_end(self, line: bytes) -> bool:
@@ -169,13 +173,13 @@ class ExportReader:
         try:
             value: Header | Record | End = _decode(line)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise self._wrong(f"it is damaged ({error})") from error
+            raise self._wrong(f"the record is damaged ({error})") from error
         return value
 
     def _check(self, record: Record) -> None:
         group = GROUPS.index(type(record))
         if group < self._group:
-            raise self._wrong("it is out of order")
+            raise self._wrong("the record is out of order")
         self._group = group
         problem = _PROBLEMS[type(record)](record)
         if problem is not None:
@@ -184,11 +188,13 @@ class ExportReader:
             self._check_place(record.inode)
 
     def _check_place(self, inode: Inode) -> None:
-        """Paths ascend, bytewise, which for UTF-8 is by code points; so the root, if any, is the first."""
+        """
+        Check that the parent was read and that paths ascend bytewise (by code point), which puts the root first.
+        """
         if paths.parent(inode.path) == paths.CUT and inode.parent_id != self._top_id:
             self._begin_part(inode.parent_id)
         if inode.path <= self._path:
-            raise self._wrong("it is out of order")
+            raise self._wrong("the record is out of order")
         self._path = inode.path
         while self._directories and not inode.path.startswith(self._directories[-1][0]):
             self._directories.pop()
@@ -196,7 +202,7 @@ class ExportReader:
             above = paths.parent(inode.path)
             parents = [inode_id for path, inode_id in self._directories if path == above]
             if parents != [inode.parent_id]:
-                raise self._wrong("the directory that it is in isn't there")
+                raise self._wrong("the parent directory is missing")
         if inode.is_directory:
             self._directories.append((inode.path, inode.id))
             if paths.is_too_long(inode.path):
@@ -204,7 +210,7 @@ class ExportReader:
 
     def _begin_part(self, directory_id: str) -> None:
         if directory_id not in self._waiting:
-            raise self._wrong("the directory that it is in isn't there")
+            raise self._wrong("the parent directory is missing")
         self._waiting.remove(directory_id)
         self._top_id, self._path, self._directories = directory_id, "", [(paths.CUT, directory_id)]
 
@@ -212,7 +218,7 @@ class ExportReader:
         if end.counts != self.tally.counts or end.sha256 != self._hash.hexdigest():
             raise ExportUnreadable("it is damaged: its checksum doesn't match")
         if self._path == "":
-            raise ExportUnreadable("the root directory isn't in it")
+            raise ExportUnreadable("the root directory is missing")
         self._ended = True
 
     def _wrong(self, what: str) -> ExportUnreadable:
@@ -220,7 +226,7 @@ class ExportReader:
 
 
 class _Promise(msgspec.Struct, frozen=True):
-    """What any version's first line says."""
+    """The header fields that all format versions share."""
 
     format: str = ""
     version: int = 0
@@ -229,29 +235,29 @@ class _Promise(msgspec.Struct, frozen=True):
 _MARK = b"\xef\xbb\xbf"
 _OTHER_FORMS: Mapping[bytes, str] = MappingProxyType(
     {
-        b"\xff\xfe": "it is in UTF-16, as PowerShell writes files: convert it, iconv -f UTF-16 -t UTF-8",
-        b"\xfe\xff": "it is in UTF-16: convert it, iconv -f UTF-16 -t UTF-8",
-        b"\x1f\x8b": "it is compressed: unpack it first, with gunzip",
-        b"BZh": "it is compressed: unpack it first, with bunzip2",
-        b"\xfd7zXZ": "it is compressed: unpack it first, with unxz",
-        b"\x28\xb5\x2f\xfd": "it is compressed: unpack it first, with unzstd",
-        b"PK\x03\x04": "it is compressed: unpack it first, with unzip",
+        b"\xff\xfe": "it is UTF-16, as PowerShell writes files; convert it with iconv -f UTF-16 -t UTF-8",
+        b"\xfe\xff": "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8",
+        b"\x1f\x8b": "it is compressed; unpack it first with gunzip",
+        b"BZh": "it is compressed; unpack it first with bunzip2",
+        b"\xfd7zXZ": "it is compressed; unpack it first with unxz",
+        b"\x28\xb5\x2f\xfd": "it is compressed; unpack it first with unzstd",
+        b"PK\x03\x04": "it is compressed; unpack it first with unzip",
     }
 )
-"""What a file that isn't in the right form begins with, and what to do."""
+"""The magic bytes of unsupported encodings and compression formats, each mapped to its error message."""
 
 
 def _recognised(line: bytes) -> bytes:
     """
-    The first line without a byte order mark.
+    Check the file's encoding and return the first line without a byte order mark.
 
-    :raises ExportUnreadable: the file is in another form, which is named.
+    :raises ExportUnreadable: the file is compressed or uses an unsupported encoding. The message says which.
     """
     for start, what in _OTHER_FORMS.items():
         if line.startswith(start):
             raise ExportUnreadable(what)
     if b"\r" in line.rstrip(b"\r\n"):
-        raise ExportUnreadable("its lines end with CR alone: convert them, tr '\\r' '\\n'")
+        raise ExportUnreadable("it uses CR line endings; convert them with tr '\\r' '\\n'")
     return line.removeprefix(_MARK)
 
 
@@ -270,43 +276,45 @@ def _bad_number(*numbers: int | None) -> bool:
 def _inode_problem(record: InodeRecord) -> str | None:
     inode = record.inode
     try:
-        # Earlier versions wrote paths of any length.
+        # Earlier versions exported paths of any length.
         path = inode.path.removeprefix(paths.CUT)
         if paths.canonical(path, MAX_LINE_BYTES) != path or (path == paths.ROOT != inode.path):
-            return "its path isn't canonical"
+            return "the path isn't canonical"
     except InvalidPath as error:
         return str(error)
     if not _is_id(inode.id) or not _is_id(inode.parent_id):
-        return "an inode's id has 32 hex digits"
+        return "an inode ID must have 32 hex digits"
     if inode.id == REMOVED_INODE_ID:
-        return "its id is the one of removed trees"
+        return "the inode ID is reserved for removed trees"
     if (inode.path == paths.ROOT) != (inode.id == ROOT_INODE_ID) or (
         inode.path == paths.ROOT and (inode.parent_id != inode.id or not inode.is_directory)
     ):
-        return "it isn't the root that every store has"
+        return "invalid root inode"
     if inode.is_directory != (inode.blob is None) or inode.is_directory != (inode.content_id is None):
-        return "a file has content, and a directory none"
+        return "a file must have content, and a directory must not"
     if _bad_text(inode.owner, inode.content_type, inode.content_id):
-        return "it has a text with a NUL"
+        return "a string contains a NUL character"
     if _bad_number(inode.mode, inode.mtime, inode.ctime, inode.created_at, inode.generation):
-        return "it has a number beyond 64 bits"
+        return "a number exceeds 64 bits"
     if inode.blob is None:
-        return "a directory has no bytes" if record.content else None
+        return "a directory can't have inline content" if record.content else None
     return _blob_problem(inode.blob) or _content_problem(inode.blob, record.content)
 
 
 def _content_problem(blob: BlobRef, content: bytes) -> str | None:
-    """The bytes of a small file, and the checksums of one in shards, are there, and nothing else has any."""
+    """
+    Check that only small files (content) and erasure-coded files (checksums) have inline data, and that it fits.
+    """
     match blob.placement:
         case LocalPlacement() | S3Placement():
-            return "it has bytes that belong elsewhere" if content else None
+            return "a file stored on a backend can't have inline content" if content else None
         case InlinePlacement():
             if blob.replicas or len(content) > MOST_INLINE_BYTES:
-                return "it is no small file"
+                return "an inline file is too large or has replicas"
             is_right = len(content) == blob.size and hashlib.sha256(content).digest() == blob.sha256
-            return None if is_right else "the bytes of a small file aren't what they were"
+            return None if is_right else "the inline content doesn't match its size or checksum"
         case ErasurePlacement():
-            return None if len(content) == blob.kept_bytes else "it hasn't the checksums of its shards"
+            return None if len(content) == blob.kept_bytes else "the shard checksums are missing or incomplete"
         case _:
             assert_never(blob.placement)
 
@@ -317,53 +325,53 @@ def _blob_problem(blob: BlobRef) -> str | None:
         if problem is not None:
             return problem
     elif blob.shards:
-        return "it has shards and isn't in shards"
+        return "the blob has shards but isn't erasure-coded"
     parts: tuple[BlobRef | Shard, ...] = (blob, *blob.replicas, *blob.shards)
     for each in parts:
         if not is_blob_id(each.id) or len(each.sha256) != _SHA256_BYTES or not 0 <= each.size <= _MAX_INTEGER:
-            return "its blob has a wrong id, size or digest"
+            return "the blob has an invalid ID, size or digest"
     for copy in blob.replicas:
         if (copy.size, copy.sha256) != (blob.size, blob.sha256) or copy.replicas or copy.shards:
-            return "a replica isn't what it is a replica of"
+            return "a replica doesn't match its primary copy"
     return None
 
 
 def _shards_problem(blob: BlobRef, layout: ErasurePlacement) -> str | None:
     if min(layout.data_shards, layout.parity_shards, layout.chunk_size) < 1 or _bad_number(layout.chunk_size):
-        return "it is cut into shards in no possible way"
+        return "invalid erasure coding parameters"
     if blob.replicas or layout.total_shards > MOST_SHARDS or layout.checksum_bytes(blob.size) > MOST_CHECKSUM_BYTES:
-        return "it can't be in such shards"
+        return "the shard layout exceeds the limits, or the blob also has replicas"
     indexes = [shard.index for shard in blob.shards]
     if indexes != sorted(set(indexes)) or not set(indexes) <= set(range(layout.total_shards)):
-        return "each of its shards has to be there once"
+        return "shard indexes must be unique, sorted and in range"
     return None
 
 
 def _link_problem(record: LinkRecord) -> str | None:
     link = record.link
     if len(link.token_hash) != _SHA256_BYTES or not _is_id(link.inode_id) or _bad_text(link.created_by):
-        return "it is no link"
+        return "invalid link"
     if _bad_number(link.created_at, link.expires_at, link.used_at):
-        return "it has a number beyond 64 bits"
+        return "a number exceeds 64 bits"
     return None
 
 
 def _garbage_problem(record: GarbageRecord) -> str | None:
     if record.blob.stored() != (record.blob,) or _bad_number(record.not_before_at):
-        return "it is no entry of the garbage queue"
+        return "invalid garbage queue entry"
     return _blob_problem(record.blob)
 
 
 def _condemned_problem(record: CondemnedRecord) -> str | None:
     if not is_blob_id(record.blob_id) or _bad_number(record.condemned_at):
-        return "it is no condemned blob"
+        return "invalid condemned blob"
     return None
 
 
 def _instance_problem(record: InstanceRecord) -> str | None:
     node = record.instance
     if not node.id or _bad_text(node.id, node.root_id, node.api_endpoint) or _bad_number(node.last_seen_at):
-        return "it is no node"
+        return "invalid node"
     return None
 
 
@@ -372,13 +380,13 @@ def _replication_problem(record: ReplicationRecord) -> str | None:
     target = entry.order.target
     node = target.instance_id if isinstance(target, LocalPlacement) else None
     if not is_blob_id(entry.blob_id) or not _is_id(entry.inode_id) or entry.attempts < 0:
-        return "it is no entry of the replication queue"
+        return "invalid replication queue entry"
     if not entry.order.by or node == "" or _bad_text(entry.order.by, node):
-        return "an entry of the replication queue has its nodes"
+        return "a replication queue entry has an invalid node ID"
     if isinstance(target, DamagedShards) and not all(map(is_blob_id, target.ids)):
-        return "an entry of the replication queue names shards that can't be"
+        return "a replication queue entry has an invalid shard ID"
     if _bad_number(entry.queued_at, entry.due_at) or entry.attempts > _MAX_ATTEMPTS:
-        return "it has a number beyond what a store holds"
+        return "a number is too large for the store"
     return None
 
 

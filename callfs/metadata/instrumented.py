@@ -20,11 +20,11 @@ def instrumented_store(
     store: IMetadataStore, observe: Callable[[str, float], object], now_seconds: Callable[[], float]
 ) -> IMetadataStore:
     """
-    Make a store that reports its operations.
+    Wrap a store so that it reports its operations.
 
-    :param observe: called when one has ended, well or not, with the method's name, or of a command its tag
-        (``put_file``), and with how long it took in seconds.
-    :param now_seconds: a clock that never goes back.
+    :param observe: called after each operation, successful or not, with its name and its duration in seconds. The
+        name is the method name, or the tag of a command (``put_file``).
+    :param now_seconds: a monotonic clock.
     """
 
     def call(name: str, method: Callable[..., Deferred[R]], *args: Any, **kwargs: Any) -> Deferred[R]:

@@ -1,4 +1,4 @@
-"""Defines the interface of the metadata stores."""
+"""The metadata store interface."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ R = TypeVar("R")
 
 class StoreStatistics(msgspec.Struct, frozen=True):
     """
-    Counts over the whole store.
+    Store-wide counts.
 
-    :param garbage: rows in the garbage queue.
-    :param replications: rows in the replication queue.
-    :param repairs: those of them that are for shards.
+    :param garbage: the number of entries in the garbage queue.
+    :param replications: the number of entries in the replication queue.
+    :param repairs: the number of replication queue entries that are shard repairs.
     """
 
     files: int
@@ -37,11 +37,11 @@ class StoreStatistics(msgspec.Struct, frozen=True):
 
 class ReplicationBacklog(msgspec.Struct, frozen=True):
     """
-    The entries of the replication queue that one node has to work off.
+    A summary of the replication queue entries assigned to one node.
 
-    :param by: the node that has to make the copies.
-    :param failing: how many of the ``waiting`` failed at least once.
-    :param oldest_queued_at: an instant.
+    :param by: the node responsible for creating the replicas.
+    :param failing: the number of ``waiting`` entries that have failed at least once.
+    :param oldest_queued_at: the time at which the oldest entry was queued.
     """
 
     by: str
@@ -52,9 +52,9 @@ class ReplicationBacklog(msgspec.Struct, frozen=True):
 
 class StoredFile(msgspec.Struct, frozen=True):
     """
-    An inode with what the store has of its bytes.
+    An inode with its inline content.
 
-    :param content: all of them; ``None`` where they are elsewhere.
+    :param content: the complete content, or ``None`` if it is stored elsewhere.
     """
 
     inode: Inode
@@ -65,209 +65,209 @@ class IMetadataStore(Interface):
     """
     A store of inodes, links and queues.
 
-    **Atomicity**: a command happens whole or not at all; another client never sees the middle. **Durability**:
-    when :meth:`apply` fires with a result, the change survives a crash. **Order**: commands have one order; reads
-    are linearizable: what was acknowledged before a read began is seen by it.
+    - **Atomicity**: a command is applied completely or not at all. Clients never see an intermediate state.
+    - **Durability**: once :meth:`apply` fires with a result, the change survives a crash.
+    - **Ordering**: commands are totally ordered, and reads are linearizable. A read sees every change that was
+      acknowledged before the read began.
 
-    Every method can fail with :class:`callfs.errors.MetadataUnavailable` (nothing changed, try again), and
-    :meth:`apply` with :class:`callfs.errors.OutcomeUnknown`.
+    Every method can fail with :class:`callfs.errors.MetadataUnavailable`, which means that nothing changed and the
+    call can be retried. :meth:`apply` can also fail with :class:`callfs.errors.OutcomeUnknown`.
     """
 
-    store_id: str = Attribute("The store's random identity, 32 hex digits; known once it is open.")
-    was_empty: bool = Attribute("Whether :meth:`open` made the store, or found nothing but the root in it.")
+    store_id: str = Attribute("The store's random ID, 32 hex digits. Available once the store is open.")
+    was_empty: bool = Attribute("Whether :meth:`open` created the store or found only the root in it.")
 
-    rules: int = Attribute("Which rules its commands follow: those of :mod:`callfs.metadata.decisions.facts`.")
+    rules: int = Attribute("The rules version that commands follow; see :mod:`callfs.metadata.decisions.facts`.")
 
-    enforces_mode: bool = Attribute("Whether ``mode`` takes rights away; not yet where older nodes may take part.")
+    enforces_mode: bool = Attribute(
+        "Whether ``mode`` restricts access. This and the ``supports_*`` flags are false while the cluster may "
+        "include nodes that predate the feature."
+    )
 
-    keeps_headers: bool = Attribute("Whether files have further headers; as for :attr:`enforces_mode`.")
+    keeps_headers: bool = Attribute("Whether files can have additional stored headers.")
 
     keeps_contents: bool = Attribute(
-        "Whether it can have the bytes of small files: blobs whose placement is inline."
+        "Whether the store can hold the content of small files (blobs with inline placement)."
     )
 
-    keeps_shards: bool = Attribute("Whether files can be in shards; as for :attr:`enforces_mode`.")
+    keeps_shards: bool = Attribute("Whether files can be erasure-coded.")
 
-    queues_repairs: bool = Attribute(
-        "Whether the making of lost shards can be queued; as for :attr:`enforces_mode`."
-    )
+    queues_repairs: bool = Attribute("Whether repairs of lost shards can be queued.")
 
-    keeps_link_terms: bool = Attribute(
-        "Whether links have terms, and their uses can be claimed; as for :attr:`enforces_mode`."
-    )
+    keeps_link_terms: bool = Attribute("Whether links can have terms and their uses can be claimed.")
 
-    knows_copies: bool = Attribute(
-        "Whether copies under way can be noted, and new files have a mode; as for :attr:`enforces_mode`."
-    )
+    knows_copies: bool = Attribute("Whether in-progress copies can be recorded and new files can be given a mode.")
 
-    marks_draining: bool = Attribute("Whether nodes can be closed to new bytes; as for :attr:`enforces_mode`.")
+    marks_draining: bool = Attribute("Whether nodes can be marked as draining, which closes them to new content.")
 
     def open(importing: bool = False, expected_id: str | None = None) -> Deferred[None]:
         """
-        Connect, bring the schema up to date, and make an empty store (which has the root directory) where there
-        is none.
+        Connect and upgrade the schema. If no store exists, create an empty one that holds only the root directory.
 
-        :param importing: open also a store that an import was begun into and not finished.
-        :param expected_id: the identity that the store has to have. Nothing is made or written otherwise.
-        :raises WrongStore: there is another store, or none.
-        :raises UnfinishedImport: it is such a one, and ``importing`` is false.
-        :raises StoreUnusable: what is there can't be used; the message says why and what to do.
+        :param importing: also open a store that has an unfinished import.
+        :param expected_id: the ID that the store must have. Nothing is created or written if it does not match.
+        :raises WrongStore: the store has a different ID or does not exist.
+        :raises UnfinishedImport: the store has an unfinished import and ``importing`` is false.
+        :raises StoreUnusable: the existing store cannot be used. The message gives the reason and the remedy.
         """
 
     def close() -> Deferred[None]:
-        """End the store; commands under way are finished first."""
+        """Finish the commands in flight, then close the store."""
 
     def check() -> Deferred[None]:
-        """Fires when the store answers, for readiness."""
+        """Fire when the store responds. Used for readiness checks."""
 
     def apply(command: Command[R]) -> Deferred[R]:
         """
         Apply a command.
 
-        :return: what the command says it returns.
-        :raises callfs.errors.CallFSError: the refusals that the command's own documentation lists.
+        :return: the command's result.
+        :raises callfs.errors.CallFSError: one of the errors that the command documents.
         """
 
     def get(path: str, seen_by: Principal | None = None) -> Deferred[Inode | None]:
         """
-        The inode at a canonical path.
+        Return the inode at a canonical path.
 
-        :param seen_by: only if each directory above is open to this principal.
+        :param seen_by: if set, return the inode only if this principal can access every ancestor directory.
         """
 
     def get_with_content(path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
         """
-        The same, together with the bytes that the store itself has.
+        Like :meth:`get`, but also return the file's inline content.
 
-        They may be missing when the file gets other content at this moment: ask again.
+        The content may be missing if the file is being overwritten concurrently. Retry in that case.
         """
 
     def get_content(blob_id: str) -> Deferred[bytes | None]:
-        """The bytes of a blob that are in the store itself; ``None`` where there are none (any more)."""
+        """Return a blob's inline data, or ``None`` if the store has none."""
 
     def get_by_id(inode_id: str) -> Deferred[Inode | None]:
-        """The inode with this id; its path is cut where it lies more than ``paths.MOST_STEPS`` levels deep."""
+        """Return the inode with this ID. A path deeper than :data:`callfs.paths.MOST_STEPS` levels is truncated."""
 
     def get_by_blob(blob_id: str) -> Deferred[Inode | None]:
-        """The file that has this blob, as a first copy or another; otherwise as :meth:`get_by_id`."""
+        """Like :meth:`get_by_id`, but return the file that references this blob as its primary or another copy."""
 
     def get_chain(path: str) -> Deferred[Sequence[Inode]]:
         """
-        What exists of ``path`` and its ancestors, the root first, in one consistent view.
+        Return the existing inodes along ``path``, root first, from one consistent view.
 
-        The last element's path equals ``path`` when it exists; otherwise it is the deepest ancestor that does.
+        The last element is the inode at ``path`` if it exists, and otherwise the deepest existing ancestor.
         """
 
     def list_children(directory_id: str, after_name: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
-        """A page of a directory's own entries, by name, bytewise, those after ``after_name``."""
+        """Return a page of a directory's children, sorted bytewise by name and starting after ``after_name``."""
 
     def walk(
         directory: str, after_path: str = "", max_depth: int | None = None, limit: int = 1000
     ) -> Deferred[Sequence[Inode]]:
         """
-        A page of everything below a directory, by path, bytewise, those after ``after_path``.
+        Return a page of a directory's descendants, sorted bytewise by path and starting after ``after_path``.
 
-        What is in directories whose path is too long for a request is left out.
+        The contents of directories whose paths are too long for a request are omitted.
 
-        :param max_depth: the deepest shown; the directory's own children are at depth 0; ``None`` without limit.
+        :param max_depth: the maximum depth to include, where direct children have depth 0. ``None`` means no limit.
         """
 
     def walk_below(directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """
-        The same for a directory wherever it lies: in the paths ``paths.CUT`` stands for it.
+        Like :meth:`walk`, but for a directory at any depth. In the paths, :data:`callfs.paths.CUT` stands for it.
 
-        So a tree of any depth can be gone through: from each directory whose path is too long it goes on anew.
+        To traverse a tree of any depth, start a new walk at each directory whose path is too long.
         """
 
     def get_link(token_hash: bytes) -> Deferred[Link | None]:
-        """The link with this hash, whatever its state."""
+        """Return the link with this token hash, even if it is used or expired."""
 
     def list_links(
         created_by: str, after: tuple[int, bytes] = (0, b""), limit: int = 1000
     ) -> Deferred[Sequence[Link]]:
         """
-        A page of a user's links, by their expiry.
+        Return a page of a user's links, sorted by expiry.
 
-        :param after: the expiry and the hash of the last link of the page before.
+        :param after: the expiry and token hash of the last link on the previous page.
         """
 
     def garbage(
         now: int, placement_kind: str, instance_id: str | None, limit: int = 1000
     ) -> Deferred[Sequence[Garbage]]:
         """
-        A page of the garbage queue, oldest first: blobs of this kind of placement that may be deleted at ``now``.
+        Return a page of garbage with this kind of placement that may be deleted at ``now``, oldest first.
 
-        :param instance_id: for ``localfs`` the node that asks; else ``None``.
+        :param instance_id: the requesting node for ``localfs``, otherwise ``None``.
         """
 
     def named_blobs(blob_ids: Sequence[str]) -> Deferred[frozenset[str]]:
-        """Those of ``blob_ids`` that an inode names or the garbage queue holds."""
+        """Return the subset of ``blob_ids`` that is referenced by an inode or is in the garbage queue."""
 
     def condemned_blobs(before_at: int, after_id: str = "", limit: int = 1000) -> Deferred[Sequence[str]]:
-        """A page of the condemned blobs, by id, those condemned before the instant."""
+        """Return a page of the blobs condemned before ``before_at``, sorted by ID."""
 
     def list_blobs(
         after_id: str = "", limit: int = 1000, instance_id: str | None = None
     ) -> Deferred[Sequence[tuple[BlobRef, str]]]:
         """
-        A page of all blobs that inodes name, by id, those after ``after_id``, each with the path of its file.
+        Return a page of referenced blobs with their files' paths, sorted by ID and starting after ``after_id``.
 
-        Replicas come as blobs of their own. The path is for people to read: of one that is too long for a request
-        the end is there. It is empty where the file was removed with its directory and waits to be taken apart.
+        Replicas are listed as separate blobs. Paths are for display only: a path that is too long for a request is
+        shortened to its end. The path is empty if the file is in a removed tree that has not been purged yet.
 
-        :param instance_id: only what is on the local disk of this node.
+        :param instance_id: if set, list only the blobs on this node's local disk.
         """
 
     def replications(now: int, by: str, limit: int = 1000) -> Deferred[Sequence[Replication]]:
-        """A page of the replication queue: what ``by`` has to copy and is due at ``now``, the longest due first."""
+        """Return a page of the replications assigned to node ``by`` that are due at ``now``, most overdue first."""
 
     def replication_backlog() -> Deferred[Sequence[ReplicationBacklog]]:
-        """What waits in the replication queue, by node; nodes for which nothing waits are left out."""
+        """Return the replication backlog per node. Nodes without a backlog are omitted."""
 
     def instances() -> Deferred[Sequence[Instance]]:
-        """All nodes that ever registered."""
+        """Return all nodes that have ever registered."""
 
     def statistics() -> Deferred[StoreStatistics]:
-        """Counts, for metrics and commands; may take a while on large stores."""
+        """Return store-wide counts for metrics and CLI commands. This can be slow on large stores."""
 
     def verify() -> Deferred[Sequence[str]]:
         """
-        Check the store's own structure and what is relied on (every parent is there, every file has a blob ...).
+        Check the store's structure and invariants, such as that every parent exists and every file has a blob.
 
-        :return: what is wrong, a sentence each for the operator; empty when all is well. May take long.
+        :return: one sentence per problem, for the operator, or an empty sequence. The check can take a long time.
         """
 
     def export(consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
         """
-        Give out everything, in the order of :data:`callfs.metadata.export_format.Record`, inodes by their paths,
-        and what is in directories whose path is too long afterwards, as :meth:`walk_below` has it.
+        Pass every record to ``consume``, grouped in the order of :data:`callfs.metadata.export_format.Record`.
 
-        It is one consistent view of the store. A store that can't hold one for so long fails when anything was
-        changed meanwhile. It is never given out twice: when it can't be completed it fails. Meant for tools:
-        ``consume`` may be called on any thread, and the store waits for it.
+        Inodes are sorted by path. The contents of directories with overlong paths follow afterwards, in the form
+        that :meth:`walk_below` returns.
 
-        :param consume: gets at most about a thousand records at a time; what it raises ends the export.
-        :raises callfs.errors.MetadataUnavailable: besides the usual, something was changed meanwhile.
+        The export is one consistent view of the store. A store that cannot hold a view for that long fails if
+        anything changes in the meantime. An export that cannot be completed fails rather than restarts, so no
+        record is delivered twice. This method is meant for tools: ``consume`` may be called on any thread, and the
+        store waits for it.
+
+        :param consume: receives up to about a thousand records per call. An exception aborts the export.
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable, or it changed during the export.
         """
 
 
 class StoreUnusable(StartupError):
-    """The store can't be opened: it is corrupt, of another program, or of a newer version."""
+    """Raised when the store is corrupt, belongs to another program, or was written by a newer version."""
 
 
 class WrongStore(StoreUnusable):
     """
-    The store isn't the one that the node's files belong to. Nothing was written into it.
+    Raised when the node's files belong to a different store. Nothing was written to the configured store.
 
-    :param expected_id: the identity of the right one.
-    :param found_id: the identity of the one that is there; ``None``: there is none.
-    :param advice: what the operator can do, in whole sentences.
+    :param expected_id: the ID of the correct store.
+    :param found_id: the ID of the configured store, or ``None`` if it does not exist.
+    :param advice: the remedy for the operator, in complete sentences.
     """
 
     def __init__(self, expected_id: str, found_id: str | None, advice: str) -> None:
         found = "a new, empty one" if found_id is None else f"another one, {found_id}"
         if found_id is None:
-            advice += ". If the store is to move here, 'callfs metadata import' brings the names"
+            advice += ". To migrate the store to this location, use 'callfs metadata import'"
         super().__init__(
             f"The files of this node belong to the metadata store {expected_id}, but the configured one is "
             f"{found}. Nothing was written into it. {advice}"
@@ -275,10 +275,10 @@ class WrongStore(StoreUnusable):
 
 
 class UnfinishedImport(StoreUnusable):
-    """An import into the store was begun and not finished."""
+    """Raised when the store has an import that was started but not finished."""
 
     def __init__(self) -> None:
         super().__init__(
-            "an import into this metadata store was begun and not finished, so it isn't whole: "
-            "run 'callfs metadata import --again' with the exported file, or use another store"
+            "this metadata store is incomplete because an import was started but not finished; run 'callfs "
+            "metadata import --again' with the exported file, or use another store"
         )

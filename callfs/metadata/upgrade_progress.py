@@ -1,4 +1,4 @@
-"""Says in the log how far an upgrade of the metadata is: often enough for who waits, and not for every entry."""
+"""Rate-limited progress logging for metadata upgrades."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _log = Logger()
 
 class UpgradeProgress:
     """
-    Reports one upgrade; a short one says nothing.
+    The progress reporter for one upgrade. A short upgrade logs nothing.
 
-    :param seconds: a clock that never goes back.
+    :param seconds: a monotonic clock.
     """
 
     def __init__(self, seconds: Callable[[], float] = time.monotonic) -> None:
@@ -23,7 +23,7 @@ class UpgradeProgress:
         self._said_at = seconds()
 
     def report(self, done: int, total: int, what: str = "files and directories") -> None:
-        """Say that so many are done, unless something was said a moment ago."""
+        """Log the progress, unless it was logged recently."""
         if self._seconds() - self._said_at > _BETWEEN_SECONDS:
             self._said_at = self._seconds()
             _log.info(
