@@ -1,13 +1,10 @@
 """
-Decides what each command does, as pure functions: facts in, effects or a refusal out.
+The semantics of each command, as pure functions.
 
-- ``table``: the function for each command
-- ``facts``: what a decision may ask of the store
-- ``effects``: what a decision orders the store to change
-- ``create``, ``remove``, ``rename``, ``relocate``, ``imports``: the decisions on files and trees
-- ``write_locks``: the locks of WebDAV's clients, and what they forbid
-- ``links``, ``instances``: the decisions on download links, and on nodes
-- ``lookup``: what exists of a path, and what is missing above it
-- ``properties``: what WebDAV's clients keep with files
-- ``preconditions``: ``If-Match`` and its like
+A decision function takes a command and the store's :class:`~callfs.metadata.decisions.facts.Facts`. It returns a
+result and the effects that the store must apply, or raises an error that rejects the command.
+:data:`~callfs.metadata.decisions.table.DECISIONS` maps each command to its function.
+
+The decisions cover files and trees, preconditions such as ``If-Match``, WebDAV locks and properties, share links,
+node registration, and imports.
 """

@@ -1,8 +1,9 @@
 """
-Decides ``CreateFile``, ``PutFile`` and ``CreateDirectory``.
+Decisions for ``CreateFile``, ``PutFile`` and ``CreateDirectory``.
 
-All refuse in one order: ancestors and kind of what is there, existence, permission, preconditions, then what only a
-simultaneous change can bring about (the bytes are elsewhere by now, the blob is condemned).
+All three check in the same order: the ancestors and the type of an existing entry, existence, permissions, and
+preconditions. Errors that only a concurrent change can cause come last (the content has moved, or the blob is
+condemned).
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def put_file(command: PutFile, facts: Facts) -> Decision:
     check_preconditions(place.inode, command.preconditions)
     check_locks(facts, place.way, command.path, command.at, command.principal, command.preconditions)
     if place.inode.blob.placement not in (INLINE, command.blob.placement):
-        raise ContentMoved(f"the content of {command.path} has moved elsewhere meanwhile: try again")
+        raise ContentMoved(f"the content of {command.path} was relocated during the write; try again")
     _check_not_condemned(command.blob, facts)
     return _new_content(command, place.inode, place.inode.blob)
 
@@ -74,7 +75,9 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
 
 
 def _counted(facts: Facts, place: PathLookup, owner: str) -> tuple[Effect, ...]:
-    """Count what comes into the deepest directory that was there: a new entry, or the highest of new parents."""
+    """
+    Update the foreign entry counts for the entry or topmost new parent added to the deepest existing directory.
+    """
     if owner == place.above.owner:
         return ()
     entries = ForeignEntries(facts)
@@ -110,7 +113,7 @@ def _new_file(command: CreateFile | PutFile, place: PathLookup, facts: Facts) ->
 
 
 def _new_content(command: PutFile, old: Inode, old_blob: BlobRef) -> Decision:
-    """The file stays the same one: id, owner, mode and age; the directory that holds it isn't touched."""
+    """Replace a file's content. Its ID, owner, mode and creation time stay, and its parent is not touched."""
     inode = msgspec.structs.replace(
         old,
         mtime=command.at,
@@ -129,11 +132,11 @@ def _new_content(command: PutFile, old: Inode, old_blob: BlobRef) -> Decision:
 
 def _check_may_create(command: CreateFile | PutFile | CreateDirectory, place: PathLookup, facts: Facts) -> None:
     if facts.enforces_mode and not access.may_add_child(command.principal, place.above):
-        raise PermissionDenied(f"nothing may be created in {place.above.path}")
+        raise PermissionDenied(f"no permission to create entries in {place.above.path}")
     highest = place.missing[0] if place.missing else command.path
     check_locks(facts, place.way, highest, command.at, command.principal, command.preconditions, renames=True)
 
 
 def _check_not_condemned(blob: BlobRef, facts: Facts) -> None:
     if facts.any_condemned([each.id for each in blob.stored()]):
-        raise Conflict("the upload lay unfinished for so long that its bytes were given up: send it again")
+        raise Conflict("the upload stayed unfinished for too long and its data was discarded; upload it again")

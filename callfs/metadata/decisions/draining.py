@@ -1,8 +1,8 @@
 """
-Decides which nodes are closed to new bytes because they are being drained.
+Decisions on drain flags, which close nodes to new content.
 
-Their names are a text beside the headers of the root, as the locks of WebDAV's clients are: every store, export and
-snapshot takes it along, and older ones have none.
+The IDs of draining nodes are stored as one value in the root inode's headers, like WebDAV locks. Every store,
+export and snapshot therefore includes them, and older ones simply lack the value.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from callfs.metadata.decisions.properties import with_note
 from callfs.model import Inode
 
 DRAINING = "draining"
-"""Under this name the root keeps them."""
+"""The key in the root inode's headers that holds the IDs of draining nodes."""
 
 
 class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_draining"):
     """
-    Close a node to new bytes, or open it again.
+    Close a node to new content, or reopen it.
 
-    :return: 0 where it was so already, else 1.
+    :return: 1 if the flag changed, otherwise 0.
     """
 
     instance_id: str
@@ -35,7 +35,7 @@ _decoder = msgspec.json.Decoder(tuple[str, ...])
 
 
 def draining_in(root: Inode) -> frozenset[str]:
-    """The nodes that are being drained, or were."""
+    """Return the IDs of the nodes that are draining or drained."""
     text = (root.headers or {}).get(DRAINING)
     return frozenset() if text is None else frozenset(_decoder.decode(text))
 
@@ -47,7 +47,7 @@ def mark_draining(command: MarkDraining, facts: Facts) -> Decision:
 
 
 def changed_mark(facts: Facts, instance_id: str, draining: bool, at: int) -> tuple[ChangeInode, ...]:
-    """What has to be done so that a node is marked, or isn't."""
+    """Return the effects that set or clear a node's drain flag."""
     root = facts.chain(paths.ROOT)[0]
     marked = draining_in(root)
     if (instance_id in marked) == draining:

@@ -1,7 +1,7 @@
 """
-Describes what a decision orders a store to change.
+Effects: the changes that a decision instructs a store to make.
 
-A store carries the effects of a decision out in their order, inside one transaction, whole or not at all.
+A store applies a decision's effects in order and atomically, in one transaction.
 """
 
 from __future__ import annotations
@@ -26,18 +26,19 @@ from callfs.model import (
 
 class Retention(msgspec.Struct, frozen=True):
     """
-    The instants from which blobs that no inode names any more may be deleted.
+    The earliest times at which unreferenced blobs may be deleted.
 
-    :param local_at: those on a node's own disk: at once, because an open descriptor keeps its reader going.
-    :param elsewhere_at: all others: later, for readers that are still on them. So are shards, wherever they are: a
-        reader opens some of them only when others fail.
+    :param local_at: the time for blobs on a node's local disk. They can be deleted immediately, because readers
+        hold open file descriptors.
+    :param remote_at: the time for all other blobs, delayed so that active readers can finish. It also applies to
+        shards in any location, because a reader opens some shards only after others fail.
     """
 
     local_at: int
     elsewhere_at: int
 
     def instant_for(self, placement: Placement, is_shard: bool) -> int:
-        """The one for a blob in this place."""
+        """Return the earliest deletion time for a blob with this placement."""
         match placement:
             case LocalPlacement() if is_shard:
                 return self.elsewhere_at
@@ -46,17 +47,17 @@ class Retention(msgspec.Struct, frozen=True):
             case S3Placement():
                 return self.elsewhere_at
             case InlinePlacement() | ErasurePlacement():
-                raise ValueError("no backend has bytes there")
+                raise ValueError("this placement has no data on a backend")
             case _:
                 assert_never(placement)
 
 
 class AddInode(msgspec.Struct, frozen=True):
     """
-    A new inode, with its blob.
+    Add an inode and its blob.
 
-    :param content: what the store itself keeps under the blob's id: the bytes of a small file, or the checksums of
-        content in shards.
+    :param content: the inline data stored under the blob's ID: a small file's content, or the checksums of
+        erasure-coded content.
     """
 
     inode: Inode
@@ -64,15 +65,17 @@ class AddInode(msgspec.Struct, frozen=True):
 
 
 class ChangeInode(msgspec.Struct, frozen=True):
-    """The inode with this id becomes this, its blob aside; what lies below it isn't touched."""
+    """Overwrite the inode that has this ID. Its blob and its descendants are unchanged."""
 
     inode: Inode
 
 
 class TouchDirectory(msgspec.Struct, frozen=True):
     """
-    A directory's entries have changed: as POSIX says, its mtime and ctime become ``at``, and its generation grows.
-    New content of a child isn't such a change.
+    Record that a directory's entries changed.
+
+    As in POSIX, the mtime and ctime are set to ``at``. The generation is incremented. Replacing a child's content
+    does not count as such a change.
     """
 
     directory_id: str
@@ -81,11 +84,12 @@ class TouchDirectory(msgspec.Struct, frozen=True):
 
 class ReplaceBlob(msgspec.Struct, frozen=True):
     """
-    What backends have of the inode's blob becomes garbage, ``blob`` takes its place; what the replication queue has
-    for the inode goes. What the store itself has is never garbage: it goes at once, by this as by other effects.
+    Replace an inode's blob, queue the old backend blobs as garbage, and remove its replication queue entry.
 
-    :param old: the blob that the inode has.
-    :param content: as for :class:`AddInode`.
+    Inline data never becomes garbage. This effect, like all others, deletes it immediately.
+
+    :param old: the inode's current blob.
+    :param content: see :class:`AddInode`.
     """
 
     inode_id: str
@@ -96,10 +100,7 @@ class ReplaceBlob(msgspec.Struct, frozen=True):
 
 
 class RemoveInode(msgspec.Struct, frozen=True):
-    """
-    The inode goes with its links and what the replication queue has for it; its copies or shards become garbage.
-    It has no children (any more).
-    """
+    """Remove a childless inode with its links and replication queue entry, and queue its blobs as garbage."""
 
     inode: Inode
     retention: Retention
@@ -107,10 +108,11 @@ class RemoveInode(msgspec.Struct, frozen=True):
 
 class ReplaceCopies(msgspec.Struct, frozen=True):
     """
-    The inode's content has these copies or shards from now on, by the same rows where they are the same; none
-    becomes garbage by this. What the replication queue has for the inode goes.
+    Set the copies or shards of an inode's content, and remove its replication queue entry.
 
-    :param content: as for :class:`AddInode`; ``None`` where the store has it already, or keeps nothing.
+    Unchanged copies keep the same rows. This effect queues no garbage.
+
+    :param content: see :class:`AddInode`. ``None`` if the store already has the inline data, or there is none.
     """
 
     inode_id: str
@@ -119,16 +121,16 @@ class ReplaceCopies(msgspec.Struct, frozen=True):
 
 
 class QueueReplication(msgspec.Struct, frozen=True):
-    """A new entry in the replication queue, which has none for this inode."""
+    """Add a replication queue entry for an inode that has none."""
 
     replication: Replication
 
 
 class ReplaceReplication(msgspec.Struct, frozen=True):
     """
-    An entry of the replication queue comes in the place of the one that was seen, or of none.
+    Replace the replication queue entry ``old``, which the decision read, or add one if ``old`` is ``None``.
 
-    :param inode: the file, whose content is still this.
+    :param inode: the file, whose content must still be the same.
     """
 
     inode: Inode
@@ -137,20 +139,20 @@ class ReplaceReplication(msgspec.Struct, frozen=True):
 
 
 class RemoveTree(msgspec.Struct, frozen=True):
-    """Everything below ``directory`` goes, as by :class:`RemoveInode`; the directory itself stays."""
+    """Remove all descendants of ``directory`` as :class:`RemoveInode` does. The directory itself stays."""
 
     directory: str
     retention: Retention
 
 
 class DetachTree(msgspec.Struct, frozen=True):
-    """A directory with all that is in it can't be reached any more, and waits to be taken apart."""
+    """Make a directory and its descendants unreachable, to be purged later."""
 
     inode: Inode
 
 
 class CountForeign(msgspec.Struct, frozen=True):
-    """A directory has so many foreign entries from now on; see :mod:`callfs.metadata.decisions.foreign_entries`."""
+    """Set a directory's foreign entry count; see :mod:`callfs.metadata.decisions.foreign_entries`."""
 
     directory_id: str
     count: int
@@ -158,9 +160,9 @@ class CountForeign(msgspec.Struct, frozen=True):
 
 class MoveTree(msgspec.Struct, frozen=True):
     """
-    Every path below ``source`` comes to be below ``destination``, where nothing is.
+    Move every path below ``source`` to ``destination``, which must be empty.
 
-    What is moved along keeps generation and times: nothing of its own has changed.
+    Descendants keep their generations and timestamps, because their own attributes do not change.
     """
 
     source: str
@@ -168,76 +170,76 @@ class MoveTree(msgspec.Struct, frozen=True):
 
 
 class AddLink(msgspec.Struct, frozen=True):
-    """A new link."""
+    """Add a link."""
 
     link: Link
 
 
 class UseLink(msgspec.Struct, frozen=True):
-    """The link is used up."""
+    """Mark a link as used."""
 
     token_hash: bytes
     at: int
 
 
 class ChangeLink(msgspec.Struct, frozen=True):
-    """The link has these terms from now on, and is used up if it says so."""
+    """Update a link's terms and its ``used_at`` time."""
 
     link: Link
 
 
 class RemoveLink(msgspec.Struct, frozen=True):
-    """The link goes."""
+    """Remove a link."""
 
     token_hash: bytes
 
 
 class PutInstance(msgspec.Struct, frozen=True):
-    """The node is stored, in the place of an older entry."""
+    """Add a node, or replace its existing record."""
 
     instance: Instance
 
 
 class ForgetNode(msgspec.Struct, frozen=True):
-    """The node is forgotten, with what the garbage queue has for its local disk."""
+    """Remove a node and the garbage queue entries for its local disk."""
 
     instance_id: str
 
 
 class ReplaceRoot(msgspec.Struct, frozen=True):
-    """The root directory becomes this; its id and path are what they are in every store."""
+    """Overwrite the root inode. Its ID and path are the same in every store."""
 
     inode: Inode
 
 
 class AddGarbage(msgspec.Struct, frozen=True):
-    """A new entry at the end of the garbage queue."""
+    """Append an entry to the garbage queue."""
 
     blob: BlobRef
     not_before_at: int
 
 
 class DropContent(msgspec.Struct, frozen=True):
-    """What the store itself has under the id of a blob, which no inode names any more, goes."""
+    """Delete the inline data of a blob that is no longer referenced."""
 
     blob_id: str
 
 
 class AddCondemned(msgspec.Struct, frozen=True):
-    """A blob is condemned."""
+    """Mark a blob as condemned."""
 
     blob_id: str
     condemned_at: int
 
 
 class MarkImport(msgspec.Struct, frozen=True):
-    """This import is the one under way, in the place of any other."""
+    """Record this import as the active one, replacing any other."""
 
     import_id: str
 
 
 class TakeIdentity(msgspec.Struct, frozen=True):
-    """The store has this identity from now on, and no import is under way."""
+    """Set the store's ID and clear the active import."""
 
     store_id: str
 
@@ -272,10 +274,10 @@ Effect = (
 
 class Decision(msgspec.Struct, frozen=True):
     """
-    A command that isn't refused.
+    The outcome of an accepted command.
 
-    :param result: what applying it returns.
-    :param effects: what the store has to do, in this order, whole or not at all.
+    :param result: the command's result.
+    :param effects: the changes that the store must apply, in order and atomically.
     """
 
     result: Any

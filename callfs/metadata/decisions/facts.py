@@ -1,10 +1,10 @@
 """
-Describes what a decision may ask of the state of a store.
+Facts: the store state that a decision can query.
 
-A store gathers :class:`Facts` and carries out :mod:`callfs.metadata.decisions.effects`, both inside one
-transaction; between the two stands ``callfs.metadata.decisions.table``, which is pure. So all stores give the same
-refusals in the same order. A store without interactive transactions asks for the facts beforehand and carries the
-effects out on the condition that the facts still hold.
+A store provides :class:`Facts` and applies :mod:`callfs.metadata.decisions.effects` in the same transaction. The
+pure functions in ``callfs.metadata.decisions.table`` run in between, so all stores raise the same errors in the
+same order. A store without interactive transactions prefetches the facts, and applies the effects only if the facts
+still hold.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from callfs.model import Inode, Instance, Link, Replication
 
 class TreeFacts(msgspec.Struct, frozen=True):
     """
-    What lies below a directory, itself not counted.
+    A summary of a directory's descendants, excluding the directory itself.
 
-    :param count: how many inodes.
-    :param foreign: how many of them belong to another user than the one who was asked about.
+    :param count: the number of inodes.
+    :param foreign: the number of inodes that the queried user does not own.
     """
 
     count: int
@@ -31,11 +31,11 @@ class TreeFacts(msgspec.Struct, frozen=True):
 
 class InstanceUsage(msgspec.Struct, frozen=True):
     """
-    Whether files or queues still refer to a node.
+    The references that files and queues still have to a node.
 
-    :param copies: whether a file has a copy on its local disk.
-    :param replications: whether the replication queue has an entry that it has to make, or that leads to it.
-    :param garbage: how many entries of the garbage queue are on its local disk.
+    :param copies: whether any file has a copy on the node's local disk.
+    :param replications: whether any replication queue entry is assigned to the node or targets it.
+    :param garbage: the number of garbage queue entries for the node's local disk.
     """
 
     copies: bool
@@ -48,56 +48,62 @@ class Facts(Protocol):
 
     rules: int
     """
-    Which rules commands follow. 1: a removed tree goes at once and whole, and no path in a moved one becomes too
-    long. 2: it is detached and taken apart in the background, and only the destination's own path counts.
+    The version of the rules that commands follow.
+
+    - 1: a removed tree is deleted immediately and completely, and a move must not make any path in the tree too
+      long.
+    - 2: a removed tree is detached and purged in the background, and only the length of the destination path is
+      checked.
     """
     enforces_mode: bool
-    """Whether ``mode`` takes rights away."""
+    """Whether ``mode`` restricts access."""
     counts_foreign: bool
-    """Whether directories have a count of foreign entries."""
+    """Whether directories track their foreign entry counts."""
 
     def inode(self, inode_id: str) -> Inode | None:
-        """The inode with this id."""
+        """Return the inode with this ID."""
 
     def chain(self, path: str) -> Sequence[Inode]:
-        """What exists of ``path`` and its ancestors, the root first."""
+        """Return the existing inodes along ``path``, root first."""
 
     def has_children(self, directory_id: str) -> bool:
-        """Whether anything is in the directory."""
+        """Return whether the directory has any entries."""
 
     def foreign_entries(self, directory_id: str) -> int:
-        """How many entries of the directory are foreign to it."""
+        """Return the directory's foreign entry count."""
 
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
-        """How many entries would be foreign to the directory if it belonged to ``owner``; takes a look at each."""
+        """Return the directory's foreign entry count if ``owner`` owned it. This scans every entry."""
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
-        """Whether one of the blobs is condemned."""
+        """Return whether any of the blobs is condemned."""
 
     def replication(self, blob_id: str) -> Replication | None:
-        """What the replication queue has for this blob."""
+        """Return the replication queue entry for this blob."""
 
     def link(self, token_hash: bytes) -> Link | None:
-        """The link with this hash."""
+        """Return the link with this token hash."""
 
     def instance(self, instance_id: str) -> Instance | None:
-        """The node with this id."""
+        """Return the node with this ID."""
 
     def holdings(self, instance_id: str) -> InstanceUsage:
-        """What there is on the node, or waits for it."""
+        """Return the references that files and queues have to the node."""
 
     def unfinished_import(self) -> str | None:
-        """The import that was begun and not finished; ``None`` where none is."""
+        """Return the ID of the unfinished import, or ``None`` if there is none."""
 
     def is_empty(self) -> bool:
-        """Whether nothing but the root is there: no inode, no link, nothing queued or condemned, no node."""
+        """
+        Return whether the store has only the root: no other inodes, links, queue entries, condemned blobs or nodes.
+        """
 
 
 class FactsForRules1(Facts, Protocol):
-    """What is asked besides where commands follow the rules 1."""
+    """The additional facts that rules version 1 needs."""
 
     def tree(self, directory: str, user: str) -> TreeFacts:
-        """What lies below ``directory``, and how much of it isn't ``user``'s."""
+        """Count the descendants of ``directory``, and those that ``user`` does not own."""
 
     def longest_path_bytes(self, directory: str) -> int:
-        """The length of the longest path below ``directory``; 0 when there is none."""
+        """Return the length of the longest path below ``directory``, or 0 if it is empty."""

@@ -1,8 +1,9 @@
 """
-Defines and decides the commands that fill an empty store with the records of another one.
+Commands and decisions that import another store's records into an empty store.
 
-From :class:`BeginImport` to :class:`FinishImport` the store says that an import isn't finished, and no daemon opens
-it or registers with it. The last step gives it the identity of the store that the records came from and ends that.
+Between :class:`BeginImport` and :class:`FinishImport` the store is marked as having an unfinished import, and
+daemons refuse to open it or register with it. The last step clears the mark and gives the store the ID of the
+source store.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ from callfs.model import ROOT_INODE_ID
 
 class BeginImport(Command[None], frozen=True, kw_only=True, tag="begin_import"):
     """
-    Mark the store: an import has begun.
+    Mark the store as having an import in progress.
 
-    :param import_id: random; the steps of this import name it.
-    :param again: take over from an import that wasn't finished; what that one left is to be cleared next.
-    :raises callfs.errors.Conflict: the store isn't empty, or there is an unfinished import and ``again`` is false.
+    :param import_id: a random ID that every step of this import carries.
+    :param again: take over from an unfinished import. The caller must clear that import's data next.
+    :raises callfs.errors.Conflict: the store is not empty, or it has an unfinished import and ``again`` is false.
     """
 
     import_id: str
@@ -54,11 +55,11 @@ class BeginImport(Command[None], frozen=True, kw_only=True, tag="begin_import"):
 
 class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_records"):
     """
-    Add records: inodes after the directory that they are in, links and what is to be copied after their files.
+    Add records. Inodes must follow their parent directories, and links and replications their files.
 
-    :param records: at most :data:`callfs.metadata.export_format.MOST_RECORDS`.
-    :raises callfs.errors.Conflict: this import isn't the one under way.
-    :raises callfs.errors.BadRequest: too many at once.
+    :param records: at most :data:`callfs.metadata.export_format.MAX_BATCH_RECORDS` records.
+    :raises callfs.errors.Conflict: this import is not the active one.
+    :raises callfs.errors.BadRequest: there are too many records.
     """
 
     import_id: str
@@ -67,12 +68,12 @@ class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_record
 
 class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"):
     """
-    Remove part of what an unfinished import has brought in.
+    Remove a batch of the data left by an unfinished import.
 
-    Unless this import is the one under way nothing is removed.
+    Nothing is removed unless ``import_id`` is the active import.
 
-    :param limit: at most about so many entries at once, so that the step stays short.
-    :return: how many went; 0 when nothing is left but the root.
+    :param limit: the approximate maximum number of entries, which keeps the transaction short.
+    :return: the number of entries removed, or 0 if only the root is left.
     """
 
     import_id: str
@@ -81,9 +82,9 @@ class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"
 
 class FinishImport(Command[None], frozen=True, kw_only=True, tag="finish_import"):
     """
-    End the import: the store takes the identity of the one that the records came from, and may be used.
+    Finish the import. The store adopts the ID of the source store and becomes usable.
 
-    :raises callfs.errors.Conflict: this import isn't the one under way.
+    :raises callfs.errors.Conflict: this import is not the active one.
     """
 
     import_id: str
@@ -94,9 +95,9 @@ def begin_import(command: BeginImport, facts: Facts) -> Decision:
     """Decide :class:`BeginImport`."""
     under_way = facts.unfinished_import()
     if under_way is not None and not command.again:
-        raise Conflict("an import into this store was begun and not finished")
+        raise Conflict("an import into this store was started but not finished")
     if under_way is None and not facts.is_empty():
-        raise Conflict("the store isn't empty: only one that was never used can be imported into")
+        raise Conflict("the store isn't empty; an import needs a store that has never been used")
     return Decision(None, (MarkImport(command.import_id),))
 
 
@@ -104,7 +105,7 @@ def import_records(command: ImportRecords, facts: Facts) -> Decision:
     """Decide :class:`ImportRecords`."""
     _check_under_way(command.import_id, facts)
     if len(command.records) > MOST_RECORDS:
-        raise BadRequest(f"more than {MOST_RECORDS} records at once")
+        raise BadRequest(f"more than {MOST_RECORDS} records in one batch")
     return Decision(None, tuple(effect for record in command.records for effect in _effects(record)))
 
 
@@ -116,7 +117,7 @@ def finish_import(command: FinishImport, facts: Facts) -> Decision:
 
 def _check_under_way(import_id: str, facts: Facts) -> None:
     if facts.unfinished_import() != import_id:
-        raise Conflict("this import was ended, or another has taken over")
+        raise Conflict("this import has already finished, or another import has taken over")
 
 
 def _effects(record: Record) -> Iterator[Effect]:

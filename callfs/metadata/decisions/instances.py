@@ -1,4 +1,4 @@
-"""Decides ``RegisterInstance`` and ``ForgetInstance``."""
+"""Decisions for ``RegisterInstance`` and ``ForgetInstance``."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
     """
     Decide :class:`callfs.metadata.commands.RegisterInstance`.
 
-    A node that comes without a local backend doesn't make its root folder forgotten: files may still be there.
+    A node that registers without a local backend keeps its recorded data directory, which may still hold files.
     """
     if facts.unfinished_import() is not None:
-        raise Conflict("an import into the metadata store isn't finished: finish it, or use another store")
+        raise Conflict("the metadata store has an unfinished import; finish it, or use another store")
     known = facts.instance(command.instance_id)
     root_id = command.root_id
     if known is not None and known.root_id is not None and not command.replace_root:
         if root_id is not None and root_id != known.root_id:
-            raise Conflict(f"the instance {command.instance_id} is registered with another root folder")
+            raise Conflict(f"instance {command.instance_id} is registered with a different data directory")
         root_id = known.root_id
     return Decision(None, (PutInstance(Instance(command.instance_id, root_id, command.api_endpoint, command.at)),))
 
@@ -31,8 +31,8 @@ def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.ForgetInstance`."""
     held = facts.holdings(command.instance_id)
     if held.copies:
-        raise Conflict(f"files have copies on {command.instance_id} still: drain it first")
+        raise Conflict(f"files still have copies on {command.instance_id}; drain it first")
     if held.replications:
-        raise Conflict(f"copies are still to be made by {command.instance_id} or for it: drain it first")
+        raise Conflict(f"pending replications are assigned to or target {command.instance_id}; drain it first")
     unmarked = changed_mark(facts, command.instance_id, False, command.at)
     return Decision(Purged(held.garbage), (ForgetNode(command.instance_id), *unmarked))

@@ -1,9 +1,9 @@
 """
-Defines and decides the commands for links whose transfers count when they have got to their end.
+Commands and decisions for links whose uses count only when a transfer completes.
 
-A transfer *claims* one of the link's uses, renews the claim as long as it goes on, and *settles* it: the use
-counts, or is free again. A claim that nobody renews is free at its end, so a node that died keeps no link from
-being used. A transfer that stands still gives way to a new one.
+A transfer *claims* one of the link's uses, renews the claim while it runs, and finally *settles* it, which either
+counts the use or releases it. A claim that is not renewed expires, so a dead node cannot block a link. A new
+transfer can preempt a stalled one.
 """
 
 from __future__ import annotations
@@ -17,17 +17,18 @@ from callfs.metadata.decisions.effects import ChangeLink, Decision, RemoveLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.model import MOST_CLAIMS, Claim, Link, LinkTerms, Principal
 
-_NOT_FOUND = "no such link, or what it is for is gone"
+_NOT_FOUND = "no such link, or its target no longer exists"
 
 
 class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
     """
     Claim one of a link's uses for a transfer, or renew the claim.
 
-    :raises callfs.errors.LinkNotFound: no such link, or what it is for is gone.
-    :raises callfs.errors.LinkExpired: at ``at`` its time was over; a transfer under way may go on.
-    :raises callfs.errors.LinkUsed: all uses are gone or claimed.
-    :raises callfs.errors.ResourceLocked: too many transfers at once.
+    :raises callfs.errors.LinkNotFound: the link or its target does not exist.
+    :raises callfs.errors.LinkExpired: the link had expired at ``at``. A transfer in progress can still renew its
+        claim.
+    :raises callfs.errors.LinkUsed: all uses are consumed or claimed.
+    :raises callfs.errors.ResourceLocked: there are too many concurrent transfers.
     """
 
     token_hash: bytes
@@ -36,10 +37,10 @@ class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
 
 class SettleClaim(Command[Link], frozen=True, kw_only=True, tag="settle_claim"):
     """
-    End a claim. One that isn't there any more is no error, and changes nothing: so this can be repeated.
+    End a claim. Settling a claim that no longer exists changes nothing, so this command is idempotent.
 
-    :param used: the transfer got to its end, and counts.
-    :raises callfs.errors.LinkNotFound: the link is gone.
+    :param used: whether the transfer completed and counts as a use.
+    :raises callfs.errors.LinkNotFound: the link does not exist.
     """
 
     token_hash: bytes
@@ -49,9 +50,9 @@ class SettleClaim(Command[Link], frozen=True, kw_only=True, tag="settle_claim"):
 
 class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
     """
-    Take a link back.
+    Revoke a link.
 
-    :raises callfs.errors.LinkNotFound: there is none, or it is another user's.
+    :raises callfs.errors.LinkNotFound: the link does not exist or belongs to another user.
     """
 
     principal: Principal
@@ -76,13 +77,13 @@ def claim_link(command: ClaimLink, facts: Facts) -> Decision:
 
 def _check_free(at: int, link: Link, claimed: int) -> None:
     if at >= link.expires_at:
-        raise LinkExpired("the link's time is over")
+        raise LinkExpired("the link has expired")
     if link.used_at is not None:
         raise LinkUsed("the link has been used")
     if link.terms.uses + claimed >= link.terms.max_uses:
-        raise LinkUsed("the link is being used just now")
+        raise LinkUsed("the link is currently in use")
     if claimed >= MOST_CLAIMS:
-        raise ResourceLocked("too many use this link just now", 5.0)
+        raise ResourceLocked("too many transfers are using this link; retry shortly", 5.0)
 
 
 def settle_claim(command: SettleClaim, facts: Facts) -> Decision:
@@ -112,5 +113,5 @@ def revoke_link(command: RevokeLink, facts: Facts) -> Decision:
     link = facts.link(command.token_hash)
     principal = command.principal
     if link is None or (link.created_by != principal.user and not principal.is_admin):
-        raise LinkNotFound("there is no such link of yours")
+        raise LinkNotFound("no such link, or it belongs to another user")
     return Decision(None, (RemoveLink(command.token_hash),))

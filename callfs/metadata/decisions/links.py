@@ -1,4 +1,4 @@
-"""Decides ``IssueLink`` and ``ConsumeLink``."""
+"""Decisions for ``IssueLink`` and ``ConsumeLink``."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ def issue_link(command: IssueLink, facts: Facts) -> Decision:
     terms = PLAIN if isinstance(command.more, msgspec.UnsetType) else command.more
     inode, _ = existing_inode(facts, command.path, command.principal)
     if inode.id != command.inode_id:
-        raise FileNotFound(f"{command.path} is another file by now")
+        raise FileNotFound(f"{command.path} has been replaced by a different file")
     if inode.is_directory and terms.kind is LinkKind.FILE:
-        raise NotAFile(f"{command.path} is a directory: only a file can have a link")
+        raise NotAFile(f"{command.path} is a directory, but this type of link requires a file")
     if not inode.is_directory and terms.kind is not LinkKind.FILE:
-        raise NotADirectory(f"{command.path} is a file: such a link is for a directory")
+        raise NotADirectory(f"{command.path} is a file, but this type of link requires a directory")
     if facts.enforces_mode and not access.may_read(command.principal, inode):
         raise PermissionDenied(f"{command.path} belongs to another user")
     if facts.link(command.token_hash) is not None:
-        raise Conflict("this link exists already")
+        raise Conflict("this link already exists")
     link = Link(
         token_hash=command.token_hash,
         inode_id=inode.id,
@@ -53,9 +53,9 @@ def consume_link(command: ConsumeLink, facts: Facts) -> Decision:
     link = facts.link(command.token_hash)
     inode = None if link is None else facts.inode(link.inode_id)
     if link is None or inode is None or inode.path.startswith(paths.CUT):
-        raise LinkNotFound("no such link, or its file is gone")
+        raise LinkNotFound("no such link, or its file no longer exists")
     if command.at >= link.expires_at:
-        raise LinkExpired("the link's time is over")
+        raise LinkExpired("the link has expired")
     if link.used_at is not None:
         raise LinkUsed("the link has been used")
     used = msgspec.structs.replace(link, used_at=command.at)

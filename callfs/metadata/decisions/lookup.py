@@ -1,4 +1,4 @@
-"""Finds what exists of a path, and makes the directories that are missing above it."""
+"""Path resolution and the creation of missing parent directories."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ from callfs.permissions import visible
 
 class PathLookup(msgspec.Struct, frozen=True):
     """
-    A path and what exists of it.
+    The result of resolving a path.
 
-    :param inode: what is there, ``None`` where nothing is.
-    :param above: the deepest ancestor that exists; of the root, itself.
-    :param missing: the ancestors that don't exist, the highest first.
-    :param way: the directories that exist above it, the root first.
+    :param inode: the inode at the path, or ``None`` if the path does not exist.
+    :param nearest_ancestor: the deepest existing ancestor. For the root, this is the root itself.
+    :param missing: the paths of the missing ancestors, topmost first.
+    :param ancestors: the existing ancestors, root first.
     """
 
     path: str
@@ -43,7 +43,7 @@ class PathLookup(msgspec.Struct, frozen=True):
 
 
 def find_place(facts: Facts, path: str, principal: Principal) -> PathLookup:
-    """Where ``path`` leads, as the principal sees it."""
+    """Resolve ``path`` as the principal sees it."""
     chain = facts.chain(path)
     if facts.enforces_mode:
         chain = visible(principal, chain)
@@ -58,35 +58,35 @@ def existing_inode(
     facts: Facts, path: str, principal: Principal, directory_expected: bool = False
 ) -> tuple[Inode, Sequence[Inode]]:
     """
-    What is at ``path``, and the directories above it, the root first.
+    Return the inode at ``path`` and its ancestors, root first.
 
-    :raises callfs.errors.FileNotFound: nothing is there, also where an ancestor is a file.
-    :raises callfs.errors.NotADirectory: ``directory_expected`` and it is a file.
+    :raises callfs.errors.FileNotFound: the path does not exist. This includes the case that an ancestor is a file.
+    :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
     """
     place = find_place(facts, path, principal)
     if place.inode is None:
-        raise FileNotFound(f"nothing is at {path}")
+        raise FileNotFound(f"{path} doesn't exist")
     if directory_expected and not place.inode.is_directory:
-        raise NotADirectory(f"{path} is a file: ask for it without the trailing slash")
+        raise NotADirectory(f"{path} is a file; request it without the trailing slash")
     return place.inode, place.way
 
 
 def check_parents(place: PathLookup) -> None:
     """
-    Check that nothing but directories is above the path.
+    Check that all existing ancestors of the path are directories.
 
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     """
     if not place.above.is_directory:
-        raise ParentNotADirectory(f"{place.above.path} is a file, so nothing can be below it")
+        raise ParentNotADirectory(f"{place.above.path} is a file, not a directory")
 
 
 def already_there(inode: Inode) -> FileAlreadyExists:
-    """The refusal that names what is in the way, and for a file where its bytes are."""
+    """Return an error that identifies the existing entry and, for a file, the location of its content."""
     details = {"existing_path": inode.path}
     if inode.blob is not None:
         details |= _whereabouts(inode.blob.placement)
-    return FileAlreadyExists(f"a {inode.type.value} is at {inode.path} already", **details)
+    return FileAlreadyExists(f"a {inode.type.value} already exists at {inode.path}", **details)
 
 
 def _whereabouts(placement: Placement) -> dict[str, str]:
@@ -107,11 +107,11 @@ def new_parents(
     place: PathLookup, parent_ids: tuple[str, ...], owner: str, at: int
 ) -> tuple[tuple[Effect, ...], str]:
     """
-    Create the missing ancestors, and touch the directory that gets the first new child.
+    Create the missing ancestors, and touch the existing directory that gains a child.
 
-    :param parent_ids: ids for the new directories, the highest first.
-    :param owner: to whom they belong.
-    :return: the effects, and the id of the directory that shall hold the path itself.
+    :param parent_ids: IDs for the new directories, topmost first.
+    :param owner: the owner of the new directories.
+    :return: the effects, and the ID of the path's parent directory.
     """
     parent_id = place.above.id
     if not place.missing:
@@ -124,7 +124,7 @@ def new_parents(
 
 
 def new_directory(path: str, inode_id: str, parent_id: str, owner: str, at: int) -> Inode:
-    """A directory as it begins."""
+    """Return the inode for a new directory."""
     return Inode(
         id=inode_id,
         path=path,

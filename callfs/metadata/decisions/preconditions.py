@@ -1,4 +1,4 @@
-"""Checks the conditions of a change (RFC 9110, section 13) on the state inside the transaction."""
+"""Evaluates request preconditions (RFC 9110, section 13) against the state inside the transaction."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ _SECOND = 1_000_000
 
 def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> None:
     """
-    Check the conditions in the order of RFC 9110, section 13.2.2.
+    Evaluate the preconditions in the order given by RFC 9110, section 13.2.2.
 
-    :param inode: what is at the path now, ``None`` where nothing is.
-    :raises callfs.errors.PreconditionFailed: one of them doesn't hold.
+    :param inode: the current inode at the path, or ``None`` if the path does not exist.
+    :raises callfs.errors.PreconditionFailed: a precondition does not hold.
     """
     if preconditions.if_match is not None:
         if not _matches(inode, preconditions.if_match):
             raise PreconditionFailed(_unmatched(preconditions.if_match))
     elif _modified_since(inode, preconditions.if_unmodified_since):
-        raise PreconditionFailed("If-Unmodified-Since doesn't hold: the resource has changed since then")
+        raise PreconditionFailed("If-Unmodified-Since failed: the resource has changed since that date")
     if preconditions.if_none_match is not None and _matches_weakly(inode, preconditions.if_none_match):
         if preconditions.if_none_match == _ANY:
-            raise PreconditionFailed("something is there already, and the request may only create")
-        raise PreconditionFailed("If-None-Match doesn't hold: the resource exists with such an entity tag")
+            raise PreconditionFailed("the resource already exists, and the request only allows creating it")
+        raise PreconditionFailed("If-None-Match failed: the resource exists and has a matching entity tag")
 
 
 def _unmatched(tags: tuple[str, ...]) -> str:
     if any(tag.startswith("W/") for tag in tags):
         return (
-            "If-Match never holds for a weak entity tag: send it without the W/, which a proxy that compresses "
-            "puts before it"
+            "If-Match never matches a weak entity tag; send the tag without the W/ prefix, which compressing "
+            "proxies add"
         )
-    return "If-Match doesn't hold: the resource is missing or has another entity tag"
+    return "If-Match failed: the resource is missing or has a different entity tag"
 
 
 def _matches(inode: Inode | None, tags: tuple[str, ...]) -> bool:
@@ -47,5 +47,5 @@ def _matches_weakly(inode: Inode | None, tags: tuple[str, ...]) -> bool:
 
 
 def _modified_since(inode: Inode | None, instant: int | None) -> bool:
-    """A date in HTTP has whole seconds; where nothing is there is no date to compare (section 13.1.4)."""
+    """Compare whole seconds, as HTTP dates do. A missing resource has no date to compare (section 13.1.4)."""
     return inode is not None and instant is not None and inode.mtime // _SECOND > instant // _SECOND

@@ -1,7 +1,8 @@
 """
-Tells apart what is kept beside a file's headers: the properties that WebDAV's clients invent.
+Client-defined WebDAV properties, which are stored together with an inode's headers.
 
-Their names, ``{namespace}name``, are none that a header can have. Folders have some, too.
+Property names have the form ``{namespace}name``, which is never a valid header name. Directories can have
+properties too.
 """
 
 from __future__ import annotations
@@ -15,19 +16,19 @@ from callfs.model import Inode
 
 
 def property_names(headers: Mapping[str, str]) -> tuple[str, ...]:
-    """The names of the properties among kept headers."""
+    """Return the names of the WebDAV properties among the stored headers."""
     return tuple(name for name in headers if name.startswith("{"))
 
 
 def with_new_headers(old: Inode, headers: dict[str, str] | None) -> dict[str, str] | None:
-    """What a file has whose content is replaced: the headers of the new content, and its own properties."""
+    """Return a file's headers after an overwrite: the new content's headers plus the file's existing properties."""
     if not old.headers or not (names := property_names(old.headers)):
         return headers
     return {name: old.headers[name] for name in names} | (headers or {})
 
 
 def with_note(root: Inode, name: str, text: str, at: int) -> ChangeInode:
-    """Let the root keep a text for the whole store beside its properties; an empty one goes."""
+    """Return the effect that stores a store-wide value in the root's headers. An empty ``text`` deletes it."""
     others = {other: value for other, value in (root.headers or {}).items() if other != name}
     headers = others | ({name: text} if text else {})
     return ChangeInode(

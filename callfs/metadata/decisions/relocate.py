@@ -1,4 +1,4 @@
-"""Decides ``Relocate``, and queues the making of second copies."""
+"""The decision for ``Relocate``, and the effect that queues a replication."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
     """
     Decide :class:`callfs.metadata.commands.Relocate`.
 
-    Refusals in order: no such file, another's file, then what a simultaneous change has brought about.
+    The checks run in this order: existence, ownership, then conflicts caused by concurrent changes.
     """
     inode = facts.inode(command.inode_id)
     if inode is None or inode.blob is None:
-        raise FileNotFound("the file that was to be relocated is gone")
+        raise FileNotFound("the file to relocate no longer exists")
     if not access.may_write(command.principal, inode):
         raise PermissionDenied(f"{inode.path} belongs to another user")
     old = inode.blob
     if old.ids() != command.expected_blob_ids:
-        raise Conflict(f"{inode.path} has other content, or is elsewhere, by now")
+        raise Conflict(f"{inode.path} was overwritten or relocated concurrently")
     check_same_content(command.blob, old, command.content)
     if facts.any_condemned(new_blob_ids(command)):
-        raise Conflict("the copy lay unfinished for so long that its bytes were given up: make it again")
+        raise Conflict("the copy stayed unfinished for too long and its data was discarded; copy it again")
     changed = msgspec.structs.replace(inode, generation=inode.generation + 1, blob=command.blob)
     is_new = command.blob.kept_bytes is not None and command.blob.id != old.id
     effects = (
@@ -54,8 +54,9 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
 
 def _to_be_made(command: Relocate, old: BlobRef, facts: Facts) -> ReplicationTask | None:
     """
-    What the command wants queued; and, where content stays in shards, those that are kept and were reported as
-    damaged: that may have happened while others were made anew.
+    Return the replication task to queue: the command's own, plus any retained shards reported as damaged.
+
+    Such a report may have arrived while other shards of the same content were being rebuilt.
     """
     wanted = command.replicate
     if command.blob.id != old.id or not old.shards:
@@ -75,10 +76,10 @@ def _to_be_made(command: Relocate, old: BlobRef, facts: Facts) -> ReplicationTas
 
 def queued(blob_id: str, inode_id: str, order: ReplicationTask | None, at: int) -> tuple[Effect, ...]:
     """
-    The making of a further copy, to begin at once.
+    Return the effects that queue a replication, due immediately.
 
-    :param blob_id: the first copy of the file ``inode_id``.
-    :param order: what is to be made; ``None``: nothing.
+    :param blob_id: the primary copy of the file ``inode_id``.
+    :param task: the replication task, or ``None`` to queue nothing.
     """
     if order is None:
         return ()
@@ -86,12 +87,12 @@ def queued(blob_id: str, inode_id: str, order: ReplicationTask | None, at: int) 
 
 
 def new_blob_ids(command: Relocate) -> list[str]:
-    """The blobs of backends that the command names anew, in a fixed order."""
+    """Return the sorted IDs of the backend blobs that the command newly references."""
     return sorted({each.id for each in command.blob.stored()} - set(command.expected_blob_ids))
 
 
 def _garbage(command: Relocate, old: BlobRef) -> Iterator[Effect]:
-    """What the file has no longer; copies on a local disk go at once, as everywhere."""
+    """Yield the effects that discard the blobs the file no longer uses. As usual, local copies have no delay."""
     kept, retention = set(command.blob.ids()), Retention(command.at, command.garbage_not_before_at)
     if old.kept_bytes is not None and old.id not in kept:
         yield DropContent(old.id)

@@ -1,4 +1,4 @@
-"""Decides ``Remove``."""
+"""The decision for ``Remove``."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ def remove(command: Remove, facts: Facts) -> Decision:
     """
     Decide :class:`callfs.metadata.commands.Remove`.
 
-    Preconditions come last: they don't count where the answer would be an error anyway (RFC 9110, section 13.2.1).
+    Preconditions are checked late because they are ignored if the request would fail anyway (RFC 9110, section
+    13.2.1).
     """
     if command.path == paths.ROOT:
         raise BadRequest("the root can't be removed")
@@ -55,9 +56,9 @@ def _removal(command: Remove, inode: Inode, below: int, facts: Facts) -> tuple[E
 
 def _check_content(command: Remove, inode: Inode, facts: Facts) -> int:
     """
-    Check that what is in a directory may go with it.
+    Check that a directory's descendants may be removed with it.
 
-    :return: how many inodes go besides the named one; by the newer rules they aren't counted, and it is 1 for any.
+    :return: the number of descendants. Under rules version 2 they are not counted, and any non-empty tree gives 1.
     """
     if not inode.is_directory or not facts.has_children(inode.id):
         return 0

@@ -1,9 +1,13 @@
 """
-Decides ``Move``.
+The decision for ``Move``.
 
-It refuses in this order: what is wrong with the request itself, the source (it exists, is of the expected kind,
-and is the user's own), the attributes, the destination (parents, taken, kind, permission, empty, length), and
-last the preconditions: they don't count where the answer would be an error anyway (RFC 9110, section 13.2.1).
+The checks run in this order:
+
+1. The request itself.
+2. The source: existence, expected type and ownership.
+3. The attributes.
+4. The destination: parents, existence, type, permissions, emptiness and path length.
+5. The preconditions, which are ignored if the request would fail anyway (RFC 9110, section 13.2.1).
 """
 
 from __future__ import annotations
@@ -43,7 +47,7 @@ from callfs.metadata.decisions.write_locks import check_locks
 from callfs.model import Inode
 
 _MAX_PATH_BYTES_BY_RULES_1 = 2048
-"""The longest path that a move may make by the rules 1, for ever: what a log says keeps its meaning."""
+"""The path length limit under rules version 1. It must never change, so that old log entries keep their meaning."""
 
 
 def move(command: Move, facts: Facts) -> Decision:
@@ -78,7 +82,7 @@ def _check_request(command: Move) -> None:
     if paths.ROOT in (command.source, command.destination):
         raise BadRequest("the root can't be moved, replaced or changed")
     if command.destination == command.source and not command.attributes.any():
-        raise BadRequest("nothing is to be changed: the destination is the source")
+        raise BadRequest("nothing to change: the destination is the same as the source")
 
 
 def _check_attributes(command: Move, inode: Inode) -> None:
@@ -87,19 +91,19 @@ def _check_attributes(command: Move, inode: Inode) -> None:
     headers = command.attributes.headers or {}
     has_further = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)
     if inode.is_directory and has_further:
-        raise BadRequest("a directory has no content type, nor other headers of its own")
+        raise BadRequest("a directory can't have a content type or other headers")
 
 
 def _destination(command: Move, inode: Inode, facts: Facts) -> PathLookup:
-    """Where the move leads, with every refusal that comes from there."""
+    """Resolve and validate the destination."""
     if inode.is_directory and paths.is_within(command.destination, inode.path):
         raise BadRequest("a directory can't be moved into itself")
     place = find_place(facts, command.destination, command.principal)
     check_parents(place)
     if place.missing and not command.create_parents:
-        raise BadRequest(f"{place.missing[-1]} doesn't exist; ask for create_parents to have it made")
+        raise BadRequest(f"{place.missing[-1]} doesn't exist; set create_parents to create it")
     if facts.enforces_mode and not access.may_add_child(command.principal, place.above):
-        raise PermissionDenied(f"nothing may be created in {place.above.path}")
+        raise PermissionDenied(f"no permission to create entries in {place.above.path}")
     if place.inode is not None:
         _check_overwrite(command, inode, place.inode, facts)
     _check_length(command, inode, facts)
@@ -118,7 +122,7 @@ def _check_overwrite(command: Move, inode: Inode, taken: Inode, facts: Facts) ->
     if not command.overwrite_tree:
         raise DirectoryNotEmpty(f"{taken.path} isn't empty")
     if paths.is_within(inode.path, taken.path):
-        raise BadRequest("a move can't replace a directory that the source is in")
+        raise BadRequest("a move can't replace a directory that contains the source")
     if facts.foreign_entries(taken.id) and not access.may_delete_foreign(command.principal):
         raise PermissionDenied(f"something in {taken.path} belongs to another user; nothing was changed")
 
@@ -153,7 +157,9 @@ def _carried_out(command: Move, inode: Inode, way: Sequence[Inode], place: PathL
 def _counted(
     command: Move, inode: Inode, moved: Inode, way: Sequence[Inode], place: PathLookup, facts: Facts
 ) -> tuple[Effect, ...]:
-    """Count what is foreign in the directories that the move leaves, makes and enters."""
+    """
+    Update the foreign entry counts of the source's ancestors, the new parents and the destination's ancestors.
+    """
     entries = ForeignEntries(facts)
     if place.inode is not None:
         entries.change(place.way, entries.is_foreign(place.inode, place.above), after=False)
@@ -174,7 +180,7 @@ def _counted(
 
 
 def _changed(command: Move, inode: Inode, parent_id: str) -> Inode:
-    """The inode in its new place with its new attributes; a move alone leaves the mtime, as in POSIX."""
+    """Return the inode with its new path and attributes. As in POSIX, a plain move does not change the mtime."""
     attributes = command.attributes
     return msgspec.structs.replace(
         inode,

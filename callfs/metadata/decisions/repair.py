@@ -1,4 +1,4 @@
-"""Defines and decides the command that queues the repair of shards."""
+"""The command and decision that queue a shard repair."""
 
 from __future__ import annotations
 
@@ -12,13 +12,15 @@ from callfs.model import DamagedShards, ErasurePlacement, Replication, Replicati
 
 class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"):
     """
-    Have shards of a file made anew, at once. Where that is queued already, these are added, and the node that has
-    to do it stays the same. A file that is gone, or has other content or shards by now, is no error.
+    Queue an immediate rebuild of a file's shards.
 
-    :param blob_id: of its content.
-    :param damaged: the ids of shards that are damaged or lost; shards that are missing are made in any case.
-    :param by: the node that shall do it.
-    :return: 1 if anything was queued, else 0.
+    If a repair is already queued, these shards are added to it and the assigned node stays the same. It is not an
+    error if the file no longer exists or its content or shards have changed.
+
+    :param blob_id: the ID of the file's content blob.
+    :param damaged: the IDs of damaged or lost shards. Shards missing from the metadata are always rebuilt.
+    :param by: the node that performs the repair.
+    :return: 1 if anything was queued, otherwise 0.
     """
 
     inode_id: str

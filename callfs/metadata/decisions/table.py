@@ -1,8 +1,8 @@
 """
-Maps each command to the function that decides it: facts in, a decision or the documented refusal out.
+Maps each command to its decision function, which returns a decision or raises a documented error.
 
-Commands that only tend queues (purge, drop, condemn, postpone), and the one that clears an import away, refuse
-nothing and have no entry here: a store does each in a few statements over sets.
+Queue maintenance commands (purge, drop, condemn, postpone) and ``ClearImport`` are never rejected and have no entry
+here. Each store implements them with a few set-based statements.
 """
 
 from __future__ import annotations

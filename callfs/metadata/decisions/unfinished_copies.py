@@ -1,8 +1,8 @@
 """
-Notes which folders are copies under way, so that what a dead node leaves of one can be told from a user's folder.
+Tracks in-progress directory copies, so that a dead node's leftovers can be distinguished from user directories.
 
-The notes are one text beside the headers of the root, as the locks of WebDAV's clients are: there are few, each is
-short, and export, import and snapshots take them along.
+The records are stored as one value in the root inode's headers, like WebDAV locks. They are few and short, and
+exports, imports and snapshots include them automatically.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from callfs.metadata.decisions.properties import with_note
 from callfs.model import Inode
 
 COPIES = "copies"
-"""Under this name the root keeps the notes beside its headers."""
+"""The key in the root inode's headers that holds the in-progress copies."""
 
 
 class NoteCopy(Command[None], frozen=True, kw_only=True, tag="note_copy"):
     """
-    Note that a folder is a copy under way, let its note last longer, or take the note away.
+    Record that a directory is an in-progress copy, extend the record, or delete it.
 
-    :param inode_id: of the folder, which may not be there yet.
-    :param ends_at: from then on the copy counts as given up; 0: there is nothing to note any more.
+    :param inode_id: the ID of the directory, which may not exist yet.
+    :param ends_at: the time after which the copy counts as abandoned, or 0 to delete the record.
     """
 
     inode_id: str
@@ -38,7 +38,7 @@ _decoder = msgspec.json.Decoder(dict[str, int])
 
 
 def copies_in(root: Inode) -> Mapping[str, int]:
-    """The folders that are noted, by their ids, and when each counts as given up."""
+    """Return the directory IDs of in-progress copies, each mapped to the time at which it counts as abandoned."""
     text = (root.headers or {}).get(COPIES)
     return {} if text is None else _decoder.decode(text)
 

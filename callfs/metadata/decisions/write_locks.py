@@ -1,9 +1,10 @@
 """
-Decides about the locks that WebDAV's clients take, and refuses what one of them forbids.
+Commands and decisions for WebDAV locks, and their enforcement.
 
-All locks are one text beside the headers of the root: every decision about a path looks the root up anyway, so that
-a tree without locks pays nothing for them, and export, import and snapshots take them along. A lock is over at its
-end, by the time of the command that asks, and when something else is at its path.
+All locks are stored as one value in the root inode's headers. Every decision about a path reads the root anyway, so
+a tree without locks pays nothing for them. Exports, imports and snapshots include them automatically. A lock ends
+when it expires, judged by the timestamp of the command being decided, or when its path no longer refers to the same
+inode.
 """
 
 from __future__ import annotations
@@ -23,24 +24,24 @@ from callfs.metadata.decisions.properties import with_note
 from callfs.model import Inode, Preconditions, Principal
 
 MOST_LOCKS = 1000
-"""At once, in the whole tree."""
+"""The maximum number of active locks in the whole tree."""
 MOST_LOCKS_OF_USER = 100
 MOST_CHARACTERS_OF_USER = 64 * 1024
-"""In the paths and owners of these locks: every request reads them along with the root."""
+"""The maximum total length of the paths and owners of one user's locks. Every request reads them with the root."""
 _SECOND = 1_000_000
 
 LOCKS = "locks"
-"""Under this name the root keeps the locks beside its headers."""
+"""The key in the root inode's headers that holds the locks."""
 
 
 class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
-    A lock that a client of WebDAV took: others change nothing there until its end.
+    A WebDAV write lock, which prevents changes by other clients until it expires.
 
-    :param path: of the file or folder, which is still the one with ``inode_id``.
-    :param exclusive: nobody else has a lock there.
-    :param deep: it is for all below, too.
-    :param owner: what the client says of itself, as XML.
+    :param path: the path of the file or directory. The lock applies only while the inode there is ``inode_id``.
+    :param exclusive: whether the lock excludes all other locks on the resource.
+    :param deep: whether the lock also covers all descendants.
+    :param owner: the client's description of itself, as XML.
     """
 
     token: str
@@ -54,7 +55,7 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Locked(msgspec.Struct, frozen=True):
-    """A lock as it is now, and what it is on."""
+    """The current state of a lock, and the inode that the command addressed."""
 
     lock: WriteLock
     inode: Inode
@@ -62,12 +63,12 @@ class Locked(msgspec.Struct, frozen=True):
 
 class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     """
-    Lock a file or folder for writing; fields as of :class:`WriteLock`.
+    Lock a file or directory for writing. See :class:`WriteLock` for the fields.
 
-    :raises callfs.errors.FileNotFound: nothing is there.
-    :raises callfs.errors.PermissionDenied: it is another's.
-    :raises callfs.errors.ResourceLocked: another lock is in the way.
-    :raises callfs.errors.InsufficientStorage: there are too many.
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.PermissionDenied: the inode belongs to another user.
+    :raises callfs.errors.ResourceLocked: a conflicting lock exists.
+    :raises callfs.errors.InsufficientStorage: there are too many locks.
     """
 
     principal: Principal
@@ -81,10 +82,10 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
 
 class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"):
     """
-    Let one of the principal's locks last longer.
+    Extend one of the principal's locks.
 
-    :param tokens: of which one is meant.
-    :raises callfs.errors.PreconditionFailed: none of them is on the path.
+    :param tokens: candidate lock tokens, one of which identifies the lock.
+    :raises callfs.errors.PreconditionFailed: none of the tokens belongs to a lock that covers the path.
     """
 
     principal: Principal
@@ -94,15 +95,15 @@ class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"
 
 
 class Unlocked(msgspec.Struct, frozen=True):
-    """The lock is gone."""
+    """The result of releasing a lock."""
 
 
 class UnlockPath(Command[Unlocked], frozen=True, kw_only=True, tag="unlock_path"):
     """
-    End a lock.
+    Release a lock.
 
-    :raises callfs.errors.Conflict: it isn't on the path.
-    :raises callfs.errors.PermissionDenied: it is another's.
+    :raises callfs.errors.Conflict: no lock with this token covers the path.
+    :raises callfs.errors.PermissionDenied: the lock belongs to another user.
     """
 
     principal: Principal
@@ -114,7 +115,7 @@ _decoder = msgspec.json.Decoder(tuple[WriteLock, ...])
 
 
 def locks_in(root: Inode, at: int) -> tuple[WriteLock, ...]:
-    """The locks that aren't over by their time."""
+    """Return the locks that have not expired at ``at``."""
     text = (root.headers or {}).get(LOCKS)
     return () if text is None else tuple(lock for lock in _decoder.decode(text) if lock.ends_at > at)
 
@@ -141,7 +142,7 @@ def lock_path(command: LockPath, facts: Facts) -> Decision:
             raise _refusal(lock, command.at)
     own = [len(lock.path) + len(lock.owner) for lock in (*locks, new) if lock.user == new.user]
     if len(locks) >= MOST_LOCKS or len(own) > MOST_LOCKS_OF_USER or sum(own) > MOST_CHARACTERS_OF_USER:
-        raise InsufficientStorage("there are too many locks: unlock something, or wait until some have ended")
+        raise InsufficientStorage("there are too many locks; release some, or wait until they expire")
     return Decision(Locked(new, inode), (_changed(command.at, root, (*locks, new)),))
 
 
@@ -155,7 +156,7 @@ def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
             longer = msgspec.structs.replace(lock, ends_at=command.ends_at)
             others = (each for each in locks if each is not lock)
             return Decision(Locked(longer, inode), (_changed(command.at, root, (*others, longer)),))
-    raise PreconditionFailed("there is no such lock of yours here any more")
+    raise PreconditionFailed("you no longer hold such a lock on this path")
 
 
 def unlock_path(command: UnlockPath, facts: Facts) -> Decision:
@@ -165,9 +166,9 @@ def unlock_path(command: UnlockPath, facts: Facts) -> Decision:
     locks = locks_in(root, command.at)
     lock = next((each for each in locks if each.token == command.token and covers(each, command.path)), None)
     if lock is None:
-        raise Conflict("there is no such lock here any more")
+        raise Conflict("no such lock exists on this path")
     if not access.owns(command.principal, lock.user):
-        raise PermissionDenied("the lock is another user's")
+        raise PermissionDenied("the lock belongs to another user")
     return Decision(Unlocked(), (_changed(command.at, root, [each for each in locks if each is not lock]),))
 
 
@@ -182,11 +183,11 @@ def check_locks(
     renames: bool = False,
 ) -> None:
     """
-    Refuse a change that a lock forbids.
+    Reject a change that a lock forbids.
 
-    :param way: what exists of the path, the root first.
-    :param renames: the name comes, goes, or is another's afterwards, and all that is below with it.
-    :raises ResourceLocked: there is a lock whose token the client doesn't have.
+    :param ancestors: the existing inodes along the path, root first.
+    :param renames: whether the change creates, removes or replaces the entry, which also affects its descendants.
+    :raises ResourceLocked: a lock applies and the client did not submit its token.
     """
     if not (locks := locks_in(way[0], at)):
         return
@@ -202,7 +203,7 @@ def check_locks(
 
 
 def covers(lock: WriteLock, path: str) -> bool:
-    """Whether a lock is for what is at a path."""
+    """Return whether a lock covers a path."""
     return lock.path == path or (lock.deep and paths.is_within(path, lock.path))
 
 
@@ -211,7 +212,7 @@ def _meet(new: WriteLock, lock: WriteLock) -> bool:
 
 
 def _alive(locks: Iterable[WriteLock], facts: Facts) -> Iterable[WriteLock]:
-    """Those whose file or folder is still where it was."""
+    """Yield the locks whose inodes are still at the locked paths."""
     for lock in locks:
         there = facts.chain(lock.path)[-1]
         if there.id == lock.inode_id and there.path == lock.path:
@@ -228,7 +229,7 @@ def _changed(at: int, root: Inode, locks: Sequence[WriteLock]) -> ChangeInode:
 
 
 def locks_on(inode: Inode, locks: Iterable[WriteLock]) -> list[WriteLock]:
-    """Those of all locks that are for a file or folder."""
+    """Return the locks that cover an inode."""
     return [
         lock
         for lock in locks
