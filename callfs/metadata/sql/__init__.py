@@ -1,8 +1,8 @@
 """
-Holds the SQL that the SQLite and PostgreSQL stores share.
+Code shared by the SQLite and PostgreSQL stores.
 
-- ``statements``: queries, changes, and the invariants that ``fsck`` checks
-- ``rows``: rows to frozen values and back
-- ``walk``: a tree of names in the order of its paths
-- ``pages``: the queues, for an export
+- ``statements``: queries, updates, and the invariants that ``fsck`` checks
+- ``rows``: conversion between rows and frozen values
+- ``walk``: traversal of the directory tree in path order
+- ``pages``: paged reads of the queues for an export
 """

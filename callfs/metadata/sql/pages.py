@@ -29,11 +29,11 @@ _REPLICATIONS = """SELECT blob_id, inode_id, kind, instance_id, made_by, queued_
 
 
 Pages = Callable[[str], Iterator[Sequence[_Row]]]
-"""The rows of a query, :data:`PAGE_ROWS` at a time."""
+"""A function that yields a query's rows in pages of :data:`PAGE_ROWS`."""
 
 
 def queue_pages(pages: Pages) -> Generator[Sequence[Record], None, None]:
-    """All records but the inodes, in their order."""
+    """Yield pages of all records except inodes, in export order."""
     queries: tuple[tuple[str, Callable[[_Row], Record]], ...] = (
         (_LINKS, lambda row: LinkRecord(link=link_from_row((row[0], unpacked(row[1]), *row[2:])))),
         (_GARBAGE, _garbage),

@@ -1,4 +1,4 @@
-"""Converts rows of the SQL stores to frozen values, and back."""
+"""Conversion between the rows of the SQL stores and frozen values."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ S3_KIND = "s3"
 INLINE_KIND = "inline"
 ERASURE_KIND = "erasure"
 KEPT_KINDS = f"('{INLINE_KIND}', '{ERASURE_KIND}')"
-"""In SQL, those of blobs without bytes on any backend: the store itself has something under their ids."""
+"""An SQL list of the placement kinds that have inline data under the blob ID instead of data on a backend."""
 
 _FILE, _DIRECTORY = InodeType.FILE, InodeType.DIRECTORY
 
 
 def placement(kind: str, instance_id: str | None, layout: str | None = None) -> Placement:
     """
-    The placement that two columns stand for, or of content in shards three.
+    Decode a placement from its columns. ``layout`` is set only for erasure-coded content.
 
-    :raises ValueError: a kind that this version doesn't know.
+    :raises ValueError: the kind is unknown to this version.
     """
     if kind == INLINE_KIND:
         return INLINE
@@ -64,7 +64,7 @@ def _blob_placement(kind: str, instance_id: str | None) -> BlobPlacement:
 
 
 def placement_columns(place: Placement) -> tuple[str, str | None]:
-    """Kind and instance, as :func:`placement` reads them."""
+    """Return the ``kind`` and ``instance_id`` columns that :func:`placement` decodes."""
     match place:
         case LocalPlacement(instance_id):
             return LOCAL_KIND, instance_id
@@ -82,12 +82,14 @@ _read_layout = msgspec.json.Decoder(ErasurePlacement).decode
 
 
 def layout_column(place: Placement) -> str | None:
-    """How content in shards is cut, as a column has it."""
+    """Return the ``layout`` column: the erasure coding parameters as JSON, or ``None``."""
     return msgspec.json.encode(place).decode() if isinstance(place, ErasurePlacement) else None
 
 
 def with_roles(blob: BlobRef) -> Iterator[tuple[int, BlobRef]]:
-    """What has a row of its own, with its role: 0 the content, from 1 on its replicas, below 0 its shards."""
+    """
+    Yield the role and blob of each row. Role 0 is the content, positive roles are replicas, negative are shards.
+    """
     yield 0, blob
     yield from enumerate(blob.replicas, 1)
     for shard in blob.shards:
@@ -95,26 +97,28 @@ def with_roles(blob: BlobRef) -> Iterator[tuple[int, BlobRef]]:
 
 
 def headers_from(stored: str | None) -> dict[str, str] | None:
-    """The headers that a column has."""
+    """Decode the ``headers`` column."""
     return None if stored is None else json.loads(stored)
 
 
 def headers_column(inode: Inode) -> str | None:
-    """The headers of an inode as a column has them."""
+    """Encode an inode's headers for the ``headers`` column."""
     return None if inode.headers is None else json.dumps(inode.headers, sort_keys=True)
 
 
 def unpacked(stored: bytes | str) -> str:
-    """An id that may be stored as its 16 bytes."""
+    """Return the text form of an ID that may be stored as 16 raw bytes."""
     return stored.hex() if isinstance(stored, bytes) else stored
 
 
 def inode_from_row(row: Sequence[Any], path: str) -> Inode:
     """
-    The inode in a row of id, parent_id, name, is_directory, mode, owner, mtime, ctime, created_at, generation,
+    Decode an inode from a row.
+
+    The columns are: id, parent_id, name, is_directory, mode, owner, mtime, ctime, created_at, generation,
     content_type, content_id, blob_id, size, sha256, kind, instance_id, replicas or shards, headers, layout.
 
-    :param path: where it was found.
+    :param path: the inode's path, which is not stored in the row.
     """
     is_directory = row[3]
     return Inode(
@@ -136,7 +140,11 @@ def inode_from_row(row: Sequence[Any], path: str) -> Inode:
 
 
 def _blob(row: Sequence[Any]) -> BlobRef:
-    """The replicas are a JSON array of role, blob_id, kind, instance_id; of shards also size and sha256."""
+    """
+    Decode the blob of an inode row.
+
+    Replicas are JSON arrays of role, blob_id, kind and instance_id. Shards also have size and sha256.
+    """
     size, sha256, copies, layout = row[13], row[14], row[17], row[19]
     if layout is not None:
         return BlobRef(row[12], size, sha256, placement(row[15], row[16], layout), shards=_shards(copies))
@@ -158,9 +166,9 @@ def _shards(rows: str) -> tuple[Shard, ...]:
 
 def inode_values(inode: Inode, stored: Callable[[str], Any] = str) -> tuple[Any, ...]:
     """
-    The columns of an inode but for its blob, in the order of ``statements.ADD_INODE``: last its id.
+    Return an inode's columns without its blob, in the order of ``statements.ADD_INODE`` (ID last).
 
-    :param stored: what a column has for an id.
+    :param encode_id: converts an ID to its stored form.
     """
     return (
         stored(inode.parent_id),
@@ -180,7 +188,7 @@ def inode_values(inode: Inode, stored: Callable[[str], Any] = str) -> tuple[Any,
 
 
 def link_from_row(row: Sequence[Any]) -> Link:
-    """The link in a row of token_hash, inode_id, created_by, created_at, expires_at, used_at, terms."""
+    """Decode a link from a row of token_hash, inode_id, created_by, created_at, expires_at, used_at, terms."""
     return Link(
         token_hash=row[0],
         inode_id=row[1],
@@ -196,15 +204,15 @@ _terms = msgspec.json.Decoder(LinkTerms).decode
 
 
 def terms_column(link: Link) -> str | None:
-    """The terms of a link as a JSON object; ``None`` for those of a link that downloads a file once."""
+    """Return a link's terms as a JSON object, or ``None`` for a plain single-use download link."""
     return None if isinstance(link.more, msgspec.UnsetType) else msgspec.json.encode(link.more).decode()
 
 
 def link_values(link: Link, stored: Callable[[str], Any] = str) -> tuple[Any, ...]:
     """
-    The columns of a link, in the order of ``statements.ADD_LINK``.
+    Return a link's columns in the order of ``statements.ADD_LINK``.
 
-    :param stored: what a column has for an id.
+    :param encode_id: converts an ID to its stored form.
     """
     return (
         link.token_hash,
@@ -218,21 +226,21 @@ def link_values(link: Link, stored: Callable[[str], Any] = str) -> tuple[Any, ..
 
 
 def garbage_from_row(row: Sequence[Any]) -> Garbage:
-    """The entry in a row of id, blob_id, size, sha256, kind, instance_id, not_before_at."""
+    """Decode a garbage queue entry from a row of id, blob_id, size, sha256, kind, instance_id, not_before_at."""
     return Garbage(row[0], BlobRef(row[1], row[2], row[3], placement(row[4], row[5])), row[6])
 
 
 def garbage_values(blob: BlobRef, not_before_at: int) -> tuple[Any, ...]:
-    """The columns of a new entry: blob_id, kind, instance_id, size, sha256, not_before_at."""
+    """Return the columns of a new garbage entry: blob_id, kind, instance_id, size, sha256, not_before_at."""
     return (blob.id, *placement_columns(blob.placement), blob.size, blob.sha256, not_before_at)
 
 
 _SHARDS = "shards"
-"""The kind of an order to make shards anew begins with it; the ids of those that are damaged follow."""
+"""The first word in the ``kind`` column of a shard repair task. The IDs of the damaged shards follow it."""
 
 
 def order_columns(target: BlobPlacement | DamagedShards) -> tuple[str, str | None]:
-    """The kind and instance of what is to be made."""
+    """Return the ``kind`` and ``instance_id`` columns for a replication target."""
     if isinstance(target, DamagedShards):
         return " ".join((_SHARDS, *target.ids)), None
     return placement_columns(target)
@@ -244,13 +252,13 @@ def _order_target(kind: str, instance_id: str | None) -> BlobPlacement | Damaged
 
 
 def replication_from_row(row: Sequence[Any]) -> Replication:
-    """The entry in a row of blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts."""
+    """Decode a row of blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts."""
     order = ReplicationTask(_order_target(row[2], row[3]), row[4])
     return Replication(row[0], row[1], order, queued_at=row[5], due_at=row[6], attempts=row[7])
 
 
 def replication_values(entry: Replication) -> tuple[Any, ...]:
-    """The columns of an entry, as :func:`replication_from_row` reads them."""
+    """Return the columns of a replication queue entry, as :func:`replication_from_row` decodes them."""
     place = order_columns(entry.order.target)
     return (
         entry.blob_id,
@@ -264,5 +272,5 @@ def replication_values(entry: Replication) -> tuple[Any, ...]:
 
 
 def instance_from_row(row: Sequence[Any]) -> Instance:
-    """The node in a row of id, root_id, api_endpoint, last_seen_at."""
+    """Decode a node from a row of id, root_id, api_endpoint, last_seen_at."""
     return Instance(row[0], row[1], row[2], row[3])

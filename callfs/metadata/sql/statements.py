@@ -1,15 +1,15 @@
 """
-Holds the SQL that SQLite and PostgreSQL both understand, with ``?`` for parameters.
+SQL statements that both SQLite and PostgreSQL accept, with ``?`` placeholders.
 
-What differs between the two (how replicas are gathered in one column, how NULL is compared, how sets are passed) is
-with each store. The invariants, queries that find what breaks them, are what ``fsck`` checks.
+Dialect-specific SQL lives with each store: aggregating replicas into one column, comparing NULL, and passing sets.
+The invariants are queries that find violations, and ``fsck`` runs them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-# ruff: noqa: S608 -- statements are put together from constants and "?" alone
+# ruff: noqa: S608 -- statements are built only from constants and "?" placeholders
 
 
 LINK = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
@@ -35,7 +35,7 @@ FOREIGN_ENTRIES = "SELECT count(*) FROM inodes WHERE parent_id = ? AND name > ''
 IS_EMPTY = """SELECT (SELECT count(*) FROM (SELECT 1 FROM inodes LIMIT 3) few) = 2
     AND NOT EXISTS (SELECT 1 FROM links) AND NOT EXISTS (SELECT 1 FROM garbage)
     AND NOT EXISTS (SELECT 1 FROM condemned) AND NOT EXISTS (SELECT 1 FROM instances)"""
-"""The root and the folder of removed trees are always there."""
+"""An empty store has two inodes: the root and the directory of removed trees."""
 
 OF_INODE = "inode_id = ?"
 ADD_INODE = """INSERT INTO inodes (parent_id, name, is_directory, mode, owner, mtime, ctime, created_at, generation,
@@ -74,25 +74,25 @@ FORGET_INSTANCE = "DELETE FROM instances WHERE id = ?"
 
 
 def unname_blobs(whose: str) -> str:
-    """The statement that takes the blobs of some inodes away from them; ``whose``: a condition on ``inode_id``."""
+    """Return the statement that deletes the blob rows of the inodes matching ``condition`` on ``inode_id``."""
     return f"DELETE FROM blobs WHERE {whose}"
 
 
 def unqueue(whose: str) -> str:
-    """The statement that takes some inodes out of the replication queue; ``whose`` as for :func:`unname_blobs`."""
+    """Return the statement that deletes the replication queue entries matching ``condition`` on ``inode_id``."""
     return f"DELETE FROM replications WHERE {whose}"
 
 
 def unlink(whose: str) -> str:
-    """The statement that ends the links of some inodes; ``whose`` as for :func:`unname_blobs`."""
+    """Return the statement that deletes the links matching ``condition`` on ``inode_id``."""
     return f"DELETE FROM links WHERE {whose}"
 
 
 def removed_trees(removed: str) -> str:
     """
-    The beginning of a query: ``removed`` has all that waits to be taken apart.
+    Return a ``WITH`` clause that defines ``removed`` as all inodes that are waiting to be purged.
 
-    :param removed: the id of the folder of removed trees, as a literal.
+    :param removed: the ID of the directory of removed trees, as an SQL literal.
     """
     return f"""WITH RECURSIVE removed (id, is_directory) AS (
     SELECT id, is_directory FROM inodes WHERE parent_id = {removed} AND name > ''
@@ -102,10 +102,10 @@ def removed_trees(removed: str) -> str:
 
 def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, str], ...]:
     """
-    A sentence about a finding, and the query for the findings, for each thing that CallFS relies on.
+    Return a message template and a query for violations of each invariant that CallFS relies on.
 
-    :param removed: as for :func:`removed_trees`.
-    :param shown: makes an expression for the text of a column with an id or a hash.
+    :param removed: see :func:`removed_trees`.
+    :param as_text: returns an SQL expression that renders an ID or hash column as text.
     """
     return (
         (
@@ -124,7 +124,7 @@ def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, st
         ),
         (
             "the count of foreign entries in the directory {} is wrong",
-            # The end of an import counts them, and what takes a removed tree apart doesn't.
+            # Counts are computed only at the end of an import, and are not maintained while a tree is purged.
             f"""{removed_trees(removed)}
             SELECT {shown("d.id")} FROM inodes d LEFT JOIN removed r ON r.id = d.id
             WHERE (SELECT import_id FROM store) IS NULL AND d.is_directory AND d.id <> {removed} AND r.id IS NULL
@@ -145,16 +145,16 @@ def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, st
             "SELECT b.blob_id FROM blobs b LEFT JOIN inodes i ON i.id = b.inode_id WHERE i.id IS NULL",
         ),
         (
-            "the blob {} is a shard of content that isn't in shards",
+            "the blob {} is a shard of content that isn't erasure-coded",
             """SELECT s.blob_id FROM blobs s LEFT JOIN blobs b ON b.inode_id = s.inode_id AND b.role = 0
             WHERE s.role < 0 AND b.layout IS NULL""",
         ),
         (
-            "the blob {} is named and queued as garbage",
+            "the blob {} is referenced and queued as garbage",
             "SELECT b.blob_id FROM blobs b JOIN garbage g ON g.blob_id = b.blob_id",
         ),
         (
-            "the blob {} is named and condemned",
+            "the blob {} is referenced and condemned",
             "SELECT b.blob_id FROM blobs b JOIN condemned c ON c.blob_id = b.blob_id",
         ),
         (
@@ -163,7 +163,7 @@ def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, st
             AND (l.terms IS NOT NULL OR NOT i.is_directory) WHERE i.id IS NULL""",
         ),
         (
-            "a copy of {} is queued to be made, but it is no file's first copy",
+            "the blob {} is queued for replication, but isn't the primary copy of any file",
             """SELECT r.blob_id FROM replications r
             LEFT JOIN blobs b ON b.blob_id = r.blob_id AND b.inode_id = r.inode_id AND b.role = 0
             WHERE b.blob_id IS NULL""",
@@ -176,25 +176,25 @@ def invariants_of_contents(
     is_inline: str, is_coded: str, shown: Callable[[str], str]
 ) -> tuple[tuple[str, str], ...]:
     """
-    The same for the bytes of small files, and for the checksums of those in shards.
+    Like :func:`invariants`, but for inline content and shard checksums.
 
-    :param is_inline: the condition that a blob ``b`` is in the store itself.
-    :param is_coded: the condition that it is content in shards.
-    :param shown: as for :func:`invariants`.
+    :param is_inline: the SQL condition that blob ``b`` is inline.
+    :param is_coded: the SQL condition that blob ``b`` is erasure-coded.
+    :param as_text: see :func:`invariants`.
     """
     return (
         (
-            "the metadata store hasn't the bytes of the small file {}",
+            "the inline content of the file {} is missing from the metadata store",
             f"""SELECT {shown("b.inode_id")} FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
             WHERE {is_inline} AND (c.blob_id IS NULL OR length(c.data) <> b.size)""",
         ),
         (
-            "the metadata store hasn't the checksums of the shards of {}",
+            "the shard checksums of the file {} are missing from the metadata store",
             f"""SELECT {shown("b.inode_id")} FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
             WHERE {is_coded} AND c.blob_id IS NULL""",
         ),
         (
-            "the metadata store has the bytes {}, which belong to no file",
+            "the inline data {} in the metadata store belongs to no file",
             f"""SELECT c.blob_id FROM contents c
             LEFT JOIN blobs b ON b.blob_id = c.blob_id AND ({is_inline} OR {is_coded}) WHERE b.blob_id IS NULL""",
         ),

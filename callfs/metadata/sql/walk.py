@@ -1,12 +1,13 @@
 """
-Walks a tree of names in the order of its paths, compared bytewise, in constant memory.
+Traverses a directory tree in bytewise path order, in constant memory.
 
-Each folder is read by name. What is in a folder comes where ``name/`` would stand, so after its siblings ``name b``
-and ``name.txt``, whose next character sorts before the slash: until then the folder is owed. So a position in the
-walk is nothing but a path, and the walk goes on from any path, whether it still exists or not.
+Each directory is read in name order. A subdirectory's contents sort at ``name/``, which is after siblings such as
+``name b`` and ``name.txt``, whose next character sorts before the slash. The subdirectory is *pending* until the
+walk reaches that point. A position in the walk is therefore just a path, and a walk can resume from any path, even
+one that no longer exists.
 
-A walk doesn't go into folders whose path is too long. :func:`walk_all` begins anew there, so that a tree of any
-depth takes little memory.
+A walk does not descend into directories whose paths are too long. :func:`walk_all` starts a new walk at each of
+them, so a tree of any depth needs little memory.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ _MOST_ROWS = 1024
 
 class Entry(NamedTuple):
     """
-    What is in a folder under one name.
+    A directory entry.
 
-    :ivar id: as the store has it.
-    :ivar row: whatever else it has.
+    :ivar id: the inode ID in the store's representation.
+    :ivar row: the rest of the store's data for the entry.
     """
 
     name: str
@@ -36,15 +37,15 @@ class Entry(NamedTuple):
 
 
 Children = Callable[[Any, str, int], Sequence[Entry]]
-"""The entries of a folder, by name: those after a name, at most so many."""
+"""A function that lists a directory in name order, given its ID, the name to start after, and a limit."""
 Named = Callable[[Any, Sequence[str]], Sequence[Entry]]
-"""Those entries of a folder that have one of some names, in any order."""
+"""A function that returns a directory's entries with the given names, in any order."""
 Announce = Callable[[Iterator[Any]], None]
-"""Is told the ids of the folders that will be read next, the nearest first, when one is about to be."""
+"""A callback that receives the IDs of the upcoming directories, nearest first, just before one is read."""
 
 
 class _Folder:
-    """A folder that is being read, and the folders in it whose own entries are still to come."""
+    """A cursor over one directory, with the subdirectories whose contents are still pending."""
 
     def __init__(self, path: str, folder_id: Any, children: Children, after_name: str = "") -> None:
         self.path = path
@@ -57,7 +58,7 @@ class _Folder:
         self._complete = False
 
     def upcoming(self) -> Entry | None:
-        """The next entry by name; it stays until :meth:`take`."""
+        """Return the next entry in name order without consuming it; see :meth:`advance`."""
         if not self._rows and not self._complete:
             rows = self._children(self._id, self._after_name, self._asked)
             self._complete = len(rows) < self._asked
@@ -66,11 +67,11 @@ class _Folder:
         return self._rows[-1] if self._rows else None
 
     def take(self) -> None:
-        """Go past the next entry."""
+        """Consume the next entry."""
         self._after_name = self._rows.pop().name
 
     def folders(self) -> Iterator[Entry]:
-        """The folders in it that are known and haven't been read."""
+        """Yield the known subdirectories that have not been read yet."""
         yield from reversed(self.owed)
         yield from (entry for entry in reversed(self._rows) if entry.is_directory)
 
@@ -84,13 +85,13 @@ def walk(
     announce: Announce | None = None,
 ) -> Iterator[tuple[str, Entry]]:
     """
-    Everything below a folder, each with its path, by path.
+    Yield the path and entry of each descendant of a directory, in path order.
 
-    :param top: the folder's path and id.
-    :param after_path: begin after this path; one that isn't below the folder, such as the empty one, means from the
-        beginning.
-    :param deepest: the depth of the deepest path to be shown; ``None`` without limit.
-    :param announce: lets a store read folders ahead, many with one question.
+    :param top: the directory's path and ID.
+    :param after_path: the path to resume after. A path outside the directory, such as the empty string, starts from
+        the beginning.
+    :param max_depth: the maximum absolute depth of the yielded paths, or ``None`` for no limit.
+    :param prefetch: lets a store read several upcoming directories with one query.
     """
     stack = _resumed(children, named, top, after_path, deepest)
     while stack:
@@ -113,7 +114,7 @@ def walk(
 
 
 def _next_folders(stack: Sequence[_Folder], deepest: int | None) -> Iterator[Any]:
-    """The ids of the folders that will be read next, as far as they are known, nearly in order."""
+    """Yield the IDs of the known upcoming directories, approximately in order."""
     for folder in reversed(stack):
         if deepest is None or paths.depth(folder.path) + 1 < deepest:
             yield from (entry.id for entry in folder.folders())
@@ -122,7 +123,7 @@ def _next_folders(stack: Sequence[_Folder], deepest: int | None) -> Iterator[Any
 def _resumed(
     children: Children, named: Named, top: tuple[str, Any], after_path: str, deepest: int | None
 ) -> list[_Folder]:
-    """The folders from the top to the one that holds ``after_path``, as they were when that had been shown."""
+    """Rebuild the cursor stack as it was just after ``after_path`` was yielded."""
     path, folder_id = top
     start = paths.subtree_start(path)
     if not after_path.startswith(start) or after_path == start:
@@ -131,7 +132,7 @@ def _resumed(
     names = after_path[len(start) :].split("/")
     for position, name in enumerate(names):
         is_last = position == len(names) - 1
-        # Above the last one the walk was inside the folder: what stands between its name and its slash was shown.
+        # For an ancestor, the walk was already inside it, so the siblings between ``name`` and ``name/`` are done.
         folder = _Folder(path, folder_id, children, name if is_last else name + "/")
         stack.append(folder)
         if deepest is not None and paths.depth(path) + 1 >= deepest:
@@ -148,9 +149,9 @@ def _resumed(
 
 def walk_all(inodes_below: Callable[[str, str], Iterator[Inode]]) -> Iterator[Inode]:
     """
-    Everything below the root, however deep, each directory before what is in it.
+    Yield all descendants of the root at any depth, each directory before its contents.
 
-    :param inodes_below: walks through a folder, which is given by its path and id.
+    :param inodes_below: walks one directory, given its path and ID.
     """
     waiting = [(paths.ROOT, ROOT_INODE_ID)]
     while waiting:
@@ -161,5 +162,5 @@ def walk_all(inodes_below: Callable[[str, str], Iterator[Inode]]) -> Iterator[In
 
 
 def owed_beside(name: str) -> list[str]:
-    """The names of folders whose own entries come after an entry of this name, though they come before it."""
+    """Return the possible sibling directories that sort before ``name`` but whose contents sort after it."""
     return [name[:end] for end in range(1, len(name)) if name[end] < "/"]
