@@ -1,13 +1,13 @@
 """
-Keeps metadata in an SQLite database (``metadata_store.type: sqlite``).
+The SQLite metadata store (``metadata_store.type: sqlite``).
 
-- ``store``: the store
-- ``writer``, ``group_commit``: the thread that takes waiting commands, and their common transaction
-- ``transaction``, ``transaction_cache``: commands within a transaction, and what it has read and changed
-- ``facts``, ``effects``: what a decision asks, and what it orders, as SQL
-- ``readers``, ``queries``: the connections for reading, and what is asked on them
-- ``activity``: whether anything may have been committed since the last question
-- ``database_file``: opens, recognises and upgrades the file
-- ``errors``, ``disk``: what an error of SQLite means, and room for deletions on a full disk
+- ``store``, ``shared_store``: the store in the main process and in workers
+- ``writer``, ``group_commit``: the writer thread, and the transaction that a batch of commands shares
+- ``transaction``, ``transaction_cache``: command execution within a transaction, and its read and write cache
+- ``facts``, ``effects``: the SQL implementation of decision facts and effects
+- ``readers``, ``queries``: the read connections and their queries
+- ``activity``: a shared counter that shows whether a commit may have happened
+- ``database_file``: opening, validating and upgrading the database file
+- ``errors``, ``disk``: classification of SQLite errors, and reserved space for deletions on a full disk
 - ``schema/``: the tables
 """

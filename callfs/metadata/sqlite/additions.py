@@ -1,8 +1,8 @@
 """
-Adds the columns that came after the format of the tables.
+Columns that were added without changing the schema version.
 
-Each may be empty and older versions pass it over, so a database with them is still of the same format: nodes of
-both versions can send each other their state.
+Each column is nullable and older versions ignore it. A database with these columns therefore has the same format,
+and nodes of both versions can exchange snapshots.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import sqlite3
 
 _COLUMNS = (("links", "terms", "TEXT"),)
-"""``terms``: what a link allows besides one download of a file, as a JSON object."""
+"""``terms`` is a JSON object that describes what a link allows beyond a single file download."""
 
 
 def _statement(table: str, name: str, kind: str) -> str:
@@ -18,16 +18,16 @@ def _statement(table: str, name: str, kind: str) -> str:
 
 
 ADDITIONS = "".join(f"{_statement(*each)};\n" for each in _COLUMNS)
-"""What follows the schema in an empty database."""
+"""The statements to run after the schema in a new database."""
 
 
 def missing_columns(connection: sqlite3.Connection) -> tuple[tuple[str, str, str], ...]:
-    """The columns that this database lacks: table, name, type."""
+    """Return the table, name and type of each column that the database lacks."""
     found = "SELECT 1 FROM pragma_table_info(?) WHERE name = ?"
     return tuple(each for each in _COLUMNS if not connection.execute(found, each[:2]).fetchall())
 
 
 def add_columns(connection: sqlite3.Connection) -> None:
-    """Add what is missing."""
+    """Add the missing columns."""
     for each in missing_columns(connection):
         connection.execute(_statement(*each))

@@ -1,4 +1,4 @@
-"""Opens the database file: locks it, recognises or upgrades its tables, and makes connections."""
+"""The database file: locking, schema validation and upgrades, and connections."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ from callfs.runtime.durable_files import sync_path
 from callfs.runtime.sqlite_wal import commits_in_log, first_lost_frame
 
 APPLICATION_ID = 0x43414C46
-"""``CALF``, in the header of every database of CallFS."""
+"""The ASCII bytes ``CALF``, stored in the header of every CallFS database."""
 
 OLDEST_SQLITE = (3, 37, 0)
-"""STRICT tables; the JSON functions are built in from 3.38 on, and an option before."""
+"""The first version with STRICT tables. JSON functions are built in from 3.38 and optional before that."""
 
 _MAGIC = b"SQLite format 3\0"
 _CHECKED_UP_TO_BYTES = 16 * 1024 * 1024
 _WRITER_CACHE_KIBIBYTES = 16 * 1024
-"""Ids are random, so a transaction of many commands needs pages from everywhere in their index."""
+"""IDs are random, so a transaction with many commands touches pages throughout the ID index."""
 _WAL_KEPT_BYTES = 64 * 1024 * 1024
 
 
 SCHEMA_VERSION = 4
-"""What ``user_version`` says of a database of this version of CallFS."""
+"""The ``user_version`` of a database written by this version of CallFS."""
 
 
 def schema() -> str:
-    """The SQL that makes all tables in an empty database, and marks it as one of CallFS."""
+    """Return the SQL that creates all tables in an empty database and marks it as a CallFS database."""
     tables = (resources.files("callfs.metadata.sqlite") / "schema/tables.sql").read_text("utf-8")
     marks = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {SCHEMA_VERSION};\n"
     return f"{tables}\n{ADDITIONS}{marks}"
@@ -48,10 +48,10 @@ def schema() -> str:
 
 class FileLock:
     """
-    Locks a database file for one daemon, until :meth:`release` or the end of the process.
+    A lock that reserves a database file for one daemon until :meth:`release` or process exit.
 
-    A ``flock`` on a file beside it: unlike POSIX record locks it isn't lost when some other descriptor of the
-    file is closed, and SQLite's own locks on the database stay apart from it.
+    It is a ``flock`` on a separate file next to the database. Unlike a POSIX record lock, it survives the closing
+    of other descriptors for the file. It is also independent of SQLite's own locks.
     """
 
     def __init__(self, database: Path) -> None:
@@ -60,15 +60,15 @@ class FileLock:
 
     def acquire(self) -> None:
         """
-        Take the lock, or fail at once.
+        Acquire the lock without blocking.
 
-        :raises StoreUnusable: another process holds it, or the file can't be made.
+        :raises StoreUnusable: another process holds the lock, or the lock file cannot be created.
         """
         try:
             descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             if error.errno == errno.EROFS:
-                # Several may read what none can change.
+                # A read-only file system needs no lock, because no process can write.
                 return
             raise StoreUnusable(f"can't create the lock file {self._path}: {error.strerror}") from error
         try:
@@ -82,14 +82,14 @@ class FileLock:
         self._descriptor = descriptor
 
     def release(self) -> None:
-        """Give the lock back; the file stays, because a process could lock one that is about to be removed."""
+        """Release the lock. The file is kept, because another process could lock it just before its removal."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
 
 
 class _Marks(NamedTuple):
-    """Tells states of a database apart."""
+    """The schema version and commit counter that identify a state of the database."""
 
     schema: int
     settled: int
@@ -97,45 +97,47 @@ class _Marks(NamedTuple):
 
 class DatabaseFile:
     """
-    Prepares a database file and opens connections to it.
+    A database file, with methods to prepare it and to open connections.
 
-    :param path: of the database.
-    :param read_only: no connection writes, not even a checkpoint; the file must exist. So it is on a read-only file
-        system in any case, which :meth:`check_place` finds out.
-    :param busy_seconds: how long a connection waits when another is in the way, where it may wait at all.
+    :param path: the path of the database.
+    :param read_only: whether to forbid all writes, including checkpoints. The file must then exist.
+        :meth:`check_location` forces this mode on a read-only file system.
+    :param busy_seconds: the busy timeout of connections that are allowed to wait.
     :ivar is_unwritable: whether the file system is read-only.
     """
 
     def __init__(self, path: Path, read_only: bool, busy_seconds: float) -> None:
-        # SQLite has the log beside the file that a symbolic link leads to, and an upgrade replaces that file.
+        # Resolve symlinks: SQLite puts the write-ahead log next to the target, and an upgrade replaces the target.
         self.path = Path(os.path.realpath(path))
         self.read_only = read_only
         self.is_unwritable = False
         self._busy_seconds = busy_seconds
 
     def writer(self, busy_seconds: float) -> sqlite3.Connection:
-        """The connection that alone writes and checkpoints; durable with every commit."""
+        """Open the only connection that writes and checkpoints. Each of its commits is durable."""
         connection = self._connect("rw", busy_seconds)
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA foreign_keys = ON")
         connection.execute(f"PRAGMA cache_size = -{_WRITER_CACHE_KIBIBYTES}")
         connection.execute(f"PRAGMA journal_size_limit = {_WAL_KEPT_BYTES}")
-        # Some builds fill every page that becomes free with zeros: to delete a small file would write it once more.
+        # Some builds zero every freed page, so deleting a small file would write its pages again.
         connection.execute("PRAGMA secure_delete = FAST").fetchall()
         return connection
 
     def reader(self, may_wait: bool) -> sqlite3.Connection:
-        """A connection that can't write; one that may not wait fails at once when another is in the way."""
+        """
+        Open a read-only connection. Unless ``may_wait`` is true, it fails immediately if the database is busy.
+        """
         connection = self._connect("ro" if self.read_only else "rw", self._busy_seconds if may_wait else 0)
         connection.execute("PRAGMA query_only = ON")
         return connection
 
     def _connect(self, mode: str, busy_seconds: float) -> sqlite3.Connection:
-        """Used by one thread at a time, which needn't be the one that made it; transactions are by hand."""
+        """Open a connection with manual transactions. Any thread may use it, but only one at a time."""
         has_log = self.is_unwritable and _size(self.path.with_name(self.path.name + "-wal")) > 0
         if self.is_unwritable:
-            # SQLite can't make the files there that connections share. Without them it reads the log only where it
-            # takes itself to be the only user.
+            # SQLite cannot create its shared-memory file here. Without that file, it reads the write-ahead log only
+            # in exclusive locking mode.
             mode += "&vfs=unix-none" if has_log else "&immutable=1"
         connection = sqlite3.connect(
             f"file:{quote(str(self.path.absolute()))}?mode={mode}",
@@ -152,20 +154,20 @@ class DatabaseFile:
 
     def check_expected(self, expected_id: str | None) -> None:
         """
-        See that the database exists where one is expected, before an empty one is made in its place.
+        Check that an expected database exists, before an empty one is created in its place.
 
-        :raises callfs.metadata.interfaces.WrongStore: it doesn't.
+        :raises callfs.metadata.interfaces.WrongStore: the database does not exist.
         """
         if expected_id is not None and not self.path.exists():
             raise self._wrong_store(expected_id, None)
 
     def prepare(self, token_bytes: TokenBytes, expected_id: str | None = None) -> None:
         """
-        Make sure that a database of this version is there: made, upgraded, or recognised.
+        Create, upgrade or validate the database so that it has the current schema.
 
-        :param token_bytes: makes the identity of a new store.
-        :param expected_id: the identity that the store has to have, if it isn't to be a new one.
-        :raises StoreUnusable: as the message says.
+        :param token_bytes: the source of randomness for the ID of a new store.
+        :param expected_id: the ID that an existing store must have, or ``None`` to accept any store or create one.
+        :raises StoreUnusable: the database cannot be used. The message gives the reason.
         """
         _check_sqlite()
         self.check_place()
@@ -176,13 +178,13 @@ class DatabaseFile:
 
     def check_place(self) -> None:
         """
-        Look at the folder and the file, which is made if missing.
+        Check the directory and the database file, and create the file if it is missing.
 
-        :raises StoreUnusable: what SQLite itself would only call "unable to open database file".
+        :raises StoreUnusable: a specific error where SQLite would only report "unable to open database file".
         """
         folder = self.path.absolute().parent
         if not folder.is_dir():
-            raise StoreUnusable(f"the folder {folder} of the database doesn't exist: create it")
+            raise StoreUnusable(f"the database directory {folder} doesn't exist; create it")
         if os.statvfs(folder).f_flag & os.ST_RDONLY:
             self.is_unwritable = self.read_only = True
         try:
@@ -195,18 +197,20 @@ class DatabaseFile:
         with os.fdopen(descriptor, "rb") as file:
             start = file.read(len(_MAGIC))
         if start not in (_MAGIC, b""):
-            raise StoreUnusable(f"{self.path} isn't an SQLite database: is metadata_store.sqlite_path right?")
+            raise StoreUnusable(f"{self.path} isn't an SQLite database; check metadata_store.sqlite_path")
         if start == b"" and self.read_only:
             raise StoreUnusable(f"the database {self.path} is empty: start the daemon once")
         if not self.read_only and not os.access(folder, os.W_OK):
-            raise StoreUnusable(f"the folder {folder} of the database can't be written to")
+            raise StoreUnusable(f"the database directory {folder} isn't writable")
 
     def check_write_ahead_log(self) -> None:
         """
-        Make sure that SQLite won't drop durable commits without a word, and that a commit which a killed process
-        left in memory is durable before anybody reads it; before the database is opened.
+        Check and fsync the write-ahead log. Call this before opening the database.
 
-        :raises StoreUnusable: something in its write-ahead log has gone bad, and commits follow.
+        The check prevents SQLite from silently dropping durable commits. The fsync makes a commit that a killed
+        process left in the page cache durable before it can be read.
+
+        :raises StoreUnusable: the write-ahead log has a corrupt frame that is followed by commits.
         """
         try:
             lost = first_lost_frame(self.path)
@@ -216,21 +220,21 @@ class DatabaseFile:
             raise StoreUnusable(f"can't read the write-ahead log of {self.path}: {error.strerror}") from error
         if lost is not None:
             raise StoreUnusable(
-                f"the write-ahead log {self.path}-wal is damaged (frame {lost}), and acknowledged changes follow "
-                "the damage, which SQLite would drop. Keep a copy of both files, then restore a backup of both; or "
-                "remove the log, which gives up all changes in it, and run 'callfs fsck'"
+                f"the write-ahead log {self.path}-wal is damaged (frame {lost}), and SQLite would drop the "
+                "acknowledged changes after that frame. Keep a copy of both files, then restore a backup of "
+                "both. Alternatively, remove the log, which discards all changes in it, and run 'callfs fsck'"
             )
 
     def check_log_belongs(self) -> None:
         """
-        Make sure that the write-ahead log is this database's own, before it is brought into it.
+        Check that the write-ahead log belongs to this database before it is checkpointed.
 
-        Where a backup was copied over the database of a killed daemon, the log of the latter is still there, and
-        SQLite would mix the two. Each commit counts ``store.settled`` up by one, and the first one after a
-        checkpoint has the header in it. So the count in the database itself has to be one that the log went
-        through; and a copy by VACUUM, whose pages lie in other places, has a newer schema than the log.
+        If a backup is copied over the database of a killed daemon, that daemon's log remains and SQLite would merge
+        the two. Each commit increments ``store.settled``, and the first commit after a checkpoint includes the
+        database header. The counter in the database file must therefore be a value that the log passed through. A
+        copy made by VACUUM has a different page layout, and is detected by a schema version newer than the log's.
 
-        :raises StoreUnusable: it isn't.
+        :raises StoreUnusable: the log belongs to a different database.
         """
         commits = commits_in_log(self.path)
         if not commits:
@@ -238,7 +242,7 @@ class DatabaseFile:
         try:
             alone = self._seen("immutable=1")
         except sqlite3.Error:
-            # In the midst of a checkpoint that a crash ended; or damaged, which is found out later.
+            # A crash interrupted a checkpoint, or the file is corrupt, which a later check detects.
             return
         try:
             together = self._seen("")
@@ -251,7 +255,7 @@ class DatabaseFile:
             raise self._foreign_log()
 
     def _seen(self, option: str) -> _Marks:
-        """What tells states of the database apart; nothing is brought from the log into it by this."""
+        """Read the counters that identify the database's state, without checkpointing the log."""
         connection = sqlite3.connect(f"file:{quote(str(self.path.absolute()))}?mode=ro&{option}", uri=True)
         try:
             (schema,) = connection.execute("PRAGMA schema_version").fetchall()[0]
@@ -262,8 +266,9 @@ class DatabaseFile:
     def _foreign_log(self) -> StoreUnusable:
         log, index = (f"{self.path}{suffix}" for suffix in ("-wal", "-shm"))
         return StoreUnusable(
-            f"the write-ahead log {log} isn't that of the database {self.path}: was a backup put in its place? It "
-            f"would be mixed into it. If the database is the right one, remove the log: rm -f '{log}' '{index}'"
+            f"the write-ahead log {log} doesn't belong to the database {self.path} and would corrupt it. This "
+            "happens when a backup is copied over the database. If the database is the right one, remove the "
+            f"log: rm -f '{log}' '{index}'"
         )
 
     def _prepare(self, token_bytes: TokenBytes, expected_id: str | None) -> None:
@@ -282,7 +287,7 @@ class DatabaseFile:
             self._complete(token_bytes)
 
     def _recognised(self, connection: sqlite3.Connection) -> int:
-        """The version of the schema; 0 for an empty file."""
+        """Validate and return the schema version, which is 0 for an empty file."""
         version = int(connection.execute("PRAGMA user_version").fetchall()[0][0])
         application = connection.execute("PRAGMA application_id").fetchall()[0][0]
         tables = connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()[0][0]
@@ -291,21 +296,23 @@ class DatabaseFile:
         latest = SCHEMA_VERSION
         if version > latest:
             raise StoreUnusable(
-                f"the database {self.path} has schema {version}, made by a newer CallFS; this one knows {latest}: "
-                "install the newer version again"
+                f"the database {self.path} has schema {version}, written by a newer CallFS, but this version "
+                f"supports only {latest}; reinstall the newer version"
             )
         if self.read_only and (version < latest or missing_columns(connection)):
             raise StoreUnusable(
                 f"the database {self.path} has the older schema {version}: start the daemon once to upgrade it"
             )
         if version not in (0, FORMAT_1, latest):
-            raise StoreUnusable(f"the database {self.path} has schema {version}, which no released CallFS made")
+            raise StoreUnusable(
+                f"the database {self.path} has schema {version}, which no released CallFS version uses"
+            )
         return version
 
     def _check_identity(self, connection: sqlite3.Connection, version: int, expected_id: str | None) -> None:
         if expected_id is not None:
             found_id = connection.execute("SELECT id FROM store").fetchall()[0][0] if version else None
-            # Only the end of an import gives the store the identity that it will have.
+            # A store gets its final ID only when its import finishes.
             is_whole = not version or unfinished_import(connection) is None
             if found_id != expected_id and is_whole:
                 raise self._wrong_store(expected_id, found_id)
@@ -315,7 +322,7 @@ class DatabaseFile:
         return WrongStore(expected_id, found_id, advice)
 
     def _check_soundness(self, connection: sqlite3.Connection) -> None:
-        """A quick look where it is quick; the whole check belongs to ``fsck``."""
+        """Run a quick integrity check on small databases. ``fsck`` runs the full check."""
         if self.path.stat().st_size > _CHECKED_UP_TO_BYTES:
             return
         finding = connection.execute("PRAGMA quick_check(1)").fetchall()[0][0]
@@ -323,15 +330,15 @@ class DatabaseFile:
             raise StoreUnusable(self._damaged(finding))
 
     def _empty_write_ahead_log(self, connection: sqlite3.Connection) -> None:
-        """Bring the log into the database and remove it: SQLite would read it into the file that takes its name."""
+        """Checkpoint and remove the write-ahead log, which SQLite would otherwise apply to the upgraded file."""
         if connection.execute("PRAGMA journal_mode = DELETE").fetchall()[0][0] != "delete":
             raise StoreUnusable(f"the database {self.path} is in use by another process: stop it and start again")
 
     def _upgrade(self) -> None:
-        """Put a database of today's format in the place of one of format 1."""
+        """Replace a format 1 database with one in the current format."""
         new = self.path.with_name(self.path.name + "-upgrade")
         try:
-            # A power failure mustn't bring the old log back beside the new database.
+            # A power failure must not resurrect the old log next to the new database.
             sync_path(self.path.parent)
             upgrade(self.path, new, schema())
             os.replace(new, self.path)
@@ -340,14 +347,14 @@ class DatabaseFile:
             raise StoreUnusable(f"can't upgrade the database {self.path}: {error.strerror}") from error
 
     def _complete(self, token_bytes: TokenBytes) -> None:
-        """Switch the write-ahead log on, and make the tables where there are none."""
+        """Enable the write-ahead log, and create the tables if they do not exist."""
         connection = self.writer(self._busy_seconds)
         try:
             mode = connection.execute("PRAGMA journal_mode = WAL").fetchall()[0][0]
             if mode != "wal":
                 raise StoreUnusable(
-                    f"the file system of {self.path} can't carry SQLite's write-ahead log (a network file "
-                    "system?): put the database on a local disk"
+                    f"the file system of {self.path} doesn't support SQLite's write-ahead log (is it a network "
+                    "file system?); put the database on a local disk"
                 )
             if connection.execute("PRAGMA user_version").fetchall()[0][0] == 0:
                 connection.executescript(f"BEGIN IMMEDIATE;\n{schema()}")

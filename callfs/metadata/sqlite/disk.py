@@ -1,4 +1,4 @@
-"""Finds out what an error of SQLite means on the disk of its database, and gives that disk room when it is full."""
+"""Diagnoses SQLite errors from the state of the database's disk, and releases reserved space when it is full."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from callfs.runtime.disk_space import DiskState, SpaceReserve, disk_state, free_
 
 READ_ONLY = "the disk of the metadata store is read-only; nothing was changed"
 _ROOM_BYTES = 1 << 20
-"""With so much free, new files are taken again although the reserve isn't whole."""
+"""The free space at which new files are accepted again, even if the reserve is not fully restored."""
 
 
 def has_free_pages(connection: sqlite3.Connection) -> bool:
     """
-    Whether the database has room in itself, left by what was deleted.
+    Return whether the database has reusable space left by deletions.
 
-    The disk doesn't show it, because the file never gets shorter.
+    This space does not show up as free on the disk, because the file never shrinks.
     """
     pages = connection.execute("PRAGMA freelist_count").fetchall()[0][0]
     return bool(pages * connection.execute("PRAGMA page_size").fetchall()[0][0] > _ROOM_BYTES)
@@ -26,9 +26,11 @@ def has_free_pages(connection: sqlite3.Connection) -> bool:
 
 class DatabaseDisk:
     """
-    Tells a full disk from a broken one, and keeps a reserve beside the database. Its methods block.
+    The database's disk. Distinguishes a full disk from a failing one and manages a space reserve.
 
-    :param database: the file; the reserve is in a file beside it.
+    All methods block.
+
+    :param database: the database file. The reserve is a file next to it.
     """
 
     def __init__(self, database: Path) -> None:
@@ -36,21 +38,21 @@ class DatabaseDisk:
         self.reserve = SpaceReserve(database.with_name(database.name + "-reserve"))
 
     def is_full(self, error: sqlite3.Error) -> bool:
-        """Whether an operation failed for want of room; SQLite says "I/O error" when a quota is used up."""
+        """Return whether an operation failed for lack of space. SQLite reports an exceeded quota as "I/O error"."""
         return is_full(error) or (is_unexplained(error) and disk_state(self.folder) is DiskState.FULL)
 
     def is_read_only(self, error: sqlite3.Error) -> bool:
-        """Whether an operation failed because the file system has become read-only."""
+        """Return whether an operation failed because the file system has become read-only."""
         return is_unexplained(error) and disk_state(self.folder) is DiskState.READ_ONLY
 
     def has_room(self) -> bool:
-        """Whether new files can be taken again; the reserve is filled up on the way."""
+        """Refill the reserve, and return whether new files can be accepted again."""
         if self.reserve.hold(leave_bytes=_ROOM_BYTES):
             return True
         return disk_state(self.folder) is DiskState.WRITABLE and free_bytes(self.folder) > _ROOM_BYTES
 
     def close(self, connection: sqlite3.Connection) -> None:
-        """Close the last connection, and keep for the next start the room that its write-ahead log had."""
+        """Close the last connection, and reserve the space freed by its write-ahead log for the next start."""
         try:
             before = free_bytes(self.folder)
         except OSError:
@@ -60,7 +62,9 @@ class DatabaseDisk:
             self.reserve.hold(leave_bytes=before)
 
     def translated(self, error: sqlite3.Error) -> CallFSError:
-        """The error for the client, when it is certain that nothing was changed; it names no path."""
+        """
+        Return the client-facing error for a failure that is known to have changed nothing. It contains no paths.
+        """
         if self.is_full(error):
             return self.refusal()
         if self.is_read_only(error):
@@ -68,14 +72,14 @@ class DatabaseDisk:
         return translated(error)
 
     def refusal(self) -> InsufficientStorage:
-        """What a client is told while the disk is full."""
+        """Return the client-facing error for a full disk."""
         return InsufficientStorage(
             f"the disk of the metadata store is full ({free_space(self.folder)}); nothing was changed. "
             "Files can still be deleted"
         )
 
     def explained(self, error: sqlite3.Error) -> str | None:
-        """What is wrong with the disk, for the operator; ``None`` when that isn't the cause."""
+        """Describe the disk problem for the operator, or return ``None`` if the disk did not cause the error."""
         if self.is_full(error):
             return f"the disk of {self.folder} is full ({free_space(self.folder)}): delete files, or enlarge it"
         if self.is_read_only(error):

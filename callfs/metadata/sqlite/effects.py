@@ -1,4 +1,4 @@
-"""Carries out the effects of a decision in the SQLite store."""
+"""Applies the effects of a decision to the SQLite store."""
 
 from __future__ import annotations
 
@@ -57,8 +57,8 @@ _UNNAME, _UNNAME_TREE = sql.unname_blobs(sql.OF_INODE), in_tree(sql.unname_blobs
 _DROP_CONTENTS_IN_TREE = in_tree(statements.drop_contents(IN_TREE))
 _UNLINK, _UNLINK_TREE = sql.unlink(sql.OF_INODE), in_tree(sql.unlink(IN_TREE))
 
-# In each group a statement fails exactly if it did with inodes one after the other: what the other statements of
-# the group write for other inodes doesn't matter to it.
+# Within a group, a batched statement fails exactly when it would fail if inodes were processed one at a time. It
+# does not depend on what the group's other statements write for other inodes.
 _ADDING: Group = (sql.ADD_INODE, statements.ADD_BLOB, statements.ADD_CONTENT)
 _MOVING: Group = (sql.CHANGE_INODE,)
 _REPLACING: Group = (
@@ -66,7 +66,7 @@ _REPLACING: Group = (
     sql.ADD_GARBAGE,
     statements.REPLACE_ONLY_COPY,
     statements.ADD_CONTENT,
-    # What one command of a group brings the next one may replace.
+    # This comes last because a command may replace the content added by an earlier command in the batch.
     statements.DROP_CONTENT,
 )
 _REMOVING: Group = (sql.ADD_GARBAGE, statements.DROP_CONTENT, _UNNAME, sql.REMOVE_INODE)
@@ -88,7 +88,7 @@ def _add_content(view: TransactionCache, group: Group, blob: BlobRef, content: b
 
 
 def _blob_values(view: TransactionCache, inode_id: str, blob: BlobRef) -> list[tuple[Any, ...]]:
-    """A row for each copy or shard, in the order of ``statements.ADD_BLOB``."""
+    """Return one row per copy or shard, in the column order of ``statements.ADD_BLOB``."""
     stored_id = packed(inode_id)
     if _has_one_row(blob):
         return [(stored_id, 0, blob.id, view.place(blob.placement), blob.size, blob.sha256, None)]
@@ -112,7 +112,7 @@ def _add_blob(view: TransactionCache, inode_id: str, blob: BlobRef) -> None:
 
 
 def _change_inode(view: TransactionCache, effect: ChangeInode) -> None:
-    """Where the path stays, its indexes aren't written."""
+    """Update an inode. If its path is unchanged, avoid rewriting the indexes."""
     inode = effect.inode
     old = view.known.by_id(inode.id)
     if old is not None and old.path == inode.path:
@@ -200,7 +200,7 @@ def _remove_inode(view: TransactionCache, effect: RemoveInode) -> None:
 
 
 def _bury(view: TransactionCache, group: Group, blob: BlobRef, retention: Retention) -> None:
-    """Queue what backends have of a blob as garbage, in the order of the ids, as :func:`sql.bury` does."""
+    """Queue a blob's backend data as garbage in ID order, like :func:`statements.queue_garbage`."""
     if blob.kept_bytes is not None:
         view.defer_write(group, statements.DROP_CONTENT, (blob.id,))
     for each in sorted(blob.stored(), key=lambda each: each.id):
@@ -220,12 +220,12 @@ def _remove_tree(view: TransactionCache, effect: RemoveTree) -> None:
 
 
 def _move_tree(view: TransactionCache, _effect: MoveTree) -> None:
-    """The tree goes with the inode at its top; what is known of paths in it isn't true any more."""
+    """Invalidate the cached paths. The descendants need no update, because they move with the top inode."""
     view.invalidate()
 
 
 def _detach_tree(view: TransactionCache, effect: DetachTree) -> None:
-    """Put the tree below the folder of removed ones, where its name is its id."""
+    """Move the tree into the directory of removed trees, using its ID as its name."""
     view.invalidate()
     view.connection.execute(statements.DETACH, (REMOVED, effect.inode.id, packed(effect.inode.id)))
 
@@ -283,7 +283,7 @@ def _mark_import(view: TransactionCache, effect: MarkImport) -> None:
 
 
 def _take_identity(view: TransactionCache, effect: TakeIdentity) -> None:
-    """End an import, whose records came without the counts."""
+    """Finish an import, and compute the foreign entry counts that the imported records lack."""
     view.invalidate()
     count_foreign_entries(view.connection)
     view.connection.execute(sql.TAKE_IDENTITY, (effect.store_id,))
@@ -317,4 +317,4 @@ EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = Mappin
         TakeIdentity: _take_identity,
     }
 )
-"""Each in the transaction of a view, which knows of it afterwards."""
+"""The handler for each effect. A handler runs in the cache's transaction and keeps the cache up to date."""

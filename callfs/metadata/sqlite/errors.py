@@ -1,4 +1,4 @@
-"""Tells what an error of SQLite means (https://www.sqlite.org/rescode.html), and makes the error for the client."""
+"""Classifies SQLite errors (https://www.sqlite.org/rescode.html) and converts them to client-facing errors."""
 
 from __future__ import annotations
 
@@ -26,40 +26,43 @@ _FAILED = frozenset(
 
 
 def primary_code(error: sqlite3.Error) -> int:
-    """SQLite's primary result code; -1 for an error of Python's module itself."""
+    """Return SQLite's primary result code, or -1 for an error raised by Python's ``sqlite3`` module itself."""
     code: int = getattr(error, "sqlite_errorcode", -1)
     return code & 0xFF if code >= 0 else -1
 
 
 def is_contended(error: sqlite3.Error) -> bool:
-    """Whether another connection was in the way, and waiting may help."""
+    """Return whether another connection held a lock, in which case waiting may help."""
     return primary_code(error) in _CONTENDED
 
 
 def is_damaged(error: sqlite3.Error) -> bool:
-    """Whether the file is corrupt."""
+    """Return whether the database file is corrupt."""
     return primary_code(error) in _DAMAGED
 
 
 def is_full(error: sqlite3.Error) -> bool:
-    """Whether the disk is full."""
+    """Return whether the disk is full."""
     return primary_code(error) == sqlite3.SQLITE_FULL
 
 
 def is_unexplained(error: sqlite3.Error) -> bool:
-    """Whether it names no cause: a quota that is used up or a read-only file system looks like a broken disk."""
+    """
+    Return whether the cause is ambiguous: an exceeded quota or read-only file system looks like a failing disk.
+    """
     return primary_code(error) in _UNEXPLAINED
 
 
 def is_environmental(error: sqlite3.Error) -> bool:
-    """Whether disk, locks or memory failed, rather than a statement being wrong."""
+    """Return whether the disk, a lock or memory caused the error, rather than an invalid statement."""
     return primary_code(error) in _FAILED
 
 
 def stopped_short(error: sqlite3.Error) -> bool:
     """
-    Whether a COMMIT failed while it wrote to the log: the frame that says "committed" is the last one, so it isn't
-    there. Only after a later failure, of the fsync above all, can it be.
+    Return whether a COMMIT failed while writing to the write-ahead log, so that it cannot have taken effect.
+
+    The commit frame is written last. It can be in the log only after a later failure, usually of the fsync.
     """
     code: int = getattr(error, "sqlite_errorcode", -1)
     return is_full(error) or code == sqlite3.SQLITE_IOERR_WRITE
@@ -67,14 +70,15 @@ def stopped_short(error: sqlite3.Error) -> bool:
 
 def translated(error: sqlite3.Error) -> CallFSError:
     """
-    The error for the caller, when it is certain that nothing was changed.
+    Return the client-facing error for a failure that is known to have changed nothing.
 
-    :return: ``InsufficientStorage`` for a full disk, else ``MetadataUnavailable``; no SQL and no path in it.
+    :return: ``InsufficientStorage`` for a full disk, otherwise ``MetadataUnavailable``. The message contains no SQL
+        and no paths.
     """
     if is_full(error):
         return InsufficientStorage("the disk of the metadata store is full; nothing was changed")
     if is_contended(error):
         return MetadataUnavailable("the metadata store is locked by another process; nothing was changed")
     if is_damaged(error):
-        return MetadataUnavailable("the metadata store is damaged; its operator has to act", retry_after_seconds=60)
-    return MetadataUnavailable("the metadata store can't reach its disk just now; nothing was changed")
+        return MetadataUnavailable("the metadata store is damaged; contact the operator", retry_after_seconds=60)
+    return MetadataUnavailable("the metadata store currently can't access its disk; nothing was changed")

@@ -1,4 +1,4 @@
-"""Answers what a decision asks, inside a transaction of the SQLite store."""
+"""Provides the facts for decisions, inside a transaction of the SQLite store."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ COUNT_GARBAGE_ON = "SELECT count(*) FROM garbage WHERE kind = ? AND instance_id 
 
 
 class SqliteFacts:
-    """Answers :class:`callfs.metadata.decisions.facts.Facts` from a transaction and its cache."""
+    """The implementation of :class:`callfs.metadata.decisions.facts.Facts` for a transaction and its cache."""
 
     counts_foreign = True
 
@@ -28,7 +28,7 @@ class SqliteFacts:
         self._above: dict[str, tuple[str, ...]] = {}
 
     def inode(self, inode_id: str) -> Inode | None:
-        """The inode with this id."""
+        """Return the inode with this ID."""
         known = self._view.known
         inode = known.by_id(inode_id)
         if inode is None:
@@ -38,7 +38,7 @@ class SqliteFacts:
         return inode
 
     def chain(self, path: str) -> Sequence[Inode]:
-        """What exists of ``path`` and its ancestors."""
+        """Return the existing inodes along ``path``, root first."""
         wanted = (*self._ancestors(path), path)
         known = self._view.known
         try:
@@ -48,7 +48,7 @@ class SqliteFacts:
             return known.chain(wanted)
 
     def _ancestors(self, path: str) -> tuple[str, ...]:
-        """Made once for many paths in the same directory."""
+        """Return the paths of the ancestors, cached per parent directory."""
         if path == paths.ROOT:
             return ()
         folder = paths.parent(path)
@@ -58,26 +58,26 @@ class SqliteFacts:
         return above
 
     def has_children(self, directory_id: str) -> bool:
-        """Whether anything is in the directory."""
+        """Return whether the directory has any entries."""
         return bool(self._view.connection.execute(sql.ANY_CHILD, (packed(directory_id),)).fetchall())
 
     def tree(self, directory: str, user: str) -> TreeFacts:
-        """What lies below ``directory``."""
+        """Count the descendants of ``directory``, and those that ``user`` does not own."""
         rows = self._view.connection.execute(statements.OWNERS_IN_TREE, (self._top(directory), user)).fetchall()
         return TreeFacts(*rows[0])
 
     def foreign_entries(self, directory_id: str) -> int:
-        """How many entries of the directory are foreign to it."""
+        """Return the directory's foreign entry count."""
         return self._view.foreign_entries(directory_id)
 
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
-        """How many entries would be foreign to the directory if it belonged to ``owner``."""
+        """Return the directory's foreign entry count if ``owner`` owned it."""
         self._view.flush()
         rows = self._view.connection.execute(sql.FOREIGN_ENTRIES, (packed(directory_id), owner)).fetchall()
         return int(rows[0][0])
 
     def longest_path_bytes(self, directory: str) -> int:
-        """The length of the longest path below ``directory``."""
+        """Return the length of the longest path below ``directory``."""
         start = len(paths.subtree_start(directory).encode())
         rows = self._view.connection.execute(statements.LONGEST_PATH, (start, self._top(directory))).fetchall()
         return int(rows[0][0])
@@ -86,39 +86,39 @@ class SqliteFacts:
         return packed(self.chain(directory)[-1].id)
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
-        """Whether one of the blobs is condemned."""
+        """Return whether any of the blobs is condemned."""
         return self._view.filled.condemned and any(
             self._view.connection.execute("SELECT 1 FROM condemned WHERE blob_id = ?", (blob_id,)).fetchall()
             for blob_id in blob_ids
         )
 
     def replication(self, blob_id: str) -> Replication | None:
-        """What the replication queue has for this blob."""
+        """Return the replication queue entry for this blob."""
         rows = self._view.connection.execute(sql.REPLICATION, (blob_id,)).fetchall()
         return replication_from_row(with_inode_id(rows[0])) if rows else None
 
     def link(self, token_hash: bytes) -> Link | None:
-        """The link with this hash."""
+        """Return the link with this token hash."""
         return queries.get_link(self._view.connection, token_hash)
 
     def instance(self, instance_id: str) -> Instance | None:
-        """The node with this id."""
+        """Return the node with this ID."""
         rows = self._view.connection.execute(
             "SELECT id, root_id, api_endpoint, last_seen_at FROM instances WHERE id = ?", (instance_id,)
         ).fetchall()
         return instance_from_row(rows[0]) if rows else None
 
     def holdings(self, instance_id: str) -> InstanceUsage:
-        """What there is on the node, or waits for it."""
+        """Return the references that files and queues have to the node."""
         copies = self._view.connection.execute(statements.COPIES_ON, (instance_id,)).fetchall()
         waiting = self._view.connection.execute(sql.REPLICATIONS_ON, (instance_id, instance_id)).fetchall()
         count = self._view.connection.execute(COUNT_GARBAGE_ON, (LOCAL_KIND, instance_id)).fetchall()[0][0]
         return InstanceUsage(bool(copies), bool(waiting), count)
 
     def unfinished_import(self) -> str | None:
-        """The import that was begun and not finished."""
+        """Return the ID of the unfinished import, if there is one."""
         return queries.unfinished_import(self._view.connection)
 
     def is_empty(self) -> bool:
-        """Whether nothing but the root is there."""
+        """Return whether the store has only the root."""
         return bool(self._view.connection.execute(sql.IS_EMPTY).fetchall()[0][0])

@@ -1,4 +1,4 @@
-"""Counts the foreign entries of all directories anew, from the deepest up: after an upgrade or an import."""
+"""Recomputes the foreign entry counts of all directories, deepest first, after an upgrade or an import."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _COUNT = """UPDATE main.inodes AS d SET others = (SELECT count(*) FROM main.inod
 
 def count_foreign_entries(connection: sqlite3.Connection) -> None:
     """
-    Bring ``others`` up to date everywhere; see :mod:`callfs.metadata.decisions.foreign_entries`.
+    Recompute the ``others`` column of every directory; see :mod:`callfs.metadata.decisions.foreign_entries`.
 
-    :param connection: with a transaction open.
+    :param connection: a connection with an open transaction.
     """
     connection.execute(_FOLDERS, (ROOT,))
     connection.execute("CREATE INDEX temp.folders_by_depth ON folders (depth, id)")

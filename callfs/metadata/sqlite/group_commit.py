@@ -1,8 +1,8 @@
 """
-Carries out many commands in one transaction, and finds out what became of it when the disk fails.
+Applies a batch of commands in one transaction, and determines the outcome when the disk fails.
 
-On a full disk only commands that don't add anything are carried out, with the room that is kept in reserve for
-them: what frees the disk, the removal of files above all, is never refused for want of room.
+On a full disk, only commands that add nothing are applied, using space that is reserved for them. Commands that
+free space, especially file removals, are therefore never rejected for lack of space.
 """
 
 from __future__ import annotations
@@ -27,18 +27,19 @@ _RESTART_AFTER_FRAMES = 16_384
 _SETTLING_ATTEMPTS = 3
 _COUNT_UP = "UPDATE store SET settled = settled + 1"
 _ADDING = (CreateFile, PutFile, CreateDirectory, Move, IssueLink, LockPath, BeginImport, ImportRecords)
-"""Commands that are refused while the disk is full, so that the reserve is there for all others."""
+"""The commands that are rejected while the disk is full, which preserves the reserve for all others."""
 
 Outcome = Any
-"""A result, or a Failure."""
+"""A command's result, or a ``Failure``."""
 
 
 class _NotCommitted(Exception):
     """
-    A transaction failed.
+    Raised when a transaction fails.
 
-    :param answer: what becomes of its commands.
-    :param was_full: it failed for want of room alone, and nothing was changed: it can be tried again.
+    :param client_error: the error to report for the transaction's commands.
+    :param was_full: whether lack of space was the only cause. Nothing was changed, and the transaction can be
+        retried.
     """
 
     def __init__(self, answer: CallFSError, cause: sqlite3.Error, was_full: bool = False) -> None:
@@ -50,11 +51,11 @@ class _NotCommitted(Exception):
 
 class GroupCommit:
     """
-    Commits batches of commands on one connection, for one thread at a time.
+    Commits batches of commands on one connection. Only one thread may use it at a time.
 
-    :param connection: writes and checkpoints alone.
-    :param report: told of faults of the database.
-    :param log_failure: told of faults of the program, in an ``except`` clause: a sentence and its fields.
+    :param connection: the only connection that writes and checkpoints.
+    :param report: called with database errors.
+    :param log_failure: called from an ``except`` clause for programming errors, with a log format and its fields.
     :param failpoint: called at the named steps of a commit.
     :ivar is_full: whether the disk was full at the last attempt.
     """
@@ -82,8 +83,8 @@ class GroupCommit:
         """
         Begin a transaction.
 
-        :return: false while another process has the lock, which was waited for.
-        :raises sqlite3.Error: anything else.
+        :return: false if another process still holds the lock after the busy timeout.
+        :raises sqlite3.Error: any other failure.
         """
         try:
             self._connection.execute("BEGIN IMMEDIATE")
@@ -92,14 +93,14 @@ class GroupCommit:
                 return False
             if not self._disk.is_full(error):
                 raise
-            # The first attempt fails with the same error, and those after it have more room.
+            # The disk is full. The first commit attempt fails the same way, and later attempts have more space.
         return True
 
     def carry_out(self, commands: Sequence[Command[Any]]) -> tuple[list[Outcome], bool]:
         """
-        Apply commands in the transaction that was begun, and commit it.
+        Apply commands in the open transaction and commit it.
 
-        :return: an outcome for each, and whether there was a commit.
+        :return: the outcome of each command, and whether the transaction was committed.
         """
         outcomes: list[Outcome] = [None] * len(commands)
         places: list[int] = list(range(len(commands)))
@@ -137,9 +138,9 @@ class GroupCommit:
             return False
 
     def _attempts(self) -> Iterator[None]:
-        """Each one on a full disk has more room than the one before; the first has what there is."""
+        """Yield once per commit attempt, freeing more disk space before each retry."""
         yield
-        # Begun anew, the log needs no room but its own.
+        # After a checkpoint the log restarts and reuses its own space.
         self._checkpoint()
         yield
         while self._disk.reserve.release():
@@ -149,7 +150,7 @@ class GroupCommit:
     def _refuse_additions(
         self, commands: Sequence[Command[Any]], places: list[int], outcomes: list[Outcome]
     ) -> list[int]:
-        """Refuse what would use the reserve up; returns the places of the others."""
+        """Reject the commands that would consume the reserve, and return the indexes of the others."""
         refused = [place for place in places if isinstance(commands[place], _ADDING)]
         if not refused:
             return places
@@ -160,9 +161,9 @@ class GroupCommit:
 
     def _commit(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
         """
-        Apply and commit.
+        Apply the commands and commit.
 
-        :raises _NotCommitted: as it says.
+        :raises _NotCommitted: the transaction failed.
         """
         try:
             if not self._connection.in_transaction:
@@ -183,30 +184,30 @@ class GroupCommit:
                 raise _NotCommitted(self._disk.refusal(), error, was_full=True) from error
             if self._settled() or stopped_short(error):
                 raise _NotCommitted(self._disk.translated(error), error) from error
-            unknown = OutcomeUnknown("the metadata store failed while it stored this change")
+            unknown = OutcomeUnknown("the metadata store failed while saving this change")
             raise _NotCommitted(unknown, error) from error
         self._log_is_new = False
         self._failpoint("metadata.after_commit")
         return outcomes
 
     def _mark(self) -> None:
-        """See :meth:`callfs.metadata.sqlite.database_file.DatabaseFile.check_log_belongs`."""
+        """Count this commit for :meth:`callfs.metadata.sqlite.database_file.DatabaseFile.check_log_belongs`."""
         self._connection.execute(_COUNT_UP)
         if self._log_is_new:
-            # Writes the header, although nothing in it changes.
+            # Force the unchanged header page into the log.
             self._connection.execute(f"PRAGMA user_version = {self._version}")
 
     def _outcomes(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
         """
-        Apply commands in the transaction that is open.
+        Apply commands in the open transaction.
 
-        :raises sqlite3.Error: disk, memory or locks failed; the whole transaction is to be given up.
+        :raises sqlite3.Error: the disk, memory or a lock failed. The caller must roll back the whole transaction.
         """
         try:
             return self._together(commands)
         except Exception as error:
             _raise_environmental(error)
-            # One command is to blame, and is to have no effect; the others are to have theirs.
+            # One command failed. Rerun each under a savepoint so that the others still take effect.
             self._connection.execute("ROLLBACK")
             self._connection.execute("BEGIN IMMEDIATE")
             return [self._alone(command) for command in commands]
@@ -224,7 +225,7 @@ class GroupCommit:
         return outcomes
 
     def _alone(self, command: Command[Any]) -> Outcome:
-        """Apply one command under a savepoint of its own."""
+        """Apply one command under its own savepoint."""
         self._connection.execute("SAVEPOINT command")
         transaction = Transaction(self._connection, RULES)
         try:
@@ -244,7 +245,7 @@ class GroupCommit:
         return outcome
 
     def _roll_back(self) -> None:
-        """Some errors have rolled back already."""
+        """Roll back, unless the error has already rolled back the transaction."""
         if self._connection.in_transaction:
             try:
                 self._connection.execute("ROLLBACK")
@@ -253,10 +254,10 @@ class GroupCommit:
 
     def _settled(self) -> bool:
         """
-        Make sure that a commit which failed has not happened and never will.
+        Ensure that a failed commit can never take effect, and return whether that succeeded.
 
-        SQLite takes it as rolled back, but its frames may be in the write-ahead log, last one included, and would
-        come to life when the log is read after a crash. The next commit is written over them.
+        SQLite treats the commit as rolled back, but all of its frames may be in the write-ahead log, and crash
+        recovery would then apply them. A new commit overwrites those frames.
         """
         for _ in range(_SETTLING_ATTEMPTS):
             try:
@@ -271,8 +272,10 @@ class GroupCommit:
 
     def checkpoint_if_due(self) -> None:
         """
-        Bring the log's frames into the database file, which readers never do; after the answers, so that no client
-        waits for it. When readers have kept the log from starting over for long, insist for a moment.
+        Checkpoint the write-ahead log if enough has changed or the disk is full. Readers never checkpoint.
+
+        The writer calls this after responding, so that no client waits for it. If readers have long prevented the
+        log from restarting, the checkpoint briefly waits for them.
         """
         changes = self._connection.total_changes - self._changes_at_checkpoint
         if self.is_full or changes >= _CHECKPOINT_AFTER_CHANGES:
@@ -283,7 +286,7 @@ class GroupCommit:
         self._log_is_new = True
         try:
             frames = self._connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()[0][1]
-            # On a full disk the length that the log has is room to write in.
+            # Do not truncate on a full disk, where the log's allocated space is needed for writing.
             if frames > _RESTART_AFTER_FRAMES and not self.is_full:
                 self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         except sqlite3.Error as error:

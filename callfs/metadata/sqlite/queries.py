@@ -1,8 +1,8 @@
 """
-Queries the SQLite store, each question on a connection and in one consistent view.
+The read queries of the SQLite store. Each takes a connection and sees one consistent view.
 
-Every query runs to its end (``fetchall``): a statement left half-way would hold a snapshot open, and with it the
-write-ahead log. Only an export holds one, as long as it takes.
+Every statement is run to completion (``fetchall``). An unfinished statement would hold a snapshot open and prevent
+the write-ahead log from being reset. Only an export holds a snapshot for long.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ _BY_NAMES = ("", *(statements.by_names(count) for count in range(1, MOST_JOINED 
 
 def _rows_at(connection: sqlite3.Connection, path: str, user: str | None = None) -> list[Any]:
     """
-    The row of the inode at ``path``, or none; from the root down, :data:`MOST_JOINED` names with a statement.
+    Return the row at ``path``, if any, resolving up to :data:`MAX_JOINED_SEGMENTS` segments per statement.
 
-    :param user: only if all directories above are open to this user; the root always is.
+    :param user: if set, return the row only if this user can access every ancestor. The root is always accessible.
     """
     if path == paths.ROOT:
         return connection.execute(statements.BY_ID, (ROOT,)).fetchall()
@@ -78,7 +78,7 @@ def _is_open(row: Sequence[Any], user: str) -> bool:
 
 
 def get(connection: sqlite3.Connection, path: str, user: str | None = None) -> Inode | None:
-    """The inode at ``path``; ``user`` as for :func:`_rows_at`."""
+    """Return the inode at ``path``. See :func:`_rows_at` for ``user``."""
     if paths.depth(path) > MOST_JOINED:
         with snapshot(connection):
             rows = _rows_at(connection, path, user)
@@ -87,17 +87,17 @@ def get(connection: sqlite3.Connection, path: str, user: str | None = None) -> I
     return _remembered_inode(rows[0], path) if rows else None
 
 
-# A row that hasn't changed since the last look is the same inode, and what was made of it can be kept with it.
+# An unchanged row yields the same inode object, so values derived from the inode can be cached with it.
 _remembered_inode = lru_cache(2048)(inode_from_row)
 
 
 def get_visible(connection: sqlite3.Connection, path: str, principal: Principal) -> Inode | None:
-    """The inode at ``path``, unless a directory above is closed to the principal; the root never is."""
+    """Return the inode at ``path``, unless the principal cannot access an ancestor other than the root."""
     return get(connection, path, principal.user)
 
 
 def get_with_content(connection: sqlite3.Connection, path: str, principal: Principal | None) -> StoredFile | None:
-    """The inode at ``path``, and the bytes of a small file; as the principal sees it, if one is given."""
+    """Return the inode at ``path`` with its inline content, checking visibility if a principal is given."""
     inode = get(connection, path) if principal is None else get_visible(connection, path, principal)
     if inode is None:
         return None
@@ -106,19 +106,19 @@ def get_with_content(connection: sqlite3.Connection, path: str, principal: Princ
 
 
 def get_content(connection: sqlite3.Connection, blob_id: str) -> bytes | None:
-    """The bytes of a blob that are in this database."""
+    """Return a blob's inline data."""
     rows = connection.execute(statements.CONTENT, (blob_id,)).fetchall()
     return rows[0][0] if rows else None
 
 
 def get_by_id(connection: sqlite3.Connection, inode_id: str) -> Inode | None:
-    """The inode with this id."""
+    """Return the inode with this ID."""
     with snapshot(connection):
         return inode_by_id(connection, inode_id)
 
 
 def inode_by_id(connection: sqlite3.Connection, inode_id: str) -> Inode | None:
-    """The inode with this id, inside a transaction; ``None`` also when it was removed with a tree."""
+    """Return the inode with this ID, or ``None`` if it is missing or in a removed tree. Requires a transaction."""
     rows = connection.execute(statements.BY_ID, (packed(inode_id),)).fetchall()
     path = Paths(connection).of(rows[0][0]) if rows else None
     return None if path is None else inode_from_row(rows[0], path)
@@ -126,9 +126,9 @@ def inode_by_id(connection: sqlite3.Connection, inode_id: str) -> Inode | None:
 
 class Paths:
     """
-    Finds the paths of inodes, from each one up to the root.
+    A resolver that finds an inode's path by following its parents up to the root.
 
-    :param connection: with a transaction open; folders are looked up once.
+    :param connection: a connection with an open transaction. Directory lookups are cached.
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
@@ -136,7 +136,7 @@ class Paths:
         self._above: dict[bytes | str, tuple[bytes | str, str]] = {}
 
     def of(self, stored_id: bytes | str) -> str | None:
-        """The path of an inode, cut where it is very deep; ``None`` for what was removed with a tree."""
+        """Return an inode's path, truncated if it is very deep, or ``None`` if the inode is in a removed tree."""
         names: list[str] = []
         while stored_id not in (ROOT, REMOVED) and len(names) < paths.MOST_STEPS:
             stored_id, name = self._above.get(stored_id) or self._look_up(stored_id)
@@ -155,7 +155,7 @@ _MOST_KEPT = 100_000
 
 
 def get_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
-    """What exists of ``path`` and its ancestors, the root first."""
+    """Return the existing inodes along ``path``, root first."""
     with snapshot(connection):
         rows = connection.execute(statements.BY_ID, (ROOT,)).fetchall()
         chain = [inode_from_row(rows[0], paths.ROOT)]
@@ -170,7 +170,7 @@ def get_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
 def list_children(
     connection: sqlite3.Connection, directory_id: str, after_name: str, limit: int
 ) -> Sequence[Inode]:
-    """A page of a directory's own entries; the root, its own parent, has the empty name and is none of them."""
+    """Return a page of a directory's children. The root is its own parent, but its empty name excludes it."""
     stored_id = packed(directory_id)
     with snapshot(connection):
         rows = connection.execute(statements.CHILDREN, (stored_id, after_name, limit)).fetchall()
@@ -183,7 +183,7 @@ def list_children(
 def walk(
     connection: sqlite3.Connection, directory: str, after_path: str, max_depth: int | None, limit: int
 ) -> Sequence[Inode]:
-    """A page of everything below a directory."""
+    """Return a page of a directory's descendants."""
     deepest = None if max_depth is None else paths.depth(directory) + 1 + max_depth
     with snapshot(connection):
         top = _rows_at(connection, directory)
@@ -191,7 +191,7 @@ def walk(
 
 
 def walk_below(connection: sqlite3.Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
-    """A page of everything below a directory that is given by its id."""
+    """Return a page of the descendants of the directory with this ID."""
     with snapshot(connection):
         return list(islice(_walked(connection, paths.CUT, packed(directory_id), after_path), limit))
 
@@ -203,7 +203,7 @@ def _walked(
     after_path: str = "",
     deepest: int | None = None,
 ) -> Iterator[Inode]:
-    """Everything below a directory, by path; inside a transaction."""
+    """Yield a directory's descendants in path order. Requires a transaction."""
 
     def children(folder_id: Any, after_name: str, limit: int) -> Sequence[Entry]:
         return _entries(connection.execute(statements.CHILDREN, (folder_id, after_name, limit)))
@@ -220,7 +220,7 @@ def _entries(cursor: sqlite3.Cursor) -> list[Entry]:
 
 
 def get_link(connection: sqlite3.Connection, token_hash: bytes) -> Link | None:
-    """The link with this hash."""
+    """Return the link with this token hash."""
     rows = connection.execute(LINK, (token_hash,)).fetchall()
     return link_from_row(with_inode_id(rows[0])) if rows else None
 
@@ -228,7 +228,7 @@ def get_link(connection: sqlite3.Connection, token_hash: bytes) -> Link | None:
 def list_links(
     connection: sqlite3.Connection, created_by: str, after: tuple[int, bytes], limit: int
 ) -> Sequence[Link]:
-    """A page of a user's links."""
+    """Return a page of a user's links."""
     rows = connection.execute(sql.LINKS_OF, (created_by, *after, limit)).fetchall()
     return [link_from_row(with_inode_id(row)) for row in rows]
 
@@ -236,26 +236,26 @@ def list_links(
 def garbage(
     connection: sqlite3.Connection, now: int, kind: str, instance_id: str | None, limit: int
 ) -> Sequence[Garbage]:
-    """A page of the garbage queue."""
+    """Return a page of the garbage queue."""
     rows = connection.execute(GARBAGE, (kind, instance_id, now, limit)).fetchall()
     return [garbage_from_row(row) for row in rows]
 
 
 def named_blobs(connection: sqlite3.Connection, blob_ids: Sequence[str]) -> frozenset[str]:
-    """Those of ``blob_ids`` that an inode names or the garbage queue holds."""
+    """Return the subset of ``blob_ids`` that is referenced by an inode or is in the garbage queue."""
     rows = connection.execute(NAMED_BLOBS, (json.dumps(list(blob_ids)),)).fetchall()
     return frozenset(row[0] for row in rows)
 
 
 def condemned_blobs(connection: sqlite3.Connection, before_at: int, after_id: str, limit: int) -> Sequence[str]:
-    """A page of the condemned blobs."""
+    """Return a page of the condemned blobs."""
     return [row[0] for row in connection.execute(CONDEMNED, (after_id, before_at, limit)).fetchall()]
 
 
 def list_blobs(
     connection: sqlite3.Connection, after_id: str, instance_id: str | None, limit: int
 ) -> Sequence[tuple[BlobRef, str]]:
-    """A page of all blobs that inodes name, by id, each with its path; see :meth:`IMetadataStore.list_blobs`."""
+    """Return a page of referenced blobs with their paths, sorted by ID; see :meth:`IMetadataStore.list_blobs`."""
     with snapshot(connection):
         if instance_id is None:
             rows = connection.execute(statements.BLOBS, (after_id, limit)).fetchall()
@@ -269,14 +269,14 @@ def list_blobs(
 
 
 def get_by_blob(connection: sqlite3.Connection, blob_id: str) -> Inode | None:
-    """The file that has this blob."""
+    """Return the file that references this blob."""
     with snapshot(connection):
         rows = connection.execute(statements.HOLDER, (blob_id,)).fetchall()
         return inode_by_id(connection, unpacked(rows[0][0])) if rows else None
 
 
 def replications(connection: sqlite3.Connection, now: int, by: str, limit: int) -> Sequence[Replication]:
-    """A page of the replication queue."""
+    """Return a page of the replication queue."""
     return [
         replication_from_row(with_inode_id(row))
         for row in connection.execute(REPLICATIONS, (by, now, limit)).fetchall()
@@ -284,17 +284,17 @@ def replications(connection: sqlite3.Connection, now: int, by: str, limit: int) 
 
 
 def replication_backlog(connection: sqlite3.Connection) -> Sequence[ReplicationBacklog]:
-    """What waits in the replication queue, by node."""
+    """Return the replication backlog per node."""
     return [ReplicationBacklog(*row) for row in connection.execute(sql.REPLICATION_BACKLOG).fetchall()]
 
 
 def instances(connection: sqlite3.Connection) -> Sequence[Instance]:
-    """All nodes that ever registered."""
+    """Return all nodes that have ever registered."""
     return [instance_from_row(row) for row in connection.execute(sql.INSTANCES).fetchall()]
 
 
 def statistics(connection: sqlite3.Connection) -> StoreStatistics:
-    """Counts over the whole store, the root among the directories, the folder of removed trees not."""
+    """Return store-wide counts. The root counts as a directory, but the directory of removed trees does not."""
     with snapshot(connection):
         files, directories = connection.execute(sql.COUNT_INODES).fetchall()[0]
         size = connection.execute(sql.SUM_OF_SIZES).fetchall()[0][0]
@@ -305,18 +305,18 @@ def statistics(connection: sqlite3.Connection) -> StoreStatistics:
 
 
 def is_empty(connection: sqlite3.Connection) -> bool:
-    """Whether nothing but the root is there."""
+    """Return whether the root has no children."""
     return not connection.execute(sql.ANY_CHILD, (ROOT,)).fetchall()
 
 
 def unfinished_import(connection: sqlite3.Connection) -> str | None:
-    """The import that was begun and not finished."""
+    """Return the ID of the unfinished import, if there is one."""
     import_id = connection.execute(sql.UNFINISHED_IMPORT).fetchall()[0][0]
     return None if import_id is None else str(import_id)
 
 
 def export(connection: sqlite3.Connection, consume: Callable[[Sequence[Record]], None]) -> None:
-    """Give out everything. The log grows as long as it takes: other connections' changes can't leave it."""
+    """Export all records. The write-ahead log grows meanwhile, because new commits cannot be checkpointed."""
     with snapshot(connection):
         root = connection.execute(statements.BY_ID, (ROOT,)).fetchall()[0]
         consume([InodeRecord(inode=inode_from_row(root, paths.ROOT))])
@@ -337,7 +337,7 @@ def _pages(connection: sqlite3.Connection, query: str) -> Iterator[Sequence[Sequ
 
 @contextmanager
 def snapshot(connection: sqlite3.Connection) -> Iterator[None]:
-    """One view for several statements."""
+    """Run several statements in one read transaction."""
     connection.execute("BEGIN")
     try:
         yield
@@ -350,9 +350,9 @@ _MOST_FINDINGS = 1000
 
 def verify(connection: sqlite3.Connection) -> Sequence[str]:
     """
-    Check everything; takes its time on large stores.
+    Check the database's integrity and all invariants. This is slow on large stores.
 
-    :return: what is wrong, a sentence each; empty when all is well.
+    :return: one sentence per problem, or an empty sequence.
     """
     with snapshot(connection):
         damage = [row[0] for row in connection.execute(f"PRAGMA integrity_check({_MOST_FINDINGS})").fetchall()]

@@ -1,4 +1,4 @@
-"""Runs queries on connections of their own: one on the reactor's thread, the others on the threads of a pool."""
+"""Runs queries on dedicated read connections: one on the reactor thread, the others in a thread pool."""
 
 from __future__ import annotations
 
@@ -25,32 +25,33 @@ _UNKNOWN: Any = object()
 
 T = TypeVar("T")
 Query = Callable[..., T]
-"""A function of a connection and further arguments."""
+"""A function that takes a connection followed by the query's arguments."""
 
 _INLINE_ROWS = 64
-"""A page of so many rows is read on the reactor's thread: it takes less than the way to another thread."""
+"""The largest page that is read on the reactor thread, where it costs less than a thread handoff."""
 
 _MOST_ANSWERS = 2048
 _DATA_VERSION = "PRAGMA data_version"
-"""A number that changes with every commit of another connection."""
+"""Returns a number that changes whenever another connection commits."""
 _BELIEVED_SECONDS = 0.2
 """
-For so long after the database was asked, the writer's activity tells whether it has changed. A process that stood
-still longer may be left over: the writer is dead, and that of a new daemon, which takes longer to start, counts
-elsewhere.
+How long the writer's activity counter is trusted after the last ``data_version`` query.
+
+A process that was suspended for longer may have outlived its writer. A new daemon takes longer than this to start,
+and its writer uses a different counter.
 """
 
 
 class Readers:
     """
-    The reading connections of one database. All methods are called on the reactor's thread.
+    The read connections of one database. All methods must be called on the reactor thread.
 
-    :param connect: opens a connection; told whether it may wait when another is in the way.
-    :param pool: runs what is long; each of its threads has a connection of its own while it reads.
-    :param clock: measures how long a read takes.
-    :param op_timeout_seconds: how long a read in the pool may take.
-    :param damaged: called when a query finds the database damaged.
-    :param activity: of the writer; ``None`` where another process commits.
+    :param connect: opens a connection. Its argument says whether the connection may wait on a busy database.
+    :param pool: runs slow queries. Each thread has exclusive use of a connection while it reads.
+    :param clock: the clock used for timeouts.
+    :param op_timeout_seconds: the timeout for reads in the pool.
+    :param on_corruption: called when a query finds that the database is corrupt.
+    :param activity: the writer's activity counter, or ``None`` if the writing process does not share one.
     """
 
     _log = Logger()
@@ -88,17 +89,17 @@ class Readers:
 
     def at_once(self, query: Query[T], *args: Any) -> T:
         """
-        Run a query of microseconds.
+        Run a query that takes microseconds, synchronously.
 
-        :raises callfs.errors.MetadataUnavailable: this is closed.
-        :raises sqlite3.Error: :meth:`inline` may succeed, or knows what that means.
+        :raises callfs.errors.MetadataUnavailable: the readers are closed.
+        :raises sqlite3.Error: the query failed. :meth:`inline` can retry it or translate the error.
         """
         if self._closed:
             raise _closed()
         return query(self._inline, *args)
 
     def inline(self, query: Query[T], *args: Any) -> Deferred[T]:
-        """Run a query of microseconds at once; when another connection is in its way, in the pool."""
+        """Run a query that takes microseconds on the reactor thread, or in the pool if the database is busy."""
         try:
             return succeed(self.at_once(query, *args))
         except MetadataUnavailable as error:
@@ -110,9 +111,9 @@ class Readers:
 
     def remembered(self, is_small: Callable[[T], bool], query: Query[T], *args: Any) -> Deferred[T]:
         """
-        Run a query of microseconds as :meth:`inline`, if anything was committed since it was run last.
+        Like :meth:`inline`, but reuse the previous result if nothing has been committed since.
 
-        :param is_small: whether an answer may be kept in memory.
+        :param is_small: returns whether a result is small enough to cache.
         """
         if self._closed:
             return fail(_closed())
@@ -134,7 +135,7 @@ class Readers:
         return answer
 
     def _forget_what_may_have_changed(self) -> None:
-        """Forget all answers if there was a commit; the database is asked only when there may have been one."""
+        """Clear the cache after a commit. Query the database only if the activity counter cannot rule one out."""
         at_rest = None if self._activity is None else self._activity.at_rest()
         now = self._clock.seconds()
         if at_rest is not None and at_rest == self._at_rest and now < self._asked_at + _BELIEVED_SECONDS:
@@ -147,9 +148,10 @@ class Readers:
 
     def page(self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:
         """
-        Run a query for a page, whose last argument is its ``limit``.
+        Run a paged query whose last argument is ``limit``.
 
-        Most directories are small: look at the first rows at once, go to a thread only when there are more.
+        Most directories are small, so the first rows are read on the reactor thread. The pool is used only if there
+        are more.
         """
         first = self.inline(query, *args, min(limit, _INLINE_ROWS))
         if limit <= _INLINE_ROWS:
@@ -164,7 +166,7 @@ class Readers:
         """
         Run a query in the pool.
 
-        :param limited: whether it has to be done within the time limit; otherwise it may take as long as it takes.
+        :param limited: whether the read timeout applies.
         """
         if self._closed:
             return fail(_closed())
@@ -189,7 +191,7 @@ class Readers:
         return translated(error)
 
     def _run(self, query: Query[T], *args: Any) -> T:
-        """On a thread of the pool."""
+        """Run a query on a pooled connection. Called on a pool thread."""
         connection = self._taken()
         try:
             return query(connection, *args)
@@ -210,7 +212,7 @@ class Readers:
         return connection
 
     def close(self) -> Deferred[None]:
-        """Cut short what is under way, then close the connections."""
+        """Interrupt the queries in flight, then close the connections."""
         self._closed = True
         with self._lock:
             for connection in self._busy:
@@ -228,4 +230,4 @@ def _closed() -> MetadataUnavailable:
 
 
 def _too_slow() -> MetadataUnavailable:
-    return MetadataUnavailable("the metadata store didn't answer in time")
+    return MetadataUnavailable("the metadata store didn't respond in time")

@@ -1,4 +1,4 @@
-"""Converts rows of the SQLite store to frozen values, and back."""
+"""Conversion between the rows of the SQLite store and frozen values."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ID_LENGTH = 32
 
 
 def packed(text: str) -> bytes | str:
-    """An id as it is stored: 32 hex digits take 16 bytes; any other text stays as it is."""
+    """Return the stored form of an ID: 16 bytes for 32 hex digits, and any other string unchanged."""
     if len(text) == _ID_LENGTH:
         try:
             data = bytes.fromhex(text)
@@ -27,20 +27,20 @@ def packed(text: str) -> bytes | str:
 
 ROOT = packed(ROOT_INODE_ID)
 REMOVED = packed(REMOVED_INODE_ID)
-"""The folder of removed trees, to which no path leads: its own parent, as the root is."""
+"""The directory of removed trees. No path leads to it, and like the root it is its own parent."""
 
 
 def inode_values(inode: Inode) -> tuple[Any, ...]:
-    """The columns of an inode but for its blob, in the order of ``sql.statements.ADD_INODE``: last its id."""
+    """Return an inode's columns without its blob, in the order of ``sql.statements.ADD_INODE`` (ID last)."""
     return columns_of_inode(inode, packed)
 
 
 def with_inode_id(row: Sequence[Any]) -> Sequence[Any]:
-    """A row of the links or the replication queue, whose second column is an inode's id, for ``sql.rows``."""
+    """Unpack the inode ID in the second column of a link or replication row, as ``sql.rows`` expects."""
     return (row[0], unpacked(row[1]), *row[2:])
 
 
 def replication_values(entry: Replication) -> tuple[Any, ...]:
-    """The columns of an entry of the replication queue."""
+    """Return the columns of a replication queue entry."""
     values = columns_of_replication(entry)
     return (values[0], packed(values[1]), *values[2:])

@@ -1,4 +1,4 @@
-"""Reads the database of another process of the same node, and has that one carry out the commands."""
+"""The SQLite store in a worker, which reads the database directly and forwards commands to the main process."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ R = TypeVar("R")
 
 class SharedSqliteStore(SqliteStore):
     """
-    The store of a worker process. What one process commits, the next read of every other sees.
+    The store of a worker process. A commit is visible to the next read in every process.
 
-    :param submit: has a command carried out where the store is open, as :meth:`SqliteStore.apply` does.
-    :param damaged: called when a query finds the database damaged.
-    :param activity: of the writer; without it the database is asked with each read whether it has changed.
+    :param submit: sends a command to the process that owns the store, and behaves like :meth:`SqliteStore.apply`.
+    :param on_corruption: called when a query finds that the database is corrupt.
+    :param activity: the writer's activity counter. Without it, every read checks the database for changes.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class SharedSqliteStore(SqliteStore):
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
-        """Connect; the other process has prepared the database, and holds its lock."""
+        """Connect. The main process has already prepared the database and holds its lock."""
         self._file.check_place()
         self._readers = self._new_readers()
         self.store_id = self._readers.at_once(_id)
@@ -49,7 +49,9 @@ class SharedSqliteStore(SqliteStore):
         self._damaged()
 
     def apply(self, command: Command[R]) -> Deferred[R]:
-        """Apply a command: durable when the Deferred fires. Once sent it goes on to its end."""
+        """
+        Apply a command. It is durable when the Deferred fires. A command that has been sent cannot be withdrawn.
+        """
         return self._submit(command)
 
 

@@ -1,8 +1,8 @@
 """
-Holds the SQL of the SQLite store that asks for names and blobs, or changes them.
+SQLite-specific statements that read and modify inodes and blobs.
 
-A tree is named by the inode at its top. A path is looked up from the root down, name by name; the path of an inode
-is found from its id up to the root.
+A tree is identified by its top inode. A path is resolved from the root down, one segment at a time. An inode's path
+is found by following its parents up to the root.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from callfs.metadata.sql.statements import invariants_of_contents, removed_trees
 from callfs.model import DIRECTORY_MODE, ROOT_USER
 from callfs.permissions import OTHERS_MAY_READ
 
-# ruff: noqa: S608 -- statements are put together from constants and "?" alone
+# ruff: noqa: S608 -- statements are built only from constants and "?" placeholders
 
 MOST_JOINED = 12
-"""So many names of a path are looked up by one statement; few enough that the planner takes no time over them."""
+"""The maximum number of path segments resolved per statement. It is small enough to keep query planning cheap."""
 
 _OTHER_BLOBS = """CASE WHEN b.layout IS NULL
     THEN (SELECT json_group_array(json_array(r.role, r.blob_id, q.kind, q.instance_id))
@@ -25,14 +25,14 @@ _OTHER_BLOBS = """CASE WHEN b.layout IS NULL
 INODE_COLUMNS = f"""i.id, i.parent_id, i.name, i.is_directory, i.mode, i.owner, i.mtime, i.ctime, i.created_at,
     i.generation, i.content_type, i.content_id, b.blob_id, b.size, b.sha256, p.kind, p.instance_id,
     {_OTHER_BLOBS}, i.headers, b.layout"""
-"""What ``rows.inode_from_row`` takes."""
+"""The columns that ``rows.inode_from_row`` expects."""
 _REMOVED = f"x'{'f' * 32}'"
 _INLINE_PLACE = 0
-"""The number of the store itself in the table of places."""
+"""The number in the ``places`` table for inline content."""
 ERASURE_PLACE = -2
-"""The number of what is in shards, each of which has a place of its own."""
+"""The number in the ``places`` table for erasure-coded content. Each shard has its own placement."""
 _KEPT = f"({_INLINE_PLACE}, {ERASURE_PLACE})"
-"""The places of blobs without bytes on any backend: there is a row of ``contents`` instead."""
+"""The placements of blobs that have a row in ``contents`` instead of data on a backend."""
 _LAST_NUMBER = (1 << 63) - 1
 _BLOB = "LEFT JOIN blobs b ON b.inode_id = i.id AND b.role = 0 LEFT JOIN places p ON p.number = b.place"
 
@@ -42,17 +42,21 @@ def _inodes(rest: str, source: str = "inodes i") -> str:
 
 
 def by_names(count: int) -> str:
-    """The query for what is ``count`` names below an inode: its id, then the names from the top down."""
+    """Return the query that resolves ``count`` segments. Parameters: the starting inode's ID, then the segments."""
     above = [f"a{number}" for number in range(count - 1)]
     source = " CROSS JOIN ".join(f"inodes {table}" for table in [*above, "i"])
     steps = zip([*above, "i"], ["?", *(f"{table}.id" for table in above)], strict=True)
-    # The parameters come in the order of the text: the id, then each name.
+    # Parameters are bound in textual order: the ID, then each segment.
     where = " AND ".join(f"{table}.parent_id = {parent} AND {table}.name = ?" for table, parent in steps)
     return _inodes(f"WHERE {where}", source)
 
 
 def visible_by_names(count: int) -> str:
-    """The same, if all directories between are open to a user, who is the last parameter; ``count`` is above 1."""
+    """
+    Like :func:`by_names`, but require that a user can access all intermediate directories.
+
+    The user is the last parameter. ``count`` must be greater than 1.
+    """
     user = f"?{count + 2}"
     closed = " AND ".join(
         f"(a{number}.mode & {OTHERS_MAY_READ} OR a{number}.owner = {user})" for number in range(count - 1)
@@ -61,7 +65,7 @@ def visible_by_names(count: int) -> str:
 
 
 def some_names(count: int) -> str:
-    """The query for entries of folders: ``count`` times a number of the caller's, the folder's id, and a name."""
+    """Return the query that looks up ``count`` entries. Parameters per entry: a tag number, parent ID and name."""
     values = ", ".join(["(?, ?, ?)"] * count)
     return f"""WITH w (number, parent_id, name) AS (VALUES {values}) SELECT {INODE_COLUMNS}, w.number FROM w
     CROSS JOIN inodes i ON i.parent_id = w.parent_id AND i.name = w.name {_BLOB}"""
@@ -90,17 +94,17 @@ COPIES_ON = """SELECT 1 FROM places p CROSS JOIN blobs b ON b.place = p.number A
 
 PLACES = "SELECT kind, instance_id, number FROM places"
 ADD_PLACE = "INSERT INTO places (number, kind, instance_id) VALUES (?, ?, ?) RETURNING number"
-"""Without a number it gets the next one."""
+"""If the number is NULL, SQLite assigns the next one."""
 
 OTHERS = "SELECT others FROM inodes WHERE id = ?"
 COUNT_FOREIGN = "UPDATE inodes SET others = ? WHERE id = ?"
 DETACH = "UPDATE inodes SET parent_id = ?, name = ? WHERE id = ?"
 ADD_TOP = f"""INSERT INTO inodes (parent_id, name, id, is_directory, mode, owner, mtime, ctime, created_at,
     generation) VALUES (?1, '', ?1, 1, {DIRECTORY_MODE}, '{ROOT_USER}', 0, 0, 0, 1)"""
-"""The root, or the folder of removed trees."""
+"""Inserts the root or the directory of removed trees."""
 REVISE_INODE = """UPDATE inodes SET mode = ?, owner = ?, mtime = ?, ctime = ?, generation = ?, content_type = ?,
     content_id = ?, headers = ? WHERE id = ?"""
-"""As ``sql.CHANGE_INODE`` where the name stays, so that its place in the table does, too."""
+"""Like ``sql.CHANGE_INODE``, but leaves the parent and name unchanged, so that the row does not move."""
 TOUCH_DIRECTORY = "UPDATE inodes SET mtime = ?, ctime = ?, generation = generation + 1 WHERE id = ?"
 
 ADD_BLOB = "INSERT INTO blobs (inode_id, role, blob_id, place, size, sha256, layout) VALUES (?, ?, ?, ?, ?, ?, ?)"
@@ -123,7 +127,7 @@ LONGEST_PATH = """WITH RECURSIVE tree (id, size) AS (
     SELECT id, ? + length(CAST(name AS BLOB)) FROM inodes WHERE parent_id = ? AND name > ''
     UNION ALL SELECT i.id, tree.size + 1 + length(CAST(i.name AS BLOB)) FROM tree
     JOIN inodes i ON i.parent_id = tree.id) SELECT coalesce(max(size), 0) FROM tree"""
-"""Begins with the bytes of the top's path and the slash after it."""
+"""The first parameter is the length in bytes of the top directory's path, including a trailing slash."""
 
 
 WITHOUT_REMOVED = f"""{removed_trees(_REMOVED)},
@@ -134,21 +138,22 @@ WITHOUT_REMOVED = f"""{removed_trees(_REMOVED)},
     FROM removed JOIN blobs b ON b.inode_id = removed.id JOIN places p ON p.number = b.place
     WHERE b.place NOT IN {_KEPT})"""
 """
-Begins a query that finds the queues as they are once all removed trees have been taken apart.
+A ``WITH`` clause that presents the queues as they will be once all removed trees are purged.
 
-It puts other rows in the place of those tables. What is in the trees may be deleted at once.
+It shadows the real tables. Blobs in removed trees appear as garbage that can be deleted immediately.
 """
 
 
 def bury(whose: str) -> str:
     """
-    The statement that queues blobs of some inodes as garbage: kind of local ones, their instant, that of others.
+    Return the statement that queues the blobs of some inodes as garbage.
 
-    Shards wait as long as what isn't on a local disk.
+    The parameters are the local placement kind, the deletion time for local blobs, and the deletion time for all
+    others. Shards always use the second time.
 
-    What is in the store itself is no garbage: :func:`drop_contents` is for it.
+    Inline data never becomes garbage. Use :func:`drop_contents` for it.
 
-    :param whose: a condition on ``inode_id``.
+    :param condition: an SQL condition on ``inode_id``.
     """
     return f"""INSERT INTO garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
     SELECT blob_id, p.kind, p.instance_id, size, sha256, CASE WHEN p.kind = ? AND role >= 0 THEN ? ELSE ? END
@@ -157,21 +162,21 @@ def bury(whose: str) -> str:
 
 def drop_contents(whose: str) -> str:
     """
-    The statement that removes what the store itself has for the blobs of some inodes, before those go.
+    Return the statement that deletes the inline data of some inodes. Run it before deleting their blob rows.
 
-    :param whose: as for :func:`bury`.
+    :param condition: see :func:`queue_garbage`.
     """
     return f"""DELETE FROM contents
     WHERE blob_id IN (SELECT blob_id FROM blobs WHERE {whose} AND place IN {_KEPT})"""
 
 
 def in_tree(statement: str) -> str:
-    """A statement with the condition :data:`IN_TREE`; the id of the tree's top is its first parameter."""
+    """Define the tree for a statement that uses :data:`IN_TREE`. The top inode's ID becomes the first parameter."""
     return f"{_TREE} {statement}"
 
 
 def invariants() -> tuple[tuple[str, str], ...]:
-    """A sentence about a finding, and the query for the findings, for each thing that CallFS relies on."""
+    """Return a message template and a query for violations of each invariant that CallFS relies on."""
     shown = "hex({})".format
     return (
         *shared_invariants(_REMOVED, shown),

@@ -1,4 +1,4 @@
-"""Keeps the metadata of a single node in an SQLite database."""
+"""The single-node metadata store, backed by an SQLite database."""
 
 from __future__ import annotations
 
@@ -35,8 +35,9 @@ R = TypeVar("R")
 
 
 _WRITER_BUSY_SECONDS = 0.1
+"""How long each attempt to begin a transaction waits for another process before it is retried."""
 _MOST_REMEMBERED_BYTES = 4096
-"""How long one attempt to begin a transaction waits for another process; attempts follow each other."""
+"""The maximum size of inline content in the read cache."""
 
 
 @implementer(IMetadataStore)
@@ -44,20 +45,20 @@ class SqliteStore(StoreReads):
     """
     A metadata store in one database file.
 
-    :param path: of the file, made if missing; its folder must exist. Beside it come ``-wal``, ``-shm``, ``-lock``
-        and ``-reserve``.
-    :param reactor: on whose thread all methods are called; point reads run there.
-    :param pool: threads for what takes longer; it must run from :meth:`open` until :meth:`close` has fired.
-    :param token_bytes: makes the identity of a new store.
+    :param path: the database file, which is created if missing. Its directory must exist. The ``-wal``, ``-shm``,
+        ``-lock`` and ``-reserve`` files are created next to it.
+    :param reactor: the reactor on whose thread all methods are called and point reads run.
+    :param pool: the thread pool for slower work. It must run from :meth:`open` until :meth:`close` has fired.
+    :param token_bytes: the source of randomness for the ID of a new store.
     :param op_timeout_seconds: how long a command may wait for the writer, and how long a read may take.
-    :param clock: measures that; the reactor when ``None``.
-    :param read_only: for a tool beside a running daemon: no lock is taken and every command refused.
-    :param log_may_be_torn: the write-ahead log wasn't synchronised with each commit, because another log has what
-        is lost of it in a power failure.
-    :param observer: is told of commits and faults.
-    :param activity: of the writer, where other processes of the node read the database, too.
-    :param failpoint: called, on the writer's thread, with the name of a step when a commit reaches it:
-        ``metadata.before_commit``, ``metadata.after_commit``.
+    :param clock: the clock used for timeouts. Defaults to the reactor.
+    :param read_only: take no lock and reject all commands. Meant for tools that run alongside a daemon.
+    :param log_may_be_torn: whether the write-ahead log was written without an fsync per commit, because another log
+        can replay the commits lost in a power failure.
+    :param observer: receives metrics on commits and errors.
+    :param activity: the writer's shared activity counter, if other processes of the node also read the database.
+    :param failpoint: called on the writer thread with the name of each commit step: ``metadata.before_commit`` and
+        ``metadata.after_commit``.
     """
 
     queries = queries
@@ -96,7 +97,7 @@ class SqliteStore(StoreReads):
         self._observer = Metrics() if observer is None else observer
         self._failpoint = failpoint
         self._log_may_be_torn = log_may_be_torn
-        # Lock and reserve belong beside the database, also where a symbolic link leads to it.
+        # Resolve symlinks, because the lock and reserve files belong next to the actual database file.
         place = Path(os.path.realpath(path))
         self._file = DatabaseFile(place, read_only, op_timeout_seconds)
         self._disk = DatabaseDisk(place)
@@ -108,11 +109,11 @@ class SqliteStore(StoreReads):
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """
-        Take the lock, make or upgrade the database, and start.
+        Acquire the lock, create or upgrade the database, and start the writer.
 
-        :param importing: open also a store with an unfinished import.
-        :param expected_id: the identity that the store has to have; no other one is made, upgraded or used.
-        :raises callfs.metadata.interfaces.StoreUnusable: as its message says; nothing is held then.
+        :param importing: also open a store that has an unfinished import.
+        :param expected_id: the ID that the store must have. No other store is created, upgraded or used.
+        :raises callfs.metadata.interfaces.StoreUnusable: the message gives the reason. No resources remain held.
         """
         try:
             writing = await deferToThreadPool(self._reactor, self._pool, self._prepare, importing, expected_id)
@@ -137,7 +138,7 @@ class SqliteStore(StoreReads):
         )
 
     def stop_changes(self) -> None:
-        """Refuse all changes from now on, because the database is damaged."""
+        """Reject all further changes because the database is corrupt."""
         if self._writer is not None:
             self._writer.stop_changes()
 
@@ -154,7 +155,9 @@ class SqliteStore(StoreReads):
         )
 
     def _prepare(self, importing: bool, expected_id: str | None) -> sqlite3.Connection | None:
-        """On a thread of the pool: all that may take long. The writer's connection, unless read-only."""
+        """
+        Do the blocking part of opening, on a pool thread. Return the writer's connection, or ``None`` if read-only.
+        """
         self._file.check_expected(expected_id)
         if not self._file.read_only:
             self._file.check_place()
@@ -171,7 +174,7 @@ class SqliteStore(StoreReads):
                 explanation = self._disk.explained(cause) if isinstance(cause, sqlite3.Error) else None
                 if explanation is None:
                     raise
-                # A start needs some room: for the index of the write-ahead log, which all connections share.
+                # Startup needs some disk space for the write-ahead log index that all connections share.
                 if self._file.read_only or not self._disk.reserve.release():
                     raise StoreUnusable(f"can't use the database {self._file.path}: {explanation}") from cause
             else:
@@ -193,10 +196,10 @@ class SqliteStore(StoreReads):
 
     @returns_deferred
     async def close(self) -> None:
-        """Finish the commands under way, cut reads short, close the file, give the lock back."""
+        """Finish the commands in flight, interrupt reads, close the database, and release the lock."""
         readers, self._readers = self._readers, None
         writer, self._writer = self._writer, None
-        # The writer goes last: the last connection to close brings the log into the database file.
+        # Close the writer last, because the last connection to close checkpoints the write-ahead log.
         if readers is not None:
             await readers.close()
         if writer is not None:
@@ -206,16 +209,16 @@ class SqliteStore(StoreReads):
     @returns_deferred
     async def check(self) -> None:
         """
-        Fires when the database can be read and its writer is well.
+        Fire if the database is readable and the writer is healthy.
 
-        :raises callfs.errors.MetadataUnavailable: otherwise.
+        :raises callfs.errors.MetadataUnavailable: either check failed.
         """
         if self._writer is not None:
             self._writer.check()
         await self._inline(_probe)
 
     def has_free_pages(self) -> bool:
-        """Whether small files find room in the database without making its file longer."""
+        """Return whether the database can store more small files without growing."""
         try:
             return self._readers is not None and self._readers.at_once(has_free_pages)
         except (MetadataUnavailable, sqlite3.Error):
@@ -223,10 +226,10 @@ class SqliteStore(StoreReads):
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """
-        Apply a command: durable when the Deferred fires.
+        Apply a command. It is durable when the Deferred fires.
 
-        Cancelled while it waits for the writer, or there for longer than the time limit, it is withdrawn; once the
-        writer has it, it goes on to its end.
+        A command that is canceled or times out while it waits for the writer is withdrawn. Once the writer has
+        taken it, it runs to completion.
         """
         if self._file.is_unwritable:
             return fail(InsufficientStorage(READ_ONLY))
@@ -236,7 +239,7 @@ class SqliteStore(StoreReads):
         return self._writer.submit(command)
 
     def export(self, consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
-        """Give out everything, in one view, also beside a daemon; ``consume`` is called on a thread of the pool."""
+        """Export one consistent view, even while a daemon is running. ``consume`` is called on a pool thread."""
         return self._threaded(queries.export, consume, limited=False)
 
     def _look_up_file(self, path: str, principal: Principal | None) -> Deferred[StoredFile | None]:

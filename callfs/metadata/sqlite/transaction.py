@@ -1,4 +1,4 @@
-"""Applies commands inside a transaction of the SQLite store: gathers facts, decides, carries the effects out."""
+"""Applies commands inside an SQLite transaction: gathers facts, runs the decision, and applies its effects."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from callfs.metadata.sqlite.facts import SqliteFacts
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
 from callfs.metadata.sqlite.transaction_cache import MOST_KNOWN, TransactionCache
 
-# ruff: noqa: S608 -- statements are put together from constants and "?" alone
+# ruff: noqa: S608 -- statements are built only from constants and "?" placeholders
 
 
 PURGE_LINKS = f"DELETE FROM links WHERE token_hash IN ({sql.OLD_LINKS})"
@@ -55,19 +55,19 @@ _CLEAR_INODE = (
 
 
 RULES = 2
-"""The newest ones; see :class:`callfs.metadata.decisions.facts.Facts`."""
+"""The latest rules version; see :class:`callfs.metadata.decisions.facts.Facts`."""
 
 
 class Transaction:
     """
-    Applies commands in one transaction, or under one savepoint.
+    The executor for commands in one transaction or savepoint.
 
-    A refused command has written nothing, so many can go without savepoints of their own. When one fails otherwise
-    all has to be rolled back, and this object is of no more use; then they can be carried out one by one, each
-    under a savepoint and in an object of its own, so that only this one has no effect.
+    A rejected command writes nothing, so a batch does not need a savepoint per command. After any other failure,
+    the caller must roll back and discard this object. It can then rerun each command with its own savepoint and
+    :class:`Transaction`, so that only the failing command has no effect.
 
-    :param connection: with the transaction open.
-    :param rules: see :class:`callfs.metadata.decisions.facts.Facts`.
+    :param connection: a connection with an open transaction.
+    :param rules: the rules version; see :class:`callfs.metadata.decisions.facts.Facts`.
     """
 
     def __init__(self, connection: sqlite3.Connection, rules: int) -> None:
@@ -75,18 +75,18 @@ class Transaction:
         self._facts = SqliteFacts(self._view, rules)
 
     def expect(self, commands: Iterable[Command[Any]]) -> None:
-        """Look up together what commands to come will ask for; they needn't come."""
+        """Load the paths that upcoming commands will need, in batches. The commands do not have to be applied."""
         asked = [getattr(command, name) for command in commands for name in _PATHS.get(type(command), ())]
-        # Each path brings its folders along.
+        # The limit counts path segments, because each path also loads its ancestors.
         self._view.look_up(asked[: bisect_right([*accumulate(map(paths.depth, asked))], _MOST_EXPECTED)])
 
     def apply(self, command: Command[Any]) -> Any:
         """
         Apply a command.
 
-        :return: what the command says it returns.
-        :raises callfs.errors.CallFSError: the command's refusals; nothing was written then.
-        :raises sqlite3.Error: the caller rolls back.
+        :return: the command's result.
+        :raises callfs.errors.CallFSError: the command was rejected and wrote nothing.
+        :raises sqlite3.Error: the database failed. The caller must roll back.
         """
         if len(self._view.known) > MOST_KNOWN:
             self._view.invalidate()
@@ -100,7 +100,7 @@ class Transaction:
         return decision.result
 
     def flush(self) -> None:
-        """Write what was put off: before the transaction is committed, or the savepoint released."""
+        """Execute the deferred writes. Call this before committing the transaction or releasing the savepoint."""
         self._view.flush()
 
 
@@ -115,14 +115,14 @@ def take_apart(
     remove: Callable[[Sequence[tuple[bytes | str]]], None],
 ) -> int:
     """
-    Remove inodes below a folder, what is in a folder before the folder itself.
+    Delete inodes below the directory ``top``, children before their parents.
 
-    Folders with a long way down to them come to the top before what is in them goes.
+    Deeply nested directories are first moved directly below ``top``, which bounds the depth of the descent.
 
-    :param limit: at most so many.
-    :param remove: removes those with these ids.
-    :return: how many went; fewer than ``limit`` when nothing is left, and ``limit`` when folders that had to come
-        to the top took all of the step.
+    :param limit: the maximum number of inodes to delete.
+    :param remove: deletes the inodes with the given IDs.
+    :return: the number of inodes deleted, which is less than ``limit`` if nothing is left. If moving deep
+        directories used up the step's budget, the result is ``limit``.
     """
     way, count, lifted = [top], 0, 0
     while count < limit:
@@ -221,7 +221,7 @@ _PATHS: Mapping[type[Command[Any]], tuple[str, ...]] = MappingProxyType(
         Move: ("source", "destination"),
     }
 )
-"""The fields whose paths a command asks about."""
+"""The fields of each command that hold the paths it looks up."""
 
 _SWEEPS: Mapping[type[Command[Any]], Callable[[TransactionCache, Any], Any]] = MappingProxyType(
     {

@@ -1,8 +1,8 @@
 """
-Caches what a transaction has read and changed, so that it asks for nothing twice.
+Caches the reads and writes of a transaction, so that nothing is queried twice.
 
-Many commands of one transaction put something into the same few directories. The times and the generation that a
-directory gets by that are kept here and written once, at the end.
+The commands of a batch often add entries to the same few directories. The resulting timestamps and generations of
+those directories are kept here and written once, at the end.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from callfs.model import ROOT_INODE_ID, ErasurePlacement, Inode, Placement
 
 
 class InodeCache:
-    """Caches the inodes of some paths as the transaction sees them, and which paths are free."""
+    """A cache of inodes by path, as the transaction sees them, including paths known not to exist."""
 
     def __init__(self) -> None:
         self._at: dict[str, Inode | None] = {}
@@ -42,15 +42,15 @@ class InodeCache:
         return len(self._at)
 
     def unknown(self, wanted: Iterable[str]) -> list[str]:
-        """Those of some paths of which nothing is known."""
+        """Return the paths that are not cached."""
         return [path for path in wanted if path not in self._at]
 
     def chain(self, wanted: Iterable[str]) -> list[Inode]:
         """
-        What exists of a path and its ancestors.
+        Return the existing inodes along a path.
 
-        :param wanted: all of them, the root first.
-        :raises KeyError: nothing is known of one that matters.
+        :param wanted: the path's ancestors, root first, followed by the path itself.
+        :raises KeyError: a required path is not cached.
         """
         chain: list[Inode] = []
         for path in wanted:
@@ -62,25 +62,25 @@ class InodeCache:
 
     def at(self, path: str) -> Inode | None:
         """
-        What is at a path; ``None`` where nothing is.
+        Return the inode at a path, or ``None`` if the path is known not to exist.
 
-        :raises KeyError: nothing is known of it.
+        :raises KeyError: the path is not cached.
         """
         return self._at[path]
 
     def by_id(self, inode_id: str) -> Inode | None:
-        """The inode with this id; ``None`` when nothing is known of it."""
+        """Return the inode with this ID, or ``None`` if it is not cached."""
         path = self._paths.get(inode_id)
         return None if path is None else self._at[path]
 
     def learn_nothing(self, paths: Iterable[str]) -> None:
-        """Nothing is at these paths."""
+        """Record that these paths do not exist."""
         self._at.update(dict.fromkeys(paths))
 
     def learn(self, inode: Inode) -> None:
-        """The inode is this from now on, at its path and nowhere else; what is below it isn't spoken of."""
+        """Cache an inode at its path and mark its previous path as absent. Cached descendants are not updated."""
         if inode.path.startswith(paths.CUT):
-            return  # others may have the same end of a path
+            return  # truncated paths are not unique
         path = self._paths.get(inode.id)
         if path is not None and path != inode.path:
             self._at[path] = None
@@ -88,16 +88,16 @@ class InodeCache:
         self._paths[inode.id] = inode.path
 
     def remove(self, inode: Inode) -> None:
-        """The inode is gone."""
+        """Record that the inode was removed."""
         self._at[inode.path] = None
         self._paths.pop(inode.id, None)
         self._touched.pop(inode.id, None)
 
     def touch(self, directory_id: str, at: int) -> bool:
         """
-        Touch a directory, to be written later; see :class:`callfs.metadata.decisions.effects.TouchDirectory`.
+        Touch a directory and defer the write; see :class:`callfs.metadata.decisions.effects.TouchDirectory`.
 
-        :return: whether the directory is known; if not, nothing was done.
+        :return: whether the directory is cached. If it is not, nothing was done.
         """
         directory = self.by_id(directory_id)
         if directory is None:
@@ -109,25 +109,25 @@ class InodeCache:
         return True
 
     def take_touched(self) -> list[Inode]:
-        """The directories whose new times and generation are to be written now."""
+        """Return the directories whose timestamps and generations need writing, and mark them as clean."""
         touched, self._touched = self._touched, {}
         return [inode for inode in map(self.by_id, touched) if inode is not None]
 
     def forget(self) -> None:
-        """Know nothing any more; what was touched has been written."""
+        """Empty the cache. Touched directories must already have been written."""
         self._at.clear()
         self._paths.clear()
 
 
 MOST_KNOWN = 20_000
-"""Of paths; beyond it a transaction begins to learn anew, so that its memory has a bound."""
+"""The maximum number of cached paths. A transaction clears its cache beyond this, which bounds its memory."""
 
 TOUCHED = "UPDATE inodes SET mtime = ?, ctime = ?, generation = ? WHERE id = ?"
 FILLED = """SELECT EXISTS (SELECT 1 FROM links), EXISTS (SELECT 1 FROM replications),
     EXISTS (SELECT 1 FROM condemned)"""
 
 _TOGETHER = (1, 2, 4, 8, 16, 32, 64, 128, 256)
-"""So many paths are looked up by one statement: few statements, so that all stay prepared."""
+"""The batch sizes for path lookups. There are few of them, so that all their statements stay prepared."""
 
 
 _BY_NAMES = tuple(some_names(count) for count in _TOGETHER)
@@ -135,11 +135,11 @@ _BY_NAMES = tuple(some_names(count) for count in _TOGETHER)
 
 class NonEmptyTables:
     """
-    Remembers which of the tables beside the inodes may have rows; most often they have none.
+    Flags for the auxiliary tables that may have rows. These tables are usually empty.
 
-    :ivar links: links.
-    :ivar replications: the replication queue.
-    :ivar condemned: condemned blobs.
+    :ivar links: whether there may be links.
+    :ivar replications: whether the replication queue may have entries.
+    :ivar condemned: whether there may be condemned blobs.
     """
 
     def __init__(self, links: int, replications: int, condemned: int) -> None:
@@ -149,16 +149,16 @@ class NonEmptyTables:
 
 
 Group = tuple[str, ...]
-"""Statements that are kept back together; see :meth:`TransactionCache.defer_write`."""
+"""Statements that are deferred together; see :meth:`TransactionCache.defer_write`."""
 
 
 class TransactionCache:
     """
-    Caches inodes and defers writes within a transaction.
+    The inode cache and deferred writes of one transaction.
 
-    A change that goes around :attr:`known` calls :meth:`invalidate` before.
+    Call :meth:`invalidate` before any change that bypasses :attr:`inodes`.
 
-    :param connection: with the transaction open, in which nothing else changes inodes.
+    :param connection: a connection with an open transaction, in which no other code changes inodes.
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
@@ -173,17 +173,20 @@ class TransactionCache:
 
     @property
     def connection(self) -> sqlite3.Connection:
-        """To ask and to change; nothing is kept back any more, but for what :meth:`flush` writes."""
+        """
+        The connection, after executing deferred statements. Directory touches and counts still need :meth:`flush`.
+        """
         if self._later:
             self._write_later()
         return self._connection
 
     def defer_write(self, group: Group, statement: str, values: tuple[Any, ...]) -> None:
         """
-        Carry a statement out together with what follows, at the latest when the connection is asked for.
+        Defer a statement so that it can be batched. It runs no later than the next access to :attr:`connection`.
 
-        :param group: it is one of them. They are carried out in this order, each for all commands, so it must not
-            matter whether those come one after the other. Another group waits until this one has been written.
+        :param group: the group that contains ``statement``. A group's statements run in order, each for all
+            commands at once, which must be equivalent to running the commands one by one. Switching to another
+            group first writes the current one.
         """
         if group is not self._group:
             if self._later:
@@ -204,13 +207,13 @@ class TransactionCache:
 
     @property
     def filled(self) -> NonEmptyTables:
-        """Code that adds to these tables sets their flag."""
+        """The flags for tables that may have rows. Code that inserts into one of these tables must set its flag."""
         if self._filled is None:
             self._filled = NonEmptyTables(*self._connection.execute(FILLED).fetchall()[0])
         return self._filled
 
     def place(self, placement: Placement) -> int:
-        """The number of a place, which gets one when a blob comes there first."""
+        """Return the number of a placement in the ``places`` table, assigning one on first use."""
         number = self._numbers.get(placement)
         if number is None:
             number = self._numbers[placement] = self._find_place(placement)
@@ -228,28 +231,28 @@ class TransactionCache:
         return number
 
     def foreign_entries(self, directory_id: str) -> int:
-        """How many entries of a directory are foreign to it; 0 for one that this transaction has made."""
+        """Return a directory's foreign entry count, which is 0 for a directory created in this transaction."""
         count = self._foreign.get(directory_id)
         if count is None:
-            # What is kept back changes nothing of it: counts are kept here until the end.
+            # Deferred statements cannot affect the result, because changed counts stay in memory until the flush.
             rows = self._connection.execute(OTHERS, (packed(directory_id),)).fetchall()
             return rows[0][0] if rows else 0
         return count
 
     def count_foreign(self, directory_id: str, count: int) -> None:
-        """The directory has so many from now on."""
+        """Set a directory's foreign entry count."""
         self._foreign[directory_id] = count
 
     def look_up(self, wanted: Iterable[str]) -> None:
-        """See to it that it is known what is at these paths, the folders above them included."""
-        # What is known isn't asked for again: the database doesn't have yet what was put off.
+        """Load these paths and their ancestors into the cache."""
+        # Never reload a cached path, because the database does not have the deferred changes yet.
         entries: dict[str, dict[str, str]] = {}
         for path in self.known.unknown(wanted):
             while path != paths.ROOT:
                 folder = paths.parent(path)
                 was_met = folder in entries
                 entries.setdefault(folder, {})[path] = paths.name(path)
-                # What is above a folder that was met before was met with it.
+                # The ancestors of a directory that was already visited were collected with it.
                 if was_met or not self.known.unknown((folder,)):
                     break
                 path = folder
@@ -263,7 +266,7 @@ class TransactionCache:
         self.known.learn(inode_from_row(row, paths.ROOT))
 
     def _look_up_level(self, level: Mapping[str, Mapping[str, str]]) -> None:
-        """Look up entries of folders that are known: by folder, the name of each path."""
+        """Load entries of cached directories. ``level`` maps each directory to its entries' paths and names."""
         inside: list[tuple[bytes | str, str, str]] = []
         for above, names in level.items():
             self.known.learn_nothing(names)
@@ -278,12 +281,12 @@ class TransactionCache:
         size = bisect_left(_TOGETHER, len(some))
         values = [(number, folder_id, name) for number, (folder_id, name, _) in enumerate(some)]
         values += [values[-1]] * (_TOGETHER[size] - len(some))
-        # What is kept back has moved inodes that nothing is known of any more: it has to be there first.
+        # Deferred statements may move inodes that are no longer cached, so they must run before this query.
         for row in self.connection.execute(_BY_NAMES[size], [*chain.from_iterable(values)]).fetchall():
             self.known.learn(inode_from_row(row, some[row[-1]][2]))
 
     def flush(self) -> None:
-        """Write what was put off."""
+        """Execute all deferred writes."""
         touched, connection = self.known.take_touched(), self.connection
         if touched:
             connection.executemany(
@@ -294,6 +297,6 @@ class TransactionCache:
             connection.executemany(COUNT_FOREIGN, [(count, packed(id_)) for id_, count in counts.items()])
 
     def invalidate(self) -> None:
-        """Write what was put off, and know nothing any more: many inodes are about to change."""
+        """Flush and empty the cache, before a change that affects many inodes."""
         self.flush()
         self.known.forget()

@@ -1,8 +1,8 @@
 """
-Converts a database of format 1, which stored the path of each inode, to the format of today.
+Converts a format 1 database, which stored each inode's path, to the current format.
 
-The new database is written beside the old one and takes its name at the end, so an upgrade that is cut short by
-anything begins again from the old one.
+The new database is written next to the old one and renamed over it at the end. An interrupted upgrade therefore
+restarts from the intact old database.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from callfs.metadata.upgrade_progress import UpgradeProgress
 from callfs.runtime.durable_files import sync_path
 
 FORMAT_1 = 3
-"""What ``user_version`` says of a database of format 1."""
+"""The ``user_version`` of a format 1 database."""
 
 _ROWS_BETWEEN_LOOKS = 10_000
 
@@ -39,7 +39,7 @@ _COPIED = (
     """INSERT INTO main.links (token_hash, inode_id, created_by, created_at, expires_at, used_at)
     SELECT token_hash, packed(inode_id), created_by, created_at, expires_at, used_at FROM old.links""",
     "INSERT INTO main.garbage SELECT * FROM old.garbage",
-    # The highest number that was ever given stays known, also when its row has gone.
+    # Preserve the highest garbage ID ever assigned, even if its row has been deleted.
     "DELETE FROM main.sqlite_sequence WHERE name = 'garbage'",
     "INSERT INTO main.sqlite_sequence (name, seq) SELECT name, seq FROM old.sqlite_sequence",
     "INSERT INTO main.condemned SELECT * FROM old.condemned",
@@ -51,18 +51,18 @@ _COUNTED = ("inodes", "blobs", "links", "garbage", "condemned", "instances", "re
 _FURTHER_TABLES = """SELECT type, name, sql FROM old.sqlite_schema
     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite_%' AND tbl_name NOT IN (SELECT name FROM main.sqlite_schema)
     ORDER BY type DESC"""
-"""Tables before their indexes: those that raft has in its state."""
+"""Selects the extra tables of a Raft state database, ordered so that tables precede their indexes."""
 
 
 def upgrade(old: Path, new: Path, schema: str) -> None:
     """
-    Write the content of a database of format 1 into a new one, durably.
+    Durably copy the contents of a format 1 database into a new database.
 
-    :param old: without a write-ahead log; it isn't changed.
-    :param new: what a cut-off upgrade left there is removed.
-    :param schema: the SQL that makes all tables and marks the database.
-    :raises sqlite3.Error: the disk failed, or is full; nothing is left of the new one.
-    :raises OSError: the same.
+    :param old: the source, which must have no write-ahead log. It is not modified.
+    :param new: the destination. A file left there by an interrupted upgrade is removed.
+    :param schema: the SQL that creates all tables and marks the database.
+    :raises sqlite3.Error: the disk failed or is full. The new file has been removed.
+    :raises OSError: likewise.
     """
     new.unlink(missing_ok=True)
     try:
@@ -79,12 +79,12 @@ def upgrade(old: Path, new: Path, schema: str) -> None:
 
 
 def _create_like(old: Path, new: Path) -> None:
-    """Create an empty file that the same users may read and write."""
+    """Create an empty file with the same ownership and permissions as ``old``."""
     wanted = old.stat()
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         for user, group in ((-1, wanted.st_gid), (wanted.st_uid, -1)):
-            # Only root may give files away.
+            # Only root can transfer ownership.
             with suppress(PermissionError):
                 os.fchown(descriptor, user, group)
         os.fchmod(descriptor, stat.S_IMODE(wanted.st_mode))
@@ -93,7 +93,7 @@ def _create_like(old: Path, new: Path) -> None:
 
 
 def _write(connection: sqlite3.Connection, old: Path, schema: str) -> None:
-    # Nothing of it counts before it is complete and synchronised as a whole.
+    # No journal is needed, because the file is used only after it is complete and fsynced.
     connection.execute("PRAGMA journal_mode = OFF")
     connection.execute("PRAGMA synchronous = OFF")
     connection.execute("PRAGMA cache_size = -65536")
@@ -113,12 +113,14 @@ def _write(connection: sqlite3.Connection, old: Path, schema: str) -> None:
             for database in ("old", "main")
         )
         if after - (table == "inodes") != before:
-            raise sqlite3.DatabaseError(f"{before} rows of {table} came to be {after}: the database is damaged")
+            raise sqlite3.DatabaseError(
+                f"copying {before} rows of {table} produced {after} rows; the database is damaged"
+            )
     connection.execute("COMMIT")
 
 
 def _counted(total: int) -> Callable[[str], bytes | str]:
-    """:func:`packed`, which reports how far the upgrade is."""
+    """Return a wrapper for :func:`pack_id` that also reports the upgrade's progress."""
     done, progress = 0, UpgradeProgress()
 
     def converted(text: str) -> bytes | str:

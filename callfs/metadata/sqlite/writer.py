@@ -1,16 +1,20 @@
 """
-Commits all waiting commands together, on the one thread that writes to the database.
+The single writer thread, which commits all waiting commands in one transaction.
 
-While one transaction is on its way to the disk the next commands gather, so they share the one fsync of a commit
-(group commit). Then they gather on while each turn of the reactor brings more, up to a bound: clients that were
-answered together ask again together. A refused command has written nothing and doesn't touch the others; should one
-fail otherwise, all are begun anew, each under a savepoint of its own. No command is answered before the COMMIT has
-succeeded.
+Commands queue up while the previous transaction is being written, and then share one fsync (group commit). The
+batch keeps growing, up to a limit, while each reactor iteration adds more commands, because clients that get their
+responses together send their next requests together. A rejected command writes nothing and does not affect the
+others. After any other failure, the batch is rerun with one savepoint per command. No result is delivered before
+the COMMIT has succeeded.
 
-A command is in one of three states, changed under one lock: *waiting*, from which it can be withdrawn (it was in
-the queue for too long, or was cancelled) and is then certain never to be applied; *taken*, from where its outcome
-is awaited; *answered*. The transaction is begun before commands are taken, so they are still waiting while
-another process holds the database's lock.
+A command is in one of three states, and one lock guards the transitions:
+
+- *waiting*: it can be withdrawn after a timeout or cancellation, and is then guaranteed never to be applied.
+- *taken*: the writer has it, and its outcome is pending.
+- *completed*: its outcome has been delivered.
+
+The transaction begins before commands are taken, so they remain waiting while another process holds the database
+lock.
 """
 
 from __future__ import annotations
@@ -36,11 +40,11 @@ from callfs.runtime.gathering import Gathering
 from callfs.telemetry.metrics import Metrics
 
 MAX_BATCH = 512
-"""Commands in one transaction, so that the first of many doesn't wait for all."""
+"""The maximum number of commands per transaction, which bounds the latency of the first command in a long queue."""
 
 
 class _Waiting:
-    """A command in the queue."""
+    """A queued command."""
 
     __slots__ = ("command", "deferred", "expires_at", "taken")
 
@@ -53,15 +57,16 @@ class _Waiting:
 
 class CommandWriter:
     """
-    Queues commands and commits them on a thread. All methods are called on the reactor's thread.
+    A queue of commands and the thread that commits them. Call all methods on the reactor thread.
 
-    :param connection: for this thread alone, from :meth:`start` on; closed by it.
-    :param disk: that of the database.
-    :param reactor: carries answers back.
-    :param clock: measures how long a command has waited.
+    :param connection: the write connection. After :meth:`start`, the writer thread owns it and eventually closes
+        it.
+    :param disk: the database's disk.
+    :param reactor: delivers results to the reactor thread.
+    :param clock: the clock used for timeouts.
     :param op_timeout_seconds: how long a command may wait in the queue.
-    :param failpoint: called on the writer's thread at the named steps of a commit.
-    :param activity: told of each commit.
+    :param failpoint: called on the writer thread at the named steps of a commit.
+    :param activity: the activity counter to update around each commit.
     """
 
     _log = Logger()
@@ -100,14 +105,14 @@ class CommandWriter:
         )
 
     def start(self) -> None:
-        """Begin."""
+        """Start the writer thread."""
         threading.Thread(target=self._run, name="callfs-metadata-writer", daemon=True).start()
 
     def submit(self, command: Command[Any]) -> Deferred[Any]:
         """
         Queue a command.
 
-        :return: fires with its result once it is durable. Cancelled while the command waits, it is withdrawn.
+        :return: a Deferred that fires with the result once it is durable. Canceling it withdraws a waiting command.
         """
         deferred: Deferred[Any] = Deferred(lambda _: self._cancelled(waiting))
         waiting = _Waiting(command, deferred, self._clock.seconds() + self._op_timeout_seconds)
@@ -116,7 +121,7 @@ class CommandWriter:
                 deferred.errback(MetadataUnavailable("the metadata store is closed"))
                 return deferred
             self._queue.append(waiting)
-        # The thread isn't woken in the middle of a turn either: it would ask for the interpreter's lock.
+        # Do not wake the thread in the middle of a reactor iteration, where it would contend for the GIL.
         self._gathering.begin()
         if self._expiry is None:
             self._expiry = self._clock.callLater(self._op_timeout_seconds, self._expire)
@@ -128,23 +133,22 @@ class CommandWriter:
             self._changed.notify()
 
     def stop_changes(self) -> None:
-        """Refuse all changes from now on, because the database is damaged; from any thread."""
-        self._refusal = MetadataUnavailable("the metadata store is damaged; its operator has to act", 60)
+        """Reject all further changes because the database is corrupt. Safe to call from any thread."""
+        self._refusal = MetadataUnavailable("the metadata store is damaged; contact the operator", 60)
 
     def check(self) -> None:
         """
-        See whether changes are taken.
+        Check that the writer accepts changes.
 
-        :raises callfs.errors.MetadataUnavailable: the database is damaged, or the thread has met a fault that it
-            couldn't go on after.
+        :raises callfs.errors.MetadataUnavailable: the database is corrupt, or the thread hit a fatal error.
         """
         if self._refusal is not None:
             raise self._refusal
         if self._failed:
-            raise MetadataUnavailable("the metadata store takes no changes: restart the daemon", 60)
+            raise MetadataUnavailable("the metadata store isn't accepting changes; restart the daemon", 60)
 
     def stop(self) -> Deferred[None]:
-        """Take no more commands, finish those that are there, close the connection."""
+        """Stop accepting commands, finish the queued ones, and close the connection."""
         with self._changed:
             self._stopping = True
             self._changed.notify()
@@ -154,7 +158,7 @@ class CommandWriter:
         self._withdraw(waiting)
 
     def _withdraw(self, waiting: _Waiting) -> bool:
-        """Take a command back; false when the writer has it already."""
+        """Withdraw a command. Return false if the writer has already taken it."""
         with self._changed:
             if waiting.taken:
                 return False
@@ -162,7 +166,7 @@ class CommandWriter:
         return True
 
     def _expire(self) -> None:
-        """Withdraw what has waited for too long. One timer does for all: they wait in the order of their coming."""
+        """Withdraw the commands that have timed out. One timer is enough, because the queue is in arrival order."""
         self._expiry = None
         now = self._clock.seconds()
         with self._changed:
@@ -174,7 +178,7 @@ class CommandWriter:
             if self._withdraw(each):
                 self._observer.error("metadata", "timeout")
                 each.deferred.errback(
-                    MetadataUnavailable("the metadata store didn't get to this change in time; nothing was changed")
+                    MetadataUnavailable("the change timed out waiting for the metadata store; nothing was changed")
                 )
 
     def _stop_clock(self) -> None:
@@ -187,7 +191,7 @@ class CommandWriter:
         self._stopped.callback(None)
 
     def _answer(self, batch: list[_Waiting], outcomes: list[Outcome], committed: bool) -> None:
-        """On the reactor's thread."""
+        """Deliver the outcomes of a batch. Called on the reactor thread."""
         if not self._queue:
             self._stop_clock()
         if committed:
@@ -196,28 +200,28 @@ class CommandWriter:
             if not waiting.deferred.called:
                 waiting.deferred.callback(outcome)
 
-    # From here on the writer's thread.
+    # The methods below run on the writer thread.
 
     def _run(self) -> None:
         try:
             while self._wait():
                 self._commit_waiting()
         except BaseException:
-            self._log_failure("the metadata writer failed: no more changes are taken until a restart")
+            self._log_failure("the metadata writer failed; changes are rejected until the daemon is restarted")
             self._give_up()
         finally:
             self._disk.close(self._connection)
             self._reactor.callFromThread(self._end)
 
     def _give_up(self) -> None:
-        """Leave nobody waiting for a thread that is gone."""
+        """Fail all taken and waiting commands, because the thread is exiting."""
         with self._changed:
             self._stopping = self._failed = True
         taken, waiting = self._batch, []
         while batch := self._take():
             waiting += batch
-        lost = Failure(OutcomeUnknown("the metadata store failed while it stored this change"))
-        refused = Failure(MetadataUnavailable("the metadata store takes no changes", 60))
+        lost = Failure(OutcomeUnknown("the metadata store failed while saving this change"))
+        refused = Failure(MetadataUnavailable("the metadata store isn't accepting changes", 60))
         self._reactor.callFromThread(self._answer, taken, [lost for _ in taken], False)
         self._reactor.callFromThread(self._answer, waiting, [refused for _ in waiting], False)
 
@@ -225,7 +229,7 @@ class CommandWriter:
         self._reactor.callFromThread(self._log.failure, sentence, Failure(), **fields)
 
     def _wait(self) -> bool:
-        """Wait until commands have gathered; false when there are none and will be none."""
+        """Block until a batch is ready. Return false if the writer is stopping and the queue is empty."""
         with self._changed:
             while not (self._gathered and self._queue) and not self._stopping:
                 self._changed.wait()
@@ -260,7 +264,9 @@ class CommandWriter:
         self._reactor.callFromThread(self._answer, batch, outcomes, committed)
         if was_full and not self._commits.is_full:
             self._reactor.callFromThread(
-                self._log.info, "the disk of the metadata database has room again", event="metadata_disk_has_room"
+                self._log.info,
+                "the disk of the metadata database has free space again",
+                event="metadata_disk_has_room",
             )
         self._commits.checkpoint_if_due()
 
@@ -272,16 +278,16 @@ class CommandWriter:
 
 def report_fault(log: Logger, observer: Metrics, cause: sqlite3.Error, explanation: str | None = None) -> None:
     """
-    Tell the operator of a fault of the store; on the reactor's thread.
+    Log and count a database error. Must be called on the reactor thread.
 
-    :param explanation: what is wrong with the disk, where that is the cause.
+    :param explanation: a description of the disk problem, if the disk caused the error.
     """
     name = getattr(cause, "sqlite_errorname", type(cause).__name__)
     observer.error("metadata", name)
     if is_damaged(cause):
         log.critical(
-            "the metadata database is DAMAGED ({error}): it takes no more changes. Stop the daemon, keep a copy, "
-            "and restore a backup",
+            "the metadata database is DAMAGED ({error}) and no longer accepts changes. Stop the daemon, keep a "
+            "copy, and restore a backup",
             error=str(cause),
             code=name,
             event="metadata_damaged",

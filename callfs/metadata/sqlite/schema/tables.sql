@@ -1,16 +1,16 @@
--- Names, blobs, links and queues. Text compares bytewise (BINARY), instants are microseconds since 1970. An id of 32 hex
--- digits is stored as its 16 bytes, which is what ANY is for.
+-- Inodes, blobs, links and queues. Text compares bytewise (BINARY), and timestamps are microseconds since 1970.
+-- ID columns have type ANY because an ID of 32 hex digits is stored as 16 raw bytes.
 
 CREATE TABLE store (
     id        TEXT    NOT NULL PRIMARY KEY,
-    -- Written for its own sake after a commit failed, so that what may be left of that commit is overwritten.
+    -- A commit counter. It is also incremented after a failed commit, to overwrite any frames that commit left.
     settled   INTEGER NOT NULL DEFAULT 0,
-    -- The import that was begun into this store and not finished.
+    -- The ID of the unfinished import, if there is one.
     import_id TEXT
 ) STRICT;
 
--- A name is (parent, name): no path is stored, so a tree is moved by changing one row. Two inodes are their own parents: the root,
--- and the folder of removed trees, to which no path leads.
+-- Inodes are keyed by (parent, name). Paths are not stored, so moving a tree changes one row. Two inodes are their
+-- own parents: the root, and the directory of removed trees, to which no path leads.
 CREATE TABLE inodes (
     parent_id    ANY     NOT NULL REFERENCES inodes (id),
     name         TEXT    NOT NULL,
@@ -24,15 +24,15 @@ CREATE TABLE inodes (
     generation   INTEGER NOT NULL,
     content_type TEXT,
     content_id   ANY,
-    -- Further headers that are kept with the file, as a JSON object.
+    -- Additional headers stored with the file, as a JSON object.
     headers      TEXT,
-    -- Of a directory: how many entries right in it belong to another user than itself, or have such entries themselves.
+    -- A directory's foreign entry count: the children that have a different owner or foreign entries of their own.
     others       INTEGER NOT NULL DEFAULT 0,
     CHECK (is_directory = (content_id IS NULL)),
     PRIMARY KEY (parent_id, name)
 ) STRICT, WITHOUT ROWID;
 
--- Where bytes are, so that a blob has a number in the place of two texts. Numbers above 0 are the nodes' own disks.
+-- Placements, so that a blob row stores one number instead of two strings. Positive numbers are nodes' local disks.
 CREATE TABLE places (
     number      INTEGER PRIMARY KEY,
     kind        TEXT    NOT NULL,
@@ -42,7 +42,8 @@ CREATE TABLE places (
 CREATE UNIQUE INDEX places_by_instance ON places (instance_id) WHERE instance_id IS NOT NULL;
 INSERT INTO places (number, kind) VALUES (-1, 's3'), (0, 'inline');
 
--- role 0 is the first copy, 1 and up are the replicas, below 0 the shards; a blob id names one copy in one place.
+-- Role 0 is the primary copy, positive roles are replicas, and negative roles are shards. A blob ID identifies one
+-- copy in one location.
 CREATE TABLE blobs (
     inode_id ANY     NOT NULL REFERENCES inodes (id),
     role     INTEGER NOT NULL,
@@ -50,13 +51,13 @@ CREATE TABLE blobs (
     place    INTEGER NOT NULL REFERENCES places (number),
     size     INTEGER NOT NULL,
     sha256   BLOB    NOT NULL,
-    -- Of content in shards: how it is cut, as a JSON object.
+    -- The erasure coding parameters as a JSON object, or NULL if the content is not erasure-coded.
     layout   TEXT,
     PRIMARY KEY (inode_id, role)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX blobs_by_place ON blobs (place, blob_id) WHERE place > 0;
 
--- The bytes of small files, in a table that listings never read. Numbered, so that new rows go to the end of the table.
+-- Inline data, in a separate table that listings never read. The integer key makes inserts append to the table.
 CREATE TABLE contents (
     number  INTEGER PRIMARY KEY,
     blob_id TEXT    NOT NULL UNIQUE,
@@ -75,7 +76,7 @@ CREATE INDEX links_by_inode ON links (inode_id);
 CREATE INDEX links_by_expiry ON links (expires_at);
 CREATE INDEX links_by_use ON links (used_at) WHERE used_at IS NOT NULL;
 
--- AUTOINCREMENT: an id that was dropped is never given to other bytes.
+-- AUTOINCREMENT ensures that the ID of a deleted entry is never reused for another blob.
 CREATE TABLE garbage (
     id            INTEGER PRIMARY KEY AUTOINCREMENT,
     blob_id       TEXT    NOT NULL UNIQUE,
@@ -99,8 +100,8 @@ CREATE TABLE instances (
     last_seen_at INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 
--- The replication queue: first copies of files of which one more copy is to be made, at kind and instance_id, by the node
--- made_by. An entry goes in the transaction that ends its reason.
+-- The replication queue: primary copies that need another replica. The node made_by creates it at the placement
+-- (kind, instance_id). An entry is deleted in the same transaction that makes it unnecessary.
 CREATE TABLE replications (
     blob_id     TEXT    NOT NULL PRIMARY KEY,
     inode_id    ANY     NOT NULL UNIQUE REFERENCES inodes (id),
