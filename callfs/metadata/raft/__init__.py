@@ -1,14 +1,15 @@
 """
-``metadata_store.type: raft``: metadata that the nodes of a cluster replicate among themselves.
+The Raft metadata store (``metadata_store.type: raft``), replicated among the nodes of a cluster.
 
-====================  ==================================================================
-``store.py``          The metadata store: commands go through the log, reads wait for it
+====================  ==========================================================================
+``store.py``          The store: commands go through the Raft log, and reads use a read barrier
+``shared_store.py``   Access to the store from worker processes
 ``state_machine.py``  This node's copy of the metadata
-``writer.py``         The connection that applies the log's commands to it
-``execute.py``        The execution of one transaction's commands
-``sessions.py``       Makes a command take effect once
-``codec.py``          Commands and results as bytes
-``state_files.py``    The files of the state, and their replacement
-``snapshots.py``      Copies of the state, for sending
-====================  ==================================================================
+``writer.py``         The connection that applies log entries to that copy
+``execute.py``        Execution of the commands in one transaction
+``sessions.py``       Client sessions, which deduplicate commands
+``codec.py``          Serialization of commands and results
+``state_files.py``    The state's files and their atomic replacement
+``snapshots.py``      Snapshots to send to other nodes
+====================  ==========================================================================
 """

@@ -1,15 +1,17 @@
 """
-Encodes commands, and their results, for the replicated log.
+Serializes commands and their results for the replicated log.
 
-Each entry has a version, and its command follows the rules of that one wherever and whenever it is applied. By
-version 1 ``mode`` takes no rights away, files have no further headers and their bytes are whole on a backend, a
-removed tree goes at once, and no path in a moved one becomes too long. By version 2 ``mode`` counts, headers, small
-files and shards are kept, lost shards are queued for repair, and a removed tree is detached and taken apart by
-:class:`callfs.metadata.commands.TakeApart`. By version 3 links have terms,
-clients of WebDAV have locks, and a move can replace a tree. By version 4 copies under way are noted, and are as
-closed as their source from the beginning. By version 5 nodes can be closed to new bytes.
+Each entry has a version, and its command follows that version's rules wherever and whenever it is applied:
 
-A kind or field that came later is left out where it isn't used: a node that doesn't know it would stop.
+- Version 1: ``mode`` does not restrict access, files have no additional headers, and content is stored whole on a
+  backend. A removed tree is deleted immediately, and a move must not make any path in the tree too long.
+- Version 2: ``mode`` is enforced. Headers, inline content, shards and shard repairs are supported. A removed tree
+  is detached and later purged by :class:`callfs.metadata.commands.TakeApart`.
+- Version 3: adds link terms, WebDAV locks, and moves that replace a tree.
+- Version 4: in-progress copies are recorded, and have their source's access restrictions from the start.
+- Version 5: nodes can be marked as draining.
+
+Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from callfs.model import BlobRef, DamagedShards, LocalPlacement, S3Placement
 from callfs.raft.membership import OLDEST_VERSION
 
 COMMAND_VERSION = 5
-"""The newest version. What comes later gets the next one, here and in :data:`VERSIONS` or :data:`NEWER_FIELDS`."""
+"""The latest version. For a new feature, increment it and update :data:`VERSIONS` or :data:`NEWER_FIELDS`."""
 
 VERSIONS: Mapping[type[Command[Any]], int] = MappingProxyType(
     {
@@ -54,7 +56,7 @@ VERSIONS: Mapping[type[Command[Any]], int] = MappingProxyType(
         MarkDraining: 5,
     }
 )
-"""Kinds that are newer than version 1."""
+"""The minimum version of each command type that was added after version 1."""
 
 
 def _is_newer(blob: BlobRef) -> bool:
@@ -75,7 +77,7 @@ NEWER_FIELDS: Mapping[type[Command[Any]], Callable[[Any], int]] = MappingProxyTy
         ImportRecords: lambda command: max(map(_version_of_record, command.records), default=1),
     }
 )
-"""The version that a command of an older kind needs because of what it has."""
+"""For each older command type, a function that returns the version that its field values require."""
 
 
 def _version_of_record(record: Record) -> int:
@@ -92,7 +94,7 @@ def _version_of_record(record: Record) -> int:
 
 
 class UnknownCommand(Exception):
-    """Raised for what isn't a replicated command known to this version."""
+    """Raised for a command that is not replicated or is unknown to this version."""
 
 
 class _Refusal(msgspec.Struct, frozen=True, array_like=True):
@@ -103,7 +105,7 @@ class _Refusal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Answer(msgspec.Struct, frozen=True, array_like=True):
-    """The encoded outcome of a command: a refusal or a result."""
+    """The encoded outcome of a command: an error or a result."""
 
     refusal: _Refusal | None
     result: Any
@@ -115,7 +117,7 @@ class _RawAnswer(msgspec.Struct, frozen=True, array_like=True):
 
 
 def _kinds() -> tuple[type[Command[Any]], ...]:
-    """Return every class of command."""
+    """Return all command classes."""
     found = {
         value
         for module in (commands, importing, repair, link_uses, write_locks, unfinished_copies, draining)
@@ -132,7 +134,7 @@ def _family(base: type[CallFSError]) -> Iterator[type[CallFSError]]:
 
 
 KINDS = _kinds()
-_COMMANDS: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(typing.Union[KINDS])  # noqa: UP007 - made at run time
+_COMMANDS: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(typing.Union[KINDS])  # noqa: UP007 - built at run time
 _ANSWERS = msgspec.msgpack.Decoder(_RawAnswer)
 _RESULTS: Mapping[type[Command[Any]], msgspec.msgpack.Decoder[Any]] = MappingProxyType(
     {
@@ -146,7 +148,7 @@ _ERRORS: Mapping[str, type[CallFSError]] = MappingProxyType(
         for kind in _family(CallFSError)
         if kind.__module__ == errors.__name__
         and "code" in vars(kind)
-        # Others say more than a message and details, and aren't what a command is refused with.
+        # Errors with other constructors carry extra data and are never used to reject a command.
         and kind.__init__ in (CallFSError.__init__, RetryableError.__init__)
     }
 )
@@ -154,14 +156,14 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def version_of(command: Command[Any]) -> int:
-    """Return the version that a command needs."""
+    """Return the minimum version that a command requires."""
     kind = type(command)
     needed = NEWER_FIELDS.get(kind)
     return VERSIONS.get(kind, OLDEST_VERSION) if needed is None else needed(command)
 
 
 def rules_of(version: int) -> int:
-    """Return the rules (see :class:`callfs.metadata.decisions.facts.Facts`) that commands of a version follow."""
+    """Return the rules version (see :class:`callfs.metadata.decisions.facts.Facts`) for a command version."""
     return 1 if version == OLDEST_VERSION else 2
 
 
@@ -169,7 +171,7 @@ def encode_command(command: Command[Any]) -> bytes:
     """
     Encode a command.
 
-    :raises UnknownCommand: it is none for the log, where it would stop every node.
+    :raises UnknownCommand: the command cannot be replicated. In the log, it would halt every node.
     """
     if type(command) not in _RESULTS:
         raise UnknownCommand(f"{type(command).__name__} isn't replicated")
@@ -180,7 +182,7 @@ def decode_command(data: bytes) -> Command[Any]:
     """
     Decode a command.
 
-    :raises UnknownCommand: they aren't one.
+    :raises UnknownCommand: the data is not a known command.
     """
     try:
         command: Command[Any] = _COMMANDS.decode(data)
@@ -195,12 +197,12 @@ def encode_result(result: Any) -> bytes:
 
 
 def encode_refusal(error: CallFSError) -> bytes:
-    """Encode the error that refused a command."""
+    """Encode the error that rejected a command."""
     retry = error.retry_after_seconds if isinstance(error, RetryableError) else None
     try:
         return _encode(_Answer(_Refusal(error.code, error.message, retry, error.details), None))
     except (TypeError, ValueError, OverflowError):
-        # The details only help the reader: that they can't be encoded must not stop the log.
+        # The details are only informational, so a failure to encode them must not halt the state machine.
         return _encode(_Answer(_Refusal(error.code, error.message, retry, {}), None))
 
 
@@ -208,8 +210,8 @@ def decode_answer(command: Command[Any], data: bytes) -> Any:
     """
     Decode the outcome of ``command``.
 
-    :return: what the command says it returns.
-    :raises callfs.errors.CallFSError: what it was refused with.
+    :return: the command's result.
+    :raises callfs.errors.CallFSError: the error that rejected the command.
     """
     answer = _ANSWERS.decode(data)
     if answer.refusal is None:

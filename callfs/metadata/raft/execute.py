@@ -24,7 +24,7 @@ from callfs.metadata.sqlite.errors import primary_code
 from callfs.metadata.sqlite.transaction import Transaction
 
 METADATA = b"m"
-"""The first byte of a metadata command; a part of the state has another one."""
+"""The first byte of a metadata command. Each other part of the state has its own prefix byte."""
 
 _FOLLOWS_FROM_STATE = frozenset(
     [
@@ -35,19 +35,19 @@ _FOLLOWS_FROM_STATE = frozenset(
         sqlite3.SQLITE_TOOBIG,
     ]
 )
-"""What a statement fails with because of what it says and what there is, and nothing else."""
+"""The SQLite result codes that depend only on the statement and the data, and so are the same on every node."""
 
 
 class Halted(Exception):
-    """Raised when the state can't go on: the node stops."""
+    """Raised when the state machine cannot continue. The node stops."""
 
 
 class StatePart(Protocol):
     """
-    A part of the replicated state besides the metadata.
+    A part of the replicated state other than the metadata.
 
-    :ivar schema: SQL that makes its tables where they aren't, and changes nothing where they are.
-    :ivar unknown: what :meth:`apply` raises for bytes that aren't a command of this part.
+    :ivar schema: idempotent SQL that creates the part's tables.
+    :ivar unknown_command_error: the exception that :meth:`apply` raises for data that is not one of its commands.
     """
 
     schema: str
@@ -55,35 +55,36 @@ class StatePart(Protocol):
 
     def begun(self) -> None:
         """
-        Called on a thread when a transaction begins; what was applied but not reported as committed never happened.
+        Discard changes that were applied but not reported as committed. Called on a thread as a transaction begins.
         """
 
     def apply(self, connection: sqlite3.Connection, index: int, command: bytes) -> bytes:
         """
-        Apply a command in the open transaction, on a thread. It reads no clock and uses no random numbers.
+        Apply a command in the open transaction. Called on a thread. Must not use clocks or randomness.
 
-        :param index: of its entry in the log.
-        :return: the result.
-        :raises sqlite3.Error: as it comes.
-        :raises Exception: of the class :attr:`unknown`: it isn't a command of this part.
+        :param index: the log index of the command's entry.
+        :return: the encoded result.
+        :raises sqlite3.Error: the database failed.
+        :raises Exception: an instance of :attr:`unknown_command_error` if the data is not one of this part's
+            commands.
         """
 
     def committed(self) -> None:
-        """Called on the reactor's thread: everything applied since the last call is committed."""
+        """Handle the commit of everything applied since the last call. Called on the reactor thread."""
 
     def replaced(self, connection: sqlite3.Connection) -> None:
-        """Called on a thread when another state is in force, or this one was opened. :meth:`committed` follows."""
+        """Reload after the state was opened or replaced. Called on a thread, and followed by :meth:`committed`."""
 
 
 class Execution:
     """
-    Executes steps in one transaction, each command by the rules of its own version.
+    The execution of steps in one transaction. Each command follows the rules of its own version.
 
-    :param connection: with the transaction open; what was raised here ends it.
-    :param parts: what else is replicated than metadata, by the first byte of its commands.
-    :param failed: told of a fault of the program, on whatever thread, in an ``except`` clause.
-    :param one_by_one: give each command a savepoint. It is quicker without, but then a command that fails otherwise
-        than by being refused ends the transaction.
+    :param connection: a connection with an open transaction. The caller must roll back after any exception.
+    :param parts: the other parts of the replicated state, keyed by the first byte of their commands.
+    :param on_failure: called from an ``except`` clause, on any thread, to report a programming error.
+    :param use_savepoints: whether each command gets a savepoint. Execution is faster without them, but then any
+        failure other than a rejection aborts the transaction.
     """
 
     def __init__(
@@ -102,14 +103,14 @@ class Execution:
         self._decoded: dict[bytes, Command[Any]] = {}
 
     def expect(self, steps: Sequence[Step]) -> None:
-        """Query together what the coming steps will ask for."""
+        """Load the data that the upcoming steps will need, in batches."""
         if self._one_by_one or len(steps) == 1:
             return
         requests = [step.request for step in steps if step.request is not None and step.request.version]
         for request in requests:
             data = request.command
             if data[:1] == METADATA:
-                # Whether it is carried out at all isn't decided yet.
+                # The command may never be executed, so a decoding error is not fatal yet.
                 with suppress(UnknownCommand):
                     self._decoded[data] = decode_command(data[1:])
         if self._decoded:
@@ -120,31 +121,31 @@ class Execution:
         """
         Execute the next step.
 
-        :raises Halted: this version of CallFS doesn't know the command.
-        :raises sqlite3.Error: the disk failed, or is full.
-        :raises Exception: without savepoints, whatever went wrong in carrying the command out.
+        :raises Halted: this version of CallFS does not know the command.
+        :raises sqlite3.Error: the disk failed or is full.
+        :raises Exception: any unexpected error from the command, if savepoints are disabled.
         """
         request = step.request
         if request is None:
             return None
         if request.version > COMMAND_VERSION:
             raise Halted(
-                f"entry {step.index} of the log is of version {request.version}, and this CallFS knows "
-                f"{COMMAND_VERSION}: install the version that the other nodes have"
+                f"log entry {step.index} has version {request.version}, but this CallFS supports only up to "
+                f"{COMMAND_VERSION}; install the version that the other nodes run"
             )
         if request.version != UNVERSIONED:
             self._follow(request.version)
         return sessions.once(step.index, request, self._executed)
 
     def _follow(self, version: int) -> None:
-        """Execute what comes by the rules of a version. Few transactions have more than one."""
+        """Switch to the rules of a command version. Few transactions contain more than one version."""
         rules = rules_of(version)
         if rules != self._rules:
             self._transaction.flush()
             self._rules, self._transaction = rules, Transaction(self._connection, rules)
 
     def flush(self) -> None:
-        """Write what was buffered, before the transaction is committed."""
+        """Execute the deferred writes. Call this before committing the transaction."""
         self._transaction.flush()
 
     def _executed(self, index: int, data: bytes) -> bytes:
@@ -152,12 +153,12 @@ class Execution:
             return self._with_savepoint(index, data) if self._one_by_one else self._without_savepoint(index, data)
         except UnknownCommand as error:
             raise Halted(
-                f"entry {index} of the log has a command that this CallFS doesn't know ({error}): install the "
-                "version that the other nodes have"
+                f"log entry {index} has a command that this CallFS doesn't know ({error}); install the version "
+                "that the other nodes run"
             ) from error
 
     def _without_savepoint(self, index: int, data: bytes) -> bytes:
-        """Execute a command. A refusal is a result, and has written nothing."""
+        """Execute a command. A rejection writes nothing and is returned as the result."""
         if data[:1] != METADATA:
             return self._by_part(index, data)
         command = self._decoded.get(data) or decode_command(data[1:])
@@ -168,7 +169,7 @@ class Execution:
         return encode_result(result)
 
     def _with_savepoint(self, index: int, data: bytes) -> bytes:
-        """Execute a command under a savepoint of its own. A fault of the program is a result as well."""
+        """Execute a command under its own savepoint. A deterministic programming error also becomes a result."""
         self._connection.execute("SAVEPOINT command")
         try:
             if data[:1] == METADATA:
@@ -183,7 +184,9 @@ class Execution:
             if isinstance(error, UnknownCommand) or not follows_from_state(error):
                 raise
             self._failed()
-            result = encode_refusal(InternalError("the metadata store couldn't apply this; nothing was changed"))
+            result = encode_refusal(
+                InternalError("the metadata store couldn't apply this change; nothing was changed")
+            )
         else:
             self._connection.execute("RELEASE command")
             return result
@@ -202,7 +205,7 @@ class Execution:
 
 
 def follows_from_state(error: Exception) -> bool:
-    """Whether every node meets the same error, so that it is the command's result. Otherwise this node halts."""
+    """Return whether every node gets the same error, making it the command's result. Otherwise this node halts."""
     if isinstance(error, sqlite3.Error):
         return primary_code(error) in _FOLLOWS_FROM_STATE
     return not isinstance(error, (MemoryError, OSError, RecursionError, Halted))

@@ -1,8 +1,8 @@
 """
-Client sessions: they make sure that a command takes effect once, however often it is in the log.
-``callfs.cluster.command_envelope`` has the rules.
+Client sessions, which ensure that a command takes effect once even if it appears in the log several times.
 
-All of it is decided by the log alone, entry by entry, so that every node decides the same however it batches.
+``callfs.cluster.command_envelope`` defines the rules. Every decision depends only on the log, entry by entry, so
+all nodes agree regardless of how they batch entries.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from callfs.cluster.interfaces import ClientForgotten
 
 NEW_CLIENT = 0
 REGISTERED = b""
-"""The result of a request that makes a client."""
+"""The result of a request that registers a client."""
 
 _PURGED_AT_ONCE = 100
 
@@ -27,11 +27,11 @@ _unpack = msgspec.msgpack.Decoder(dict[int, bytes]).decode
 
 class _Session:
     """
-    A client's session, while a batch is applied.
+    A client's session while a batch is being applied.
 
-    :param highest: the highest number whose result was kept before; numbers mostly rise, so that looking for the
-        results of higher ones is spared.
-    :ivar results: of this batch.
+    :param highest: the highest sequence number with a stored result. Sequence numbers mostly increase, so this
+        avoids a lookup for most requests.
+    :ivar results: the results from this batch, by sequence number.
     """
 
     __slots__ = ("heard_at", "highest", "lowest", "results")
@@ -45,10 +45,10 @@ class _Session:
 
 class Sessions:
     """
-    The sessions of all clients, during one transaction.
+    The sessions of all clients during one transaction.
 
-    :param connection: in the transaction.
-    :param log_at: the time of the log before it.
+    :param connection: a connection with an open transaction.
+    :param log_at: the log time (the highest request timestamp) before the transaction.
     """
 
     def __init__(self, connection: sqlite3.Connection, log_at: int) -> None:
@@ -58,11 +58,11 @@ class Sessions:
 
     def once(self, index: int, request: Request, execute: Callable[[int, bytes], bytes]) -> bytes | ClientForgotten:
         """
-        Execute a command, or return its result if that was done before.
+        Execute a command, or return its stored result if it was already executed.
 
-        :param index: of its entry.
-        :param execute: does it, given the index and the command; what it raises ends the transaction.
-        :return: its result, of whichever time.
+        :param index: the log index of the command's entry.
+        :param execute: executes the command, given the index and the command. An exception aborts the transaction.
+        :return: the new or stored result.
         """
         if request.at > self.log_at:
             self.log_at = request.at
@@ -86,7 +86,7 @@ class Sessions:
         return result
 
     def _kept(self, client: int, sequence: int) -> bytes | None:
-        """The result from an earlier batch. Batches overlap where numbers came out of order."""
+        """Return the result from an earlier batch. Batch ranges can overlap if requests arrived out of order."""
         packs = self._connection.execute(
             "SELECT results FROM raft_results WHERE client = ?1 AND highest >= ?2 AND lowest <= ?2",
             (client, sequence),
@@ -121,7 +121,7 @@ class Sessions:
         self._connection.execute("DELETE FROM raft_clients WHERE client = ?", (client,))
 
     def store(self) -> None:
-        """Write the changed sessions, at the end of the transaction."""
+        """Write the changed sessions. Call this at the end of the transaction."""
         for client, session in self._sessions.items():
             self._connection.execute(
                 """INSERT INTO raft_clients (client, heard_at, lowest) VALUES (?, ?, ?)

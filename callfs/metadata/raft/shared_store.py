@@ -1,8 +1,8 @@
 """
-Lets further processes of a cluster node use its metadata.
+Gives the worker processes of a cluster node access to its metadata.
 
-The process that takes part in the cluster proposes their commands, and says when the state on the disk has all that
-a read has to see. They read that file themselves.
+The main process is the cluster member. It proposes the workers' commands, and notifies them when the state on disk
+is recent enough for a read. Workers read the database file directly.
 """
 
 from __future__ import annotations
@@ -37,27 +37,27 @@ if TYPE_CHECKING:
     from callfs.metadata.raft.state_machine import MetadataState
 
 _PROPOSAL = struct.Struct("<I?")
-"""Before a command: the version that it needs, and whether it needs room."""
+"""The prefix of a command: its required version, and whether it needs free disk space."""
 _RESULT = struct.Struct("<QI")
-"""Before a result: its place in the log, 0 of what wasn't proposed; and the newest version of commands."""
+"""The prefix of a result: its log index (0 if the proposal failed), and the cluster's command version."""
 
 _HOWEVER_OLD = b"1"
-"""Asks for the state as it is on this node."""
+"""The request body that asks for this node's current state without a read barrier."""
 _LOOK_SECONDS = 30.0
-"""How often a process looks whether the state that it has open was replaced."""
+"""How often a worker checks whether the state it has open was replaced."""
 _PATIENCE_SECONDS = 0.05
-"""For so long a question waits for the answer to the one before it, to be that of more reads."""
+"""How long a barrier request waits for the previous one to complete, so that it can cover more reads."""
 _BUSY_SECONDS = 10.0
 _UPGRADE_SECONDS = 1.0
-"""How often a process asks whether the last member was upgraded: by an older version it drops headers of files."""
+"""How often a worker polls for the end of a rolling upgrade. Under an older version, it drops file headers."""
 
 
 class _Bearings(msgspec.Struct, frozen=True, array_like=True):
     """
-    Where all can be read that was acknowledged before the question.
+    The location of a state that includes every change acknowledged before the request.
 
-    :param state: the name of the file; empty where it isn't known.
-    :param refusal: why it isn't.
+    :param state: the name of the database file, or an empty string if the barrier failed.
+    :param error: the error message if the barrier failed.
     """
 
     state: str
@@ -72,10 +72,10 @@ _decode = msgspec.msgpack.Decoder(_Bearings).decode
 
 class SharedMembership:
     """
-    Answers the other processes, in the one that takes part in the cluster.
+    The main process's handlers for requests from workers.
 
-    :param state: what the replicator applies commands to.
-    :ivar answers: to what :class:`SharedReplicatedStore` asks.
+    :param state: the state machine to which the replicator applies commands.
+    :ivar handlers: the handlers for the requests of :class:`SharedReplicatedStore`, by name.
     """
 
     _log = Logger()
@@ -99,7 +99,7 @@ class SharedMembership:
     def _refused(self, failure: Failure) -> bytes:
         error = failure.value
         if not isinstance(error, CallFSError):
-            self._log.failure("a command of another process of this node failed", failure)
+            self._log.failure("a command from a worker process failed", failure)
             error = InternalError("the metadata cluster couldn't apply this change")
         return _RESULT.pack(0, self._replicator.version()) + encode_refusal(error)
 
@@ -110,7 +110,7 @@ class SharedMembership:
 
     def _found(self, _index: int) -> Any:
         if self._state.readers is None:
-            # Another state is put in place; it has all that this one had.
+            # A snapshot is being installed. The new state includes everything in the old one.
             return self._state.reading().addCallback(lambda _: self._named())
         return self._named()
 
@@ -124,19 +124,19 @@ class SharedMembership:
 
 
 class _Replaced(MetadataUnavailable):
-    """Raised when the file of a state is gone."""
+    """Raised when the database file of a state no longer exists."""
 
 
 class SharedState:
     """
-    The cluster and this node's copy of the state, as another process of the node sees them.
+    A worker's view of the cluster and of this node's copy of the state.
 
-    Reads wait for the answer to a question that is asked after they began. One question at a time is under way, for
-    all reads that came since the one before.
+    Each read waits for a barrier request that was sent after the read began. Normally one request is in flight at a
+    time, and it covers all reads that arrived since the previous one.
 
-    :param folder: of the states.
-    :param pool: threads for long queries.
-    :ivar readers: of the state that was named last.
+    :param directory: the directory that holds the state databases.
+    :param pool: the thread pool for slow queries.
+    :ivar readers: the readers for the state that the main process most recently reported.
     """
 
     _log = Logger()
@@ -170,7 +170,9 @@ class SharedState:
         return self._version
 
     def follow_upgrade(self) -> None:
-        """Learn soon when all members know the newest commands, also where nothing else is asked until then."""
+        """
+        Poll the cluster's command version until it is the latest, so that an idle worker also learns of upgrades.
+        """
         self._next_look = None
         if self._version < COMMAND_VERSION:
             self._ask("bearings", _HOWEVER_OLD).addCallbacks(self._learn_version, lambda _: None)
@@ -181,8 +183,9 @@ class SharedState:
 
     def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
         """
-        See :meth:`callfs.cluster.interfaces.IReplicator.propose`; but what that fails with is the result, encoded
-        as the refusal of a command.
+        See :meth:`callfs.cluster.interfaces.IReplicator.propose`.
+
+        Unlike that method, this one returns a failure as the command's result, encoded as a rejection.
         """
         return self._ask("propose", _PROPOSAL.pack(version, needs_room) + command).addCallback(self._applied)
 
@@ -192,9 +195,9 @@ class SharedState:
         return Applied(index, answer[_RESULT.size :])
 
     def read_barrier(self) -> Deferred[int]:
-        """Fires when :attr:`readers` see everything that was acknowledged before the call."""
+        """Fire when :attr:`readers` can see everything that was acknowledged before the call."""
         if self._next_question is None:
-            # It leaves this process at the end of the reactor's turn in any case.
+            # A zero delay costs nothing, because requests are sent at the end of the reactor iteration anyway.
             delay_seconds = _PATIENCE_SECONDS if self._unanswered else 0.0
             self._next_question = self.reactor.callLater(delay_seconds, self._question)
         read: Deferred[int] = Deferred()
@@ -220,7 +223,7 @@ class SharedState:
             self._next_question.reset(0)
 
     def find_any_state(self) -> Deferred[None]:
-        """Open this node's copy as it is: that needs no other node."""
+        """Open this node's copy without a read barrier, which needs no other node."""
         return self._ask("bearings", _HOWEVER_OLD).addCallback(self._go_to, "")
 
     def _find_state(self, missing: str = "") -> Deferred[None]:
@@ -237,7 +240,7 @@ class SharedState:
                 self._open(bearings.state)
             except _Replaced:
                 if bearings.state == missing:
-                    raise MetadataUnavailable("this node's copy of the metadata is gone") from None
+                    raise MetadataUnavailable("this node's copy of the metadata is missing") from None
                 return self._find_state(missing=bearings.state)
             except sqlite3.Error as error:
                 report_fault(self._log, self._observer, error)
@@ -245,17 +248,17 @@ class SharedState:
         return None
 
     def reading(self) -> Deferred[Readers]:
-        """Fires with :attr:`readers` of the state that is in force."""
+        """Fire with :attr:`readers` for the current state."""
         return self.read_barrier().addCallback(lambda _: self.readers or self.reading())
 
     def forget(self) -> None:
-        """Let go of the state that is open; what is being read there fails, and is asked again of the next one."""
+        """Close the open state. Reads in flight fail and are retried on the next state."""
         readers, self.readers = self.readers, None
         if readers is not None:
             readers.close()
 
     def close(self) -> None:
-        """Ask nothing more by itself, and let go of the state."""
+        """Stop polling and close the state."""
         if self._next_look is not None:
             self._next_look.cancel()
             self._next_look = None
@@ -267,8 +270,10 @@ class SharedState:
 
         def connect(may_wait: bool) -> Any:
             """
-            Open the state, if it is still there. The files of one that was replaced are removed, the database
-            first: while that is there, so is the log with all that isn't in it yet.
+            Open a connection if the state still exists.
+
+            The database of a replaced state is removed before its write-ahead log. If the database exists, the log
+            with its uncheckpointed commits therefore does too.
             """
             connection = None
             try:
@@ -279,7 +284,7 @@ class SharedState:
                     if connection is not None:
                         connection.close()
                     self.reactor.callFromThread(self._is_gone, name)
-                    raise _Replaced("the state of the metadata was replaced")
+                    raise _Replaced("the metadata state was replaced")
             return connection
 
         self.readers = Readers(
@@ -293,7 +298,7 @@ class SharedState:
         self.file_name = name
 
     def forget_if_removed(self) -> None:
-        """Let go of a state that was replaced, also where nothing is read: it takes room on the disk until then."""
+        """Close a replaced state even if no reads arrive, because it occupies disk space while it is open."""
         if self.readers is not None and not (self._folder / self.file_name).exists():
             self.forget()
 
@@ -303,7 +308,7 @@ class SharedState:
 
 
 def _copied(failure: Failure) -> Exception:
-    """An error for one of several that wait: each raises its own."""
+    """Return a new exception for one waiter, so that waiters do not share an instance."""
     error = failure.value
     if isinstance(error, MetadataUnavailable):
         return MetadataUnavailable(error.message, error.retry_after_seconds)
@@ -312,9 +317,9 @@ def _copied(failure: Failure) -> Exception:
 
 class SharedReplicatedStore(ReplicatedStore):
     """
-    The store of a further process of a cluster node.
+    The store of a worker process on a cluster node.
 
-    :param state: the node, for this process.
+    :param state: this process's view of the node.
     """
 
     def __init__(self, state: SharedState) -> None:
@@ -325,7 +330,7 @@ class SharedReplicatedStore(ReplicatedStore):
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
-        """Begin; the process that takes part in the cluster has opened the store, and examined it."""
+        """Start. The main process has already opened and validated the store."""
         await self._shared.find_any_state()
         readers = self._shared.readers or await self._shared.reading()
         self.store_id = await readers.inline(store_id)
@@ -335,7 +340,7 @@ class SharedReplicatedStore(ReplicatedStore):
             self._shared.follow_upgrade()
 
     def close(self) -> Deferred[None]:
-        """Refuse further calls."""
+        """Reject further calls."""
         if self._open:
             self._open = False
             self._looking.stop()

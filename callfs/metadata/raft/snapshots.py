@@ -1,4 +1,4 @@
-"""Snapshots of the replicated state, for nodes that are too far behind for the log."""
+"""Snapshots of the replicated state, for nodes that are too far behind to catch up from the log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.runtime.durable_files import make_folders, sync_path
 
 InThread = Callable[[Callable[[], bytes]], Deferred[bytes]]
-"""Calls something that blocks in a thread."""
+"""A function that runs a blocking callable in a thread."""
 
 _UNFINISHED = ".part"
 _PIECE_BYTES = 1 << 20
@@ -29,9 +29,9 @@ _PIECE_BYTES = 1 << 20
 @implementer(ISnapshot)
 class SnapshotFile:
     """
-    An open snapshot file. It can be read even after it was unlinked.
+    An open snapshot file. It remains readable after it is unlinked.
 
-    :param in_thread: does what blocks.
+    :param in_thread: runs blocking reads.
     """
 
     def __init__(self, path: Path, meta: SnapshotMeta, in_thread: InThread) -> None:
@@ -55,7 +55,7 @@ class SnapshotFile:
 
     def read(self, offset: int, size: int) -> Deferred[bytes]:
         if self._closed:
-            return fail(ValueError("the copy is closed"))
+            return fail(ValueError("the snapshot is closed"))
         self._reading += 1
         return self._in_thread(lambda: os.pread(self._descriptor, size, offset)).addBoth(self._has_read)
 
@@ -65,23 +65,25 @@ class SnapshotFile:
         return result
 
     def close(self) -> Deferred[None]:
-        """Close the file once no read is under way."""
+        """Close the file once no reads are in flight."""
         if not self._closed:
             self._closed = True
             self._close_if_idle()
         return succeed(None)
 
     def _close_if_idle(self) -> None:
-        """Close the file unless a thread reads it: its descriptor's number may be another file's at once."""
+        """
+        Close the file unless a thread is reading it, because the descriptor number could be reused immediately.
+        """
         if self._closed and not self._reading:
             os.close(self._descriptor)
 
 
 class SnapshotFolder:
     """
-    The folder of the snapshots; the newest ones are kept.
+    The snapshot directory, which retains only the newest snapshots.
 
-    :param retained: how many.
+    :param retained: the number of snapshots to retain.
     """
 
     def __init__(self, folder: Path, token_bytes: TokenBytes, retained: int) -> None:
@@ -90,16 +92,16 @@ class SnapshotFolder:
         self._retained = retained
 
     def clean(self) -> None:
-        """Remove unfinished snapshots; none is being made meanwhile."""
+        """Remove unfinished snapshots. Must not run while a snapshot is being created."""
         for path in self._folder.glob(f"*{_UNFINISHED}*"):
             path.unlink(missing_ok=True)
 
     def make(self, file: DatabaseFile, in_thread: InThread) -> ISnapshot:
         """
-        Copy the database as it is at one moment. It blocks.
+        Create a point-in-time copy of the database. This method blocks.
 
-        :raises sqlite3.Error: it couldn't be read, or the copy not be written.
-        :raises OSError: the same.
+        :raises sqlite3.Error: the database could not be read, or the copy could not be written.
+        :raises OSError: likewise.
         """
         make_folders(self._folder)
         unfinished = self._folder / f"{self._token_bytes(8).hex()}{_UNFINISHED}"
@@ -116,15 +118,15 @@ class SnapshotFolder:
         return snapshot
 
     def _copied(self, file: DatabaseFile, unfinished: Path) -> SnapshotMeta:
-        """Copy in one step of the backup API, so that no commit of the writer makes it start again."""
+        """Copy the database in a single backup API step, so that concurrent commits cannot restart the copy."""
         source: Any = file.reader(may_wait=True)
         target = sqlite3.connect(unfinished, isolation_level=None)
         try:
-            # It is used only when it is whole, and then it is synchronised.
+            # No journal is needed, because the copy is used only after it is complete and fsynced.
             target.execute("PRAGMA synchronous = OFF")
             target.execute("PRAGMA journal_mode = OFF").fetchall()
             source.backup(target, pages=-1)
-            # Without a write-ahead log of its own: the one file is all of it.
+            # Disable the write-ahead log, so that the snapshot is a single self-contained file.
             target.execute("PRAGMA journal_mode = DELETE").fetchall()
             meta = read_meta(target)
         finally:

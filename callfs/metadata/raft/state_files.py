@@ -1,8 +1,9 @@
 """
 The files of a node's copy of the replicated state, and their atomic replacement.
 
-The state is one SQLite database in the folder ``state``; the file ``current`` has its name. Another state is never
-written over it: it comes in beside it, complete and durable, and then the name changes, atomically.
+The state is one SQLite database in the ``state`` directory, and the pointer file ``current`` holds its name. A new
+state never overwrites the old one. It is placed next to it, and the pointer is switched atomically once the new
+state is complete and durable.
 """
 
 from __future__ import annotations
@@ -31,33 +32,33 @@ _FIRST_ROW = "INSERT INTO raft_state (one, applied_index, applied_term, membersh
 
 
 def state_schema() -> str:
-    """Return the SQL of the tables that a state has besides those of the metadata."""
+    """Return the SQL for the tables that a state has in addition to the metadata tables."""
     return (resources.files("callfs.metadata.raft") / "schema/state.sql").read_text("utf-8")
 
 
 def store_id_of(cluster_id: str) -> str:
-    """Return the identity of the store that a cluster keeps, 32 hex digits."""
+    """Return the store ID of a cluster, 32 hex digits."""
     return hashlib.sha256(b"callfs store of " + cluster_id.encode()).hexdigest()[:32]
 
 
 def read_meta(connection: sqlite3.Connection) -> SnapshotMeta:
     """
-    Read how far the state on a connection goes.
+    Read the applied index, term and membership of a state.
 
-    :raises StateUnusable: it doesn't say so.
+    :raises StateUnusable: the record is missing or invalid.
     """
     try:
         ((index, term, membership),) = connection.execute(_STATE).fetchall()
         return SnapshotMeta(index, term, msgspec.msgpack.decode(membership, type=Membership))
     except (ValueError, TypeError, msgspec.DecodeError) as error:
         raise StateUnusable(
-            "the replicated metadata of this node doesn't say how far it goes: remove the node from the cluster, "
+            "the replicated metadata of this node has no valid applied index; remove the node from the cluster, "
             "empty its raft.data_dir, and join it again"
         ) from error
 
 
 def write_meta(connection: sqlite3.Connection, meta: SnapshotMeta, log_at: int) -> None:
-    """Write how far the state goes, in the open transaction."""
+    """Write the applied index, term, membership and log time in the open transaction."""
     connection.execute(
         "UPDATE raft_state SET applied_index = ?, applied_term = ?, membership = ?, log_at = ?",
         (meta.index, meta.term, msgspec.msgpack.encode(meta.membership), log_at),
@@ -66,9 +67,9 @@ def write_meta(connection: sqlite3.Connection, meta: SnapshotMeta, log_at: int) 
 
 def current_state(data_dir: Path) -> Path | None:
     """
-    Return the path of the current state in ``raft.data_dir``; ``None`` when there is none.
+    Return the path of the current state in ``raft.data_dir``, or ``None`` if there is none.
 
-    It may be replaced while a daemon runs.
+    A running daemon may replace the state at any time.
     """
     folder = data_dir / STATE_FOLDER
     try:
@@ -78,17 +79,18 @@ def current_state(data_dir: Path) -> Path | None:
 
 
 class SwitchFailed(StateUnusable):
-    """Raised when it isn't known which of two states will be in force after a restart."""
+    """Raised when it is unknown whether the old or the new state will be current after a restart."""
 
 
 class StateFolder:
     """
-    Manages the folder of the state.
+    The state directory.
 
-    :param folder: ``state`` in ``raft.data_dir``; made if missing.
-    :param token_bytes: makes names, and the identity that a fresh database has until it belongs to a cluster.
-    :param busy_seconds: how long a connection waits when another is in the way, where it may wait at all.
-    :param schemas: further tables, as SQL that changes nothing where they are.
+    :param directory: the ``state`` directory in ``raft.data_dir``, which is created if missing.
+    :param token_bytes: the source of randomness for file names, and for the ID that a new database has until it
+        joins a cluster.
+    :param busy_seconds: the busy timeout of connections that are allowed to wait.
+    :param schemas: idempotent SQL that creates additional tables.
     :param failpoint: called at the named steps of a replacement.
     """
 
@@ -110,10 +112,10 @@ class StateFolder:
 
     def open(self) -> DatabaseFile:
         """
-        Lock the folder, and create or open its database.
+        Lock the directory, and create or open its database.
 
-        :raises StateUnusable: what is there can't be used.
-        :raises OSError: the disk failed, or is full.
+        :raises StateUnusable: the existing state cannot be used.
+        :raises OSError: the disk failed or is full.
         """
         make_folders(self.folder)
         try:
@@ -135,17 +137,17 @@ class StateFolder:
         return file
 
     def close(self) -> None:
-        """Unlock the folder."""
+        """Unlock the directory."""
         self._lock.release()
 
     def replace(self, arrived: Path, meta: SnapshotMeta) -> DatabaseFile:
         """
-        Make another database the state, durably. The old one's files stay until :meth:`forget`.
+        Durably make a received database the current state. The old files stay until :meth:`discard` is called.
 
-        :raises SwitchFailed: the disk failed, and the old state is in force or the new one.
-        :raises StateUnusable: it isn't one, or doesn't contain what ``meta`` says; nothing has changed.
-        :raises sqlite3.Error: the disk failed, or is full; nothing has changed.
-        :raises OSError: the same.
+        :raises SwitchFailed: the disk failed, and either the old or the new state is current.
+        :raises StateUnusable: the file is not a valid state or does not match ``meta``. Nothing has changed.
+        :raises sqlite3.Error: the disk failed or is full. Nothing has changed.
+        :raises OSError: likewise.
         """
         name = self._new_name()
         path = self.folder / name
@@ -164,7 +166,7 @@ class StateFolder:
             self._switch_pointer()
         except OSError as error:
             raise SwitchFailed(
-                f"the disk of the replicated metadata failed while another state was put in place: {error}"
+                f"the disk of the replicated metadata failed while a snapshot was being installed: {error}"
             ) from error
         self._failpoint("switched")
         return file
@@ -181,18 +183,20 @@ class StateFolder:
             fault = error if isinstance(error, sqlite3.Error) else error.__cause__
             if isinstance(fault, sqlite3.Error) and is_environmental(fault) and not is_damaged(fault):
                 raise fault from error
-            raise StateUnusable(f"what a peer sent isn't a state of CallFS: {error}") from error
+            raise StateUnusable(f"the snapshot that a peer sent isn't a valid CallFS state: {error}") from error
         if found != meta:
-            raise StateUnusable(f"a peer sent the state up to {found.index} where {meta.index} was announced")
+            raise StateUnusable(
+                f"a peer sent a snapshot up to index {found.index}, but announced index {meta.index}"
+            )
         return file
 
     def forget(self, file: DatabaseFile) -> None:
-        """Remove the files of a former state that has no connections."""
+        """Remove the files of a previous state, which must have no open connections."""
         _remove(file.path)
         self._failpoint("forgotten")
 
     def _prepare_database(self, path: Path) -> DatabaseFile:
-        """Create or open a database, and add the tables that it lacks."""
+        """Create or open a database, and add any missing tables."""
         file = DatabaseFile(path, read_only=False, busy_seconds=self._busy_seconds)
         file.prepare(self._token_bytes)
         connection = file.writer(self._busy_seconds)
@@ -217,8 +221,8 @@ class StateFolder:
             return None
         if not (self.folder / name).is_file():
             raise StateUnusable(
-                f"the state {self.folder / name} is missing although {self.folder / _POINTER} names it: restore "
-                "it, or remove this node from the cluster, empty its raft.data_dir, and join it again"
+                f"the state {self.folder / name} is missing although {self.folder / _POINTER} points to it; "
+                "restore it, or remove this node from the cluster, empty its raft.data_dir, and join it again"
             )
         return name
 
@@ -234,7 +238,7 @@ class StateFolder:
         return f"state-{self._token_bytes(8).hex()}.sqlite3"
 
     def _remove_others(self, name: str) -> None:
-        """Remove what a crash during a replacement has left."""
+        """Remove the files left by a crash during a replacement."""
         for path in self.folder.glob("state-*.sqlite3*"):
             if not path.name.startswith(name):
                 path.unlink(missing_ok=True)

@@ -1,8 +1,9 @@
 """
-The state machine of the metadata: applies the log's commands to this node's SQLite database.
+The metadata state machine, which applies the log's commands to this node's SQLite database.
 
-The applied index moves in the transaction that has the commands' effects. Commits needn't be durable, because the
-log is: after a power failure the state is what it was at some earlier entry, and the log has the rest.
+The applied index is updated in the same transaction as the commands' effects. Commits do not have to be durable,
+because the Raft log is. After a power failure the state reflects some earlier entry, and the rest is replayed from
+the log.
 """
 
 from __future__ import annotations
@@ -56,18 +57,20 @@ _BUSY_SECONDS = 10.0
 @implementer(ISpeculativeStateMachine)
 class MetadataState:
     """
-    Keeps this node's copy of the cluster's metadata.
+    This node's copy of the cluster's metadata.
 
-    :param folder: ``raft.data_dir``: the state and its copies are in folders of their own there.
-    :param reactor: on whose thread all methods are called.
-    :param pool: threads for copying; not those of long queries.
-    :param query_pool: threads for long queries.
-    :param op_timeout_seconds: how long a read may take.
-    :param retained_snapshots: how many copies that were made for other nodes are kept.
-    :param parts: what else is replicated, by the first byte of its commands; the same on all nodes.
-    :param failpoint: called on whatever thread at the named steps of an installation, and of applying (see
+    :param data_dir: ``raft.data_dir``. The state and its snapshots have their own subdirectories there.
+    :param reactor: the reactor on whose thread all methods are called.
+    :param pool: the thread pool for snapshot I/O. It must be separate from ``query_pool``.
+    :param query_pool: the thread pool for slow queries.
+    :param op_timeout_seconds: the timeout for reads.
+    :param retained_snapshots: the number of snapshots created for other nodes to retain.
+    :param parts: the other parts of the replicated state, keyed by the first byte of their commands. They must be
+        the same on all nodes.
+    :param failpoint: called on any thread at the named steps of installing a snapshot and of applying entries (see
         :class:`~callfs.metadata.raft.writer.StateWriter`).
-    :ivar readers: for reading the state as it is; ``None`` while another is put in place, see :meth:`reading`.
+    :ivar readers: the readers for the current state, or ``None`` while a snapshot is being installed; see
+        :meth:`wait_for_readers`.
     """
 
     command_version = COMMAND_VERSION
@@ -113,7 +116,7 @@ class MetadataState:
         try:
             meta = await self._threaded(self._open)
         except BaseException:
-            # It may be opened again: the lock mustn't be in its own way.
+            # Release the lock so that it does not block a later attempt to open the state.
             self._folder.close()
             raise
         self._begin_reading()
@@ -158,19 +161,19 @@ class MetadataState:
             try:
                 part.committed()
             except Exception:
-                # What was applied is applied, whatever becomes of the news.
-                self._log.failure("a part of the replicated state couldn't be told of a change")
+                # The commands stay applied even if the notification fails.
+                self._log.failure("a part of the replicated state couldn't be notified of a change")
 
     @property
     def file_name(self) -> str:
-        """The name of the database that :attr:`readers` read, in the folder of the states."""
+        """The file name, within the state directory, of the database that :attr:`readers` read."""
         return "" if self._file is None else self._file.path.name
 
     def reading(self) -> Deferred[Readers]:
         """
-        Fires with :attr:`readers`, after a replacement of the state that is under way.
+        Fire with :attr:`readers` once any snapshot installation in progress has finished.
 
-        :raises callfs.errors.MetadataUnavailable: the state isn't open, or has failed.
+        :raises callfs.errors.MetadataUnavailable: the state is not open or has failed.
         """
         wanted: Deferred[Readers] = Deferred()
         self._waiting_for_readers.append(wanted)
@@ -199,7 +202,7 @@ class MetadataState:
         except sqlite3.Error as error:
             if not is_failed_write(error) or sqlite_obstacle(error, self._data_dir) is not None:
                 raise
-        # What was in the way, a quota for instance, is gone by now.
+        # The cause of the write failure, such as an exceeded quota, has cleared. Retry once.
         return writer.apply(steps)
 
     def _applied_to_parts(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
@@ -238,7 +241,9 @@ class MetadataState:
             await self._break(str(error))
             raise
         except InsufficientStorage as error:
-            raise StateUnusable(f"there is no room for the state that a peer sent: {error.message}") from error
+            raise StateUnusable(
+                f"there isn't enough disk space for the snapshot that a peer sent: {error.message}"
+            ) from error
         old, self._file = self._file, replacement
         self._replacing = True
         try:
@@ -247,14 +252,14 @@ class MetadataState:
             await self._threaded(self._begin_writing)
             self._begin_reading()
         except Exception as error:
-            await self._break(f"another state couldn't be put in place: {error}")
+            await self._break(f"the snapshot couldn't be installed: {error}")
             raise
         finally:
             self._replacing = False
             self._give_readers()
 
     async def _break(self, reason: str) -> None:
-        """Close the state for good: it isn't known which one is in force."""
+        """Close the state permanently, because it is unknown which database is current."""
         self._broken = reason
         await self._stop()
 
@@ -280,14 +285,14 @@ class MetadataState:
         return self._writer
 
     def _threaded(self, work: Callable[..., T], *args: Any) -> Deferred[T]:
-        """Run a function in the state's thread, and translate its errors to those of :class:`IStateMachine`."""
+        """Run a function on the state's thread, and translate its errors to those of :class:`IStateMachine`."""
         return self._thread.run(self._attempt, work, *args).addErrback(self._explained)
 
     def _attempt(self, work: Callable[..., T], *args: Any) -> T:
         """
-        In the thread: do it, or say why the disk can't be written to just now.
+        Run ``work`` on the state's thread, and diagnose failures caused by a full or read-only disk.
 
-        :raises InsufficientStorage: that is why it failed.
+        :raises InsufficientStorage: the disk is currently not writable. The message gives the reason.
         """
         try:
             return work(*args)

@@ -1,4 +1,4 @@
-"""The metadata store that the nodes of a cluster replicate among themselves with Raft."""
+"""The metadata store that is replicated among the nodes of a cluster with Raft."""
 
 from __future__ import annotations
 
@@ -35,20 +35,22 @@ from callfs.runtime.deferreds import returns_deferred
 R = TypeVar("R")
 
 _ADDING = (CreateFile, PutFile, CreateDirectory, IssueLink, BeginImport, ImportRecords)
-"""Commands that add something. All others are accepted on a full disk: they free room, or belong to what does."""
+"""
+The commands that add data. All others are accepted on a full disk, because they free space or help to free it.
+"""
 
 
 class Replicator(Protocol):
-    """What the store needs of a :class:`callfs.cluster.interfaces.IReplicator`, where each method is described."""
+    """The subset of :class:`callfs.cluster.interfaces.IReplicator` that the store needs."""
 
     def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
-        """Have a command applied on all nodes."""
+        """Propose a command to be applied on all nodes."""
 
     def read_barrier(self) -> Deferred[int]:
-        """Fires when this node's copy contains everything that was acknowledged before the call."""
+        """Fire when this node's copy contains everything that was acknowledged before the call."""
 
     def version(self) -> int:
-        """Return the newest version of commands that all members know."""
+        """Return the latest command version that all members support."""
 
 
 class StateCopy(Protocol):
@@ -56,10 +58,10 @@ class StateCopy(Protocol):
 
     @property
     def readers(self) -> Readers | None:
-        """For reading the state as it is; ``None`` while another is put in place."""
+        """The readers for the current state, or ``None`` while a snapshot is being installed."""
 
     def reading(self) -> Deferred[Readers]:
-        """Fires with :attr:`readers` once there are any."""
+        """Fire with :attr:`readers` once they are available."""
 
 
 @implementer(IMetadataStore)
@@ -67,10 +69,11 @@ class ReplicatedStore(StoreReads):
     """
     The metadata store of a cluster node.
 
-    A command goes through the log of all nodes. A read asks first how far the log was when it began, waits until
-    this node's copy is there, and then reads the copy: so it sees all that was acknowledged before, on any node.
+    Commands go through the Raft log. A read first obtains the commit index, waits until this node's copy has caught
+    up with it, and then queries that copy. It therefore sees every change that any node acknowledged before the
+    read began.
 
-    :param replicator: the cluster; started and stopped by its maker.
+    :param replicator: the cluster. The caller starts and stops it.
     :param state: this node's copy, which the replicator opens and closes.
     """
 
@@ -85,59 +88,61 @@ class ReplicatedStore(StoreReads):
 
     @property
     def rules(self) -> int:
-        """Which rules commands follow from now on; older ones, as long as a member knows no others."""
+        """The rules version for new commands, which is the latest one that all members support."""
         return rules_of(self._replicator.version())
 
     @property
     def enforces_mode(self) -> bool:
-        """Whether ``mode`` takes rights away."""
+        """Whether ``mode`` restricts access."""
         return self.rules > 1
 
     @property
     def keeps_headers(self) -> bool:
-        """Whether files have further headers."""
+        """Whether files can have additional stored headers."""
         return self.rules > 1
 
     @property
     def keeps_contents(self) -> bool:
-        """Whether small files can be in the store."""
+        """Whether the store can hold the content of small files."""
         return self.rules > 1
 
     @property
     def keeps_shards(self) -> bool:
-        """Whether files can be in shards."""
+        """Whether files can be erasure-coded."""
         return self.rules > 1
 
     @property
     def queues_repairs(self) -> bool:
-        """Whether the making of lost shards can be queued."""
+        """Whether repairs of lost shards can be queued."""
         return self.rules > 1
 
     @property
     def keeps_link_terms(self) -> bool:
-        """Whether links have terms."""
+        """Whether links can have terms."""
         return self._replicator.version() > 2
 
     @property
     def knows_copies(self) -> bool:
-        """Whether copies under way can be noted, and new files have a mode."""
+        """Whether in-progress copies can be recorded and new files can be given a mode."""
         return self._replicator.version() > 3
 
     @property
     def marks_draining(self) -> bool:
-        """Whether nodes can be closed to new bytes."""
+        """Whether nodes can be marked as draining."""
         return self._replicator.version() > 4
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """
-        Open the store once the cluster answers.
+        Open the store once the cluster responds.
 
-        :param importing: open also a store with an unfinished import.
-        :param expected_id: the identity that the cluster's store has to have.
-        :raises callfs.metadata.interfaces.WrongStore: it has another one.
-        :raises callfs.metadata.interfaces.UnfinishedImport: there is one.
-        :raises callfs.errors.MetadataUnavailable: this node belongs to no cluster yet, or that has no leader now.
+        :param importing: also open a store that has an unfinished import.
+        :param expected_id: the ID that the cluster's store must have.
+        :raises callfs.metadata.interfaces.WrongStore: the store has a different ID.
+        :raises callfs.metadata.interfaces.UnfinishedImport: the store has an unfinished import and ``importing`` is
+            false.
+        :raises callfs.errors.MetadataUnavailable: this node has not joined a cluster yet, or the cluster has no
+            leader.
         """
         readers = await self._up_to_date()
         self.store_id = await readers.inline(store_id)
@@ -151,26 +156,26 @@ class ReplicatedStore(StoreReads):
 
     @returns_deferred
     async def close(self) -> None:
-        """Refuse further calls; what is under way ends with the replicator."""
+        """Reject further calls. Operations in flight end when the replicator stops."""
         self._open = False
 
     @returns_deferred
     async def check(self) -> None:
         """
-        Make sure that a majority answers.
+        Check that a quorum responds.
 
-        :raises callfs.errors.MetadataUnavailable: otherwise.
+        :raises callfs.errors.MetadataUnavailable: no quorum is available.
         """
         await self._up_to_date()
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """
-        Apply a command; it is durable on a majority when the Deferred fires. A cancelled one may have been applied.
+        Apply a command. It is durable on a quorum when the Deferred fires. A canceled command may still be applied.
         """
         if not self._open:
             return fail(_not_open())
         if isinstance(command, TakeApart):
-            # Each node asks for it again and again, mostly for nothing: that needn't go to the disks of all.
+            # Every node submits this periodically, usually with nothing to purge. Avoid replicating those no-ops.
             return self._inline(_has_removed_trees).addCallback(
                 lambda has_some: self._propose(command) if has_some else Purged(0)
             )
@@ -188,17 +193,17 @@ class ReplicatedStore(StoreReads):
         return proposed.addCallback(answer)
 
     def get(self, path: str, seen_by: Principal | None = None) -> Deferred[Inode | None]:
-        """The inode at a canonical path, if it is visible."""
+        """Return the inode at a canonical path if it is visible."""
         return self._under_rules(super().get, path, seen_by)
 
     def get_with_content(self, path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
-        """The inode at a canonical path, if it is visible, and its bytes if the store has them."""
+        """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
         return self._under_rules(super().get_with_content, path, seen_by)
 
     def _under_rules(
         self, ask: Callable[[str, Principal | None], Deferred[R]], path: str, seen_by: Principal | None
     ) -> Deferred[R]:
-        """Ask again where the newer rules have begun meanwhile: another node may have closed the path by them."""
+        """Repeat a read if mode enforcement began during it, because another node may have restricted the path."""
         found = ask(path, seen_by)
         if seen_by is None or self.enforces_mode:
             return found
@@ -208,15 +213,15 @@ class ReplicatedStore(StoreReads):
         return self._inline(queries.get_visible, path, principal)
 
     def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
-        """Return what waits in the replication queue, by node, within the time limit of reads."""
+        """Return the replication backlog per node. Unlike in the base class, the read timeout applies."""
         return self._threaded(queries.replication_backlog)
 
     def export(self, consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
-        """Pass everything to ``consume``, from one consistent view, on a thread of the pool."""
+        """Pass all records from one consistent view to ``consume``, on a pool thread."""
         return self._export(consume)
 
     async def _up_to_date(self) -> Readers:
-        """Return the readers once this node's copy has all that was acknowledged before the call."""
+        """Return the readers once this node's copy contains everything that was acknowledged before the call."""
         await self._replicator.read_barrier()
         return self._state.readers or await self._state.reading()
 
@@ -236,10 +241,10 @@ class ReplicatedStore(StoreReads):
         return self._replicator.read_barrier().addCallback(self._answer, query, args)
 
     def _answer(self, _index: int, query: Callable[..., R], args: tuple[Any, ...]) -> R | Deferred[R]:
-        """Run a short query. No coroutine: it would cost as much as the query, and most reads are these."""
+        """Run a short query. This hot path avoids a coroutine, which would cost as much as the query."""
         readers = self._state.readers
         if readers is not None:
-            # What is in the way now needn't be the next time, and is explained then.
+            # The error may be transient. If it is not, the retry below translates it.
             with suppress(sqlite3.Error, MetadataUnavailable):
                 return readers.at_once(query, *args)
         return self._asked(lambda readers: readers.inline(query, *args))
@@ -257,7 +262,7 @@ class ReplicatedStore(StoreReads):
 
     @returns_deferred
     async def _asked(self, ask: Callable[[Readers], Deferred[R]]) -> R:
-        """Query this node's copy, and once more if a snapshot replaces it meanwhile."""
+        """Query this node's copy, and retry if a snapshot replaces it in the meantime."""
         readers = self._state.readers or await self._state.reading()
         while True:
             try:
@@ -277,5 +282,5 @@ def _has_removed_trees(connection: Any) -> bool:
 
 
 def store_id(connection: Any) -> str:
-    """Read the identity of the store."""
+    """Read the store's ID."""
     return str(connection.execute("SELECT id FROM store").fetchall()[0][0])

@@ -1,5 +1,5 @@
 """
-The one connection that writes to a node's copy of the replicated state.
+The single connection that writes to a node's copy of the replicated state.
 
 ::
 
@@ -9,8 +9,8 @@ The one connection that writes to a node's copy of the replicated state.
             ▲                                     │
             └────── apply: these steps, COMMIT ───┘
 
-What steps come to follows from the state before them and from nothing else. So they can be carried out while the
-log is still on its way to the disks of a majority, and their outcomes are known when it has got there.
+The outcome of a step depends only on the state before it. Steps can therefore be executed speculatively while their
+entries are being replicated, so that the outcomes are ready as soon as a quorum has stored them.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from callfs.runtime.sqlite_space import checkpoint_if_possible, is_failed_write
 _RESTART_AFTER_FRAMES = 16_384
 _RESTART_BUSY_MILLISECONDS = 100
 _CHECKPOINT_AFTER_PAGES = 8000
-"""Pages in the write-ahead log, about: one an entry, and some more a commit."""
+"""The checkpoint threshold. Write-ahead log pages are estimated as one per entry plus a few per commit."""
 _PAGES_PER_COMMIT = 7
 
 
 class _Speculation(NamedTuple):
-    """Steps that were executed in the open transaction, and how far the state goes with them."""
+    """Steps that were executed in the open transaction, with their outcomes and the resulting log position."""
 
     steps: Sequence[Step]
     outcomes: list[Outcome]
@@ -46,16 +46,16 @@ class _Speculation(NamedTuple):
 
 class StateWriter:
     """
-    Applies steps, for one thread at a time.
+    Applies steps to the state. Only one thread may use it at a time.
 
-    :param connection: of the state alone; closed by :meth:`close`.
-    :param folder: where the database is.
-    :param busy_seconds: how long the connection waits where another is in its way.
-    :param parts: what else is replicated than metadata, by the first byte of its commands.
-    :param failed: told of a fault of the program, in an ``except`` clause.
-    :param failpoint: called at the named steps: ``metadata.prepared``, ``metadata.before_commit``,
+    :param connection: the state's dedicated write connection, which :meth:`close` closes.
+    :param directory: the directory that holds the database.
+    :param busy_seconds: the connection's busy timeout.
+    :param parts: the other parts of the replicated state, keyed by the first byte of their commands.
+    :param on_failure: called from an ``except`` clause to report a programming error.
+    :param failpoint: called at the named steps: ``metadata.prepared``, ``metadata.before_commit`` and
         ``metadata.after_commit``.
-    :raises callfs.cluster.interfaces.StateUnusable: the state doesn't say how far it goes.
+    :raises callfs.cluster.interfaces.StateUnusable: the state has no valid applied index.
     """
 
     def __init__(
@@ -78,21 +78,21 @@ class StateWriter:
         self._speculation: _Speculation | None = None
         self._uncheckpointed = 0
         self.meta = read_meta(connection)
-        """What is committed."""
+        """The log position and membership of the committed state."""
         self._log_at = connection.execute("SELECT log_at FROM raft_state").fetchall()[0][0]
         for part in parts.values():
             part.replaced(connection)
 
     def close(self) -> None:
-        """Close the connection; a speculation is rolled back."""
+        """Close the connection, rolling back any speculation."""
         self._speculation = None
         self._connection.close()
 
     def execute_speculatively(self, steps: Sequence[Step]) -> Sequence[Outcome] | None:
         """
-        Execute steps that are likely to be the next, in a transaction that stays open.
+        Execute the steps that are likely to be applied next, and leave the transaction open.
 
-        :return: what they come to; ``None`` where that isn't to be known before they are applied.
+        :return: their outcomes, or ``None`` if the steps cannot be executed speculatively.
         """
         try:
             self.rollback_speculation()
@@ -104,23 +104,23 @@ class StateWriter:
                 return None
             self._speculation = self._execute(steps, one_by_one=False)
         except Exception:
-            # What it was is met again, and told, where the steps are applied; they may never be.
+            # These steps may never be applied. If they are, the error recurs and is reported then.
             return None
         self._failpoint("metadata.prepared")
         return self._speculation.outcomes
 
     def rollback_speculation(self) -> None:
-        """Roll a speculation back, before the connection does anything else."""
+        """Roll back any speculation. Call this before using the connection for anything else."""
         self._speculation = None
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
 
     def apply(self, steps: Sequence[Step]) -> list[Outcome]:
         """
-        Apply steps, all or none.
+        Apply steps atomically.
 
-        :raises Halted: they aren't the next, or this program doesn't know one of them.
-        :raises sqlite3.Error: the disk failed, or is full; nothing was applied.
+        :raises Halted: the steps are out of sequence, or this version does not know one of the commands.
+        :raises sqlite3.Error: the disk failed or is full. Nothing was applied.
         """
         prepared = self._speculation
         if prepared is not None and prepared.steps == steps:
@@ -143,13 +143,13 @@ class StateWriter:
         except Exception as error:
             if not follows_from_state(error):
                 raise
-            # One command is to blame, and is to have no effect; the others are to have theirs.
+            # One command failed. Rerun each under a savepoint so that the others still take effect.
             executed = self._execute(steps, one_by_one=True)
         self._commit(executed)
         return executed.outcomes
 
     def _execute(self, steps: Sequence[Step], one_by_one: bool) -> _Speculation:
-        """Execute steps in a transaction that is left open; there is none when this raises."""
+        """Execute steps and leave the transaction open. On an exception, the transaction is rolled back."""
         connection = self._connection
         for part in self._parts.values():
             part.begun()
@@ -169,9 +169,7 @@ class StateWriter:
         return _Speculation(steps, outcomes, meta, sessions.log_at)
 
     def _commit(self, executed: _Speculation) -> None:
-        """
-        Commit the open transaction. No constraint of the schema is deferred, so only the disk can make this fail.
-        """
+        """Commit the open transaction. The schema has no deferred constraints, so only disk errors can occur."""
         self._failpoint("metadata.before_commit")
         try:
             self._connection.execute("COMMIT")
@@ -185,18 +183,18 @@ class StateWriter:
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
         if isinstance(error, sqlite3.Error) and (is_full(error) or is_failed_write(error)):
-            # Much of what fills the disk may be the write-ahead log: what room comes is used to empty it first.
+            # The write-ahead log may be what fills the disk, so checkpoint it first when space becomes available.
             self._uncheckpointed = _CHECKPOINT_AFTER_PAGES
 
     def _advanced(self, steps: Sequence[Step]) -> SnapshotMeta:
-        """Return how far the state goes after these steps."""
+        """Return the log position and membership of the state after these steps."""
         membership = self.meta.membership
         for expected, step in enumerate(steps, self.meta.index + 1):
             if step.index != expected:
-                raise Halted(f"entry {step.index} of the log came after {expected - 1}")
+                raise Halted(f"log entry {step.index} arrived out of order, after entry {expected - 1}")
             if step.membership is not None:
                 if not membership.cluster_id:
-                    # One cluster, one store: its identity is the same on all nodes.
+                    # Derive the store ID from the cluster ID, so that it is the same on all nodes.
                     identity = store_id_of(step.membership.cluster_id)
                     self._connection.execute("UPDATE store SET id = ?", (identity,))
                 membership = step.membership
@@ -204,9 +202,9 @@ class StateWriter:
 
     def checkpoint(self) -> int:
         """
-        Make the whole state durable: a synchronised commit makes all frames before its own durable as well.
+        Make the whole state durable. One fsynced commit also makes all earlier frames durable.
 
-        :return: the index up to which it is.
+        :return: the log index up to which the state is durable.
         """
         self.rollback_speculation()
         connection = self._connection
@@ -219,18 +217,18 @@ class StateWriter:
         return self.meta.index
 
     def checkpoint_wal(self) -> None:
-        """Move the write-ahead log into the database, so that the log doesn't grow."""
+        """Checkpoint the write-ahead log to limit its growth."""
         connection = self._connection
         self._uncheckpointed = 0
         if checkpoint_if_possible(connection, self._folder) > _RESTART_AFTER_FRAMES:
-            # Waits for long reads, while nothing is applied: not for long.
+            # Truncation waits for long reads and blocks applying, so use a short timeout.
             connection.execute(f"PRAGMA busy_timeout = {_RESTART_BUSY_MILLISECONDS}")
             checkpoint_if_possible(connection, self._folder, "TRUNCATE")
             connection.execute(f"PRAGMA busy_timeout = {int(self._busy_seconds * 1000)}")
 
 
 def are_metadata(steps: Iterable[Step]) -> bool:
-    """Whether all steps are metadata commands of known clients."""
+    """Return whether all steps are metadata commands from registered clients."""
     return all(
         step.request is not None and step.request.client != NEW_CLIENT and step.request.command[:1] == METADATA
         for step in steps

@@ -1,25 +1,25 @@
--- What a copy of the state carries besides the metadata: how far it goes, and the answers that may be asked for again.
+-- The tables that the replicated state has besides the metadata: its log position, and results kept for retries.
 
 CREATE TABLE raft_state (
     one           INTEGER NOT NULL PRIMARY KEY CHECK (one = 1),
     applied_index INTEGER NOT NULL,
     applied_term  INTEGER NOT NULL,
     membership    BLOB    NOT NULL,
-    -- The time of the log: the highest instant that a request brought.
+    -- The log time: the highest timestamp of any request so far.
     log_at        INTEGER NOT NULL,
-    -- Written for its own sake, so that a commit makes all before it durable.
+    -- Incremented only to force a commit, whose fsync makes all earlier commits durable.
     settled       INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 
--- A start of a node each, and forgotten after an hour of silence: so few that an index would cost more than it spares.
+-- One row per node start, deleted after an hour of inactivity. There are too few rows for an index to pay off.
 CREATE TABLE raft_clients (
     client   INTEGER NOT NULL PRIMARY KEY,
     heard_at INTEGER NOT NULL,
     lowest   INTEGER NOT NULL
 ) STRICT;
 
--- What became of the commands of one batch, packed together: lowest and highest are the numbers that are in it. A pack stays until
--- nobody can ask for any of its results.
+-- A client's results from one batch, packed into one row. lowest and highest bound the sequence numbers in the row.
+-- A row is kept until none of its commands can be retried.
 CREATE TABLE raft_results (
     client  INTEGER NOT NULL,
     highest INTEGER NOT NULL,
