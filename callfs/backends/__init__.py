@@ -1,13 +1,13 @@
 """
-Backends keep bytes: immutable blobs by id, never by a user's path.
+Content storage backends. A backend stores immutable blobs by ID and never sees a user's path.
 
-===================  ============================================
-``interfaces.py``    What every backend promises
-``instrumented.py``  Counts and times the operations of a backend
+===================  ==========================================================
+``interfaces.py``    The interfaces that backends implement
+``instrumented.py``  A proxy that counts and times backend operations
 ``whole_blobs.py``   Stores a small blob in one call
-``write_next.py``    How another process writes to a file
+``write_next.py``    The callback that lets another process write to a file
 ``localfs/``         Blobs on the local disk
 ``s3/``              Blobs in an S3 bucket
 ``peer/``            Blobs on another node's disk
-===================  ============================================
+===================  ==========================================================
 """

@@ -1,4 +1,4 @@
-"""Counts and times the operations of a backend."""
+"""A proxy that counts and times the operations of a backend."""
 
 from __future__ import annotations
 
@@ -13,21 +13,22 @@ from callfs.runtime.interface_proxies import make_proxy
 
 T = TypeVar("T")
 Observe = Callable[[str, str, float], None]
-"""Called with the backend's name, the operation, and how long it took in seconds, whether it failed or not."""
+"""Callback that receives the backend name, the operation and its duration in seconds, on success and on failure."""
 
 _OPERATIONS = {"list_blobs": "list", "store": "commit"}
-"""How metrics call a method, if not by its name."""
+"""Metric labels for the methods that are not reported under their own name."""
 
-# Single writes are too small and too many to be worth it.
+# Individual writes are too small and too frequent to be worth measuring.
 _NOT_COUNTED = ("write", "close")
 
 
 def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: Callable[[], float]) -> IBlobBackend:
     """
-    Make a backend that reports its operations, commits and aborts among them. Its readers are those of
-    ``backend``: a read from the page cache costs less than taking its time.
+    Wrap a backend so that it reports its operations, including commits and aborts of staged blobs.
 
-    :param now_seconds: a clock that never goes back.
+    Readers are not wrapped, because a read from the page cache is cheaper than timing it.
+
+    :param now_seconds: a monotonic clock.
     """
 
     def call(name: str, method: Callable[..., Deferred[T]], *args: Any, **kwargs: Any) -> Deferred[T]:

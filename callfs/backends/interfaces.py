@@ -1,8 +1,8 @@
 """
-The interfaces of what keeps bytes: immutable blobs by id.
+Interfaces for content storage: immutable blobs, addressed by ID.
 
-A blob comes to be in three steps, *stage*, *write*, *commit*; before the commit nothing is visible to
-:meth:`IBlobBackend.open`, after it the blob is durable and never changes.
+A blob is created in three steps: *stage*, *write* and *commit*. It is invisible to :meth:`IBlobBackend.open` until
+the commit. After the commit it is durable and never changes.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from callfs.backends.write_next import WriteNext
 
 
 class Hasher(Protocol):
-    """What ``hashlib`` makes."""
+    """A hash object, as created by ``hashlib``."""
 
     def update(self, data: bytes, /) -> None:
-        """Take more of the content."""
+        """Add ``data`` to the hash."""
 
     def digest(self) -> bytes:
-        """Return the digest so far."""
+        """Return the digest of the data added so far."""
 
 
 class CommittedBlob(msgspec.Struct, frozen=True):
-    """What a commit made durable."""
+    """The size and SHA-256 digest of a committed blob."""
 
     size: int
     sha256: bytes
@@ -36,9 +36,9 @@ class CommittedBlob(msgspec.Struct, frozen=True):
 
 class BlobStat(msgspec.Struct, frozen=True):
     """
-    A blob as the backend sees it.
+    The backend's own metadata for a blob.
 
-    :param modified_at: an instant: when the bytes were written.
+    :param modified_at: the timestamp at which the content was written.
     """
 
     id: str
@@ -48,58 +48,60 @@ class BlobStat(msgspec.Struct, frozen=True):
 
 class IStagedBlob(Interface):
     """
-    A blob under way. One call at a time; after :meth:`commit` or :meth:`abort` it is spent.
+    A blob that is being written.
 
-    The caller that staged it calls one of the two, also after a failed write.
+    Only one call may be in flight at a time. The caller that staged the blob must call :meth:`commit` or
+    :meth:`abort`, even after a failed write. The object cannot be used after that.
     """
 
     def write(data: bytes) -> Deferred[None]:
         """
-        Append ``data``. The Deferred is the back-pressure: wait for it before the next write.
+        Append ``data``. The Deferred provides back-pressure, so wait for it before the next write.
 
-        :raises callfs.errors.InsufficientStorage: the disk is full or would fall below its reserve.
+        :raises callfs.errors.InsufficientStorage: the disk is full or would fall below its minimum free space.
         """
 
     def commit() -> Deferred[CommittedBlob]:
         """
-        Make the blob durable and visible: bytes and name are on stable storage when this fires.
+        Make the blob durable and visible. Its content and name are on stable storage when the Deferred fires.
 
-        Not to be cancelled: shield it. On failure nothing is visible (a crash may leave an unnamed blob).
+        Callers must shield this call from cancellation. On failure the blob is not visible, although a crash may
+        leave an orphaned blob.
         """
 
     def abort() -> Deferred[None]:
-        """Forget the blob; never fails. Does nothing when it was committed."""
+        """Discard the blob. Never fails, and does nothing if the blob was committed."""
 
 
 class IBlobReader(Interface):
-    """
-    An open blob. It stays readable until :meth:`close`, whatever is deleted meanwhile.
-    """
+    """An open blob. It stays readable until :meth:`close`, even if the blob is deleted in the meantime."""
 
-    size: int = Attribute("Bytes.")
+    size: int = Attribute("The size in bytes.")
 
     def read(offset: int, length: int) -> Deferred[bytes]:
         """
-        Read the bytes from ``offset``; as many as ``length`` unless the blob ends before.
+        Read ``length`` bytes starting at ``offset``, or fewer if the blob ends first.
 
-        Reads may run side by side. The Deferred may have fired already (page cache).
+        Reads may run concurrently. The returned Deferred may already have fired, for example on a page cache hit.
 
-        :raises callfs.errors.PeerUnavailable: the bytes can't be read just now.
+        :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable.
         """
 
     def fileno() -> int | None:
-        """Return a file descriptor for ``sendfile``, valid until :meth:`close`; ``None`` where there is none."""
+        """
+        Return a file descriptor for ``sendfile`` that is valid until :meth:`close`, or ``None`` if there is none.
+        """
 
     def close() -> None:
-        """Free what the reader holds. Closing twice does nothing; reads under way end first or fail."""
+        """Release the reader's resources. In-flight reads finish first or fail. A second call does nothing."""
 
 
 @implementer(IBlobReader)
 class ContentReader:
     """
-    Reads content that is in memory.
+    A blob reader for content that is in memory.
 
-    :param content: all of it.
+    :param content: the complete content.
     """
 
     def __init__(self, content: bytes) -> None:
@@ -114,33 +116,33 @@ class ContentReader:
         return succeed(self.content[offset : offset + length])
 
     def fileno(self) -> int | None:
-        """See :meth:`IBlobReader.fileno`: there is none."""
+        """See :meth:`IBlobReader.fileno`. Always returns ``None``."""
         return None
 
     def close(self) -> None:
-        """See :meth:`IBlobReader.close`: nothing is held but memory."""
+        """See :meth:`IBlobReader.close`. This reader holds only memory."""
         self._closed = True
 
 
 class ILazyReader(IBlobReader):
-    """A reader that finds out with its first read only whether the bytes can be had."""
+    """A reader that does not check whether the content is available until the first read."""
 
     def prepare(offset: int, length: int) -> Deferred[None]:
         """
-        Find it out now, for reads that begin at ``offset`` and go on for ``length`` bytes.
+        Check now that the content is available, and prepare to read ``length`` bytes starting at ``offset``.
 
-        :raises callfs.errors.CallFSError: what that would raise.
+        :raises callfs.errors.CallFSError: the error that the first read would raise.
         """
 
 
 class DetachedSocket(msgspec.Struct, frozen=True):
     """
-    The socket from which a reader's next bytes come.
+    The socket that delivers a reader's remaining content.
 
-    :param first: bytes that are there already.
-    :param descriptor: a TCP socket, non-blocking, from which those behind them come, exactly as they are in the
-        blob. Only the caller reads from it. Valid until the reader's next call.
-    :param timeout_seconds: how long it may be silent before it isn't worth waiting any more.
+    :param buffered: content that has already been received.
+    :param descriptor: a non-blocking TCP socket that delivers the content after ``buffered``, exactly as it is
+        stored in the blob. Only the caller reads from it. It is valid until the next call to the reader.
+    :param timeout_seconds: how long the socket may be idle before the caller should give up.
     """
 
     first: bytes
@@ -149,225 +151,243 @@ class DetachedSocket(msgspec.Struct, frozen=True):
 
 
 class ISocketReader(IBlobReader):
-    """A reader of bytes that come over a connection, which it can hand over to its caller."""
+    """A reader whose content arrives over a connection that it can hand over to the caller."""
 
     def detach_socket(offset: int, length: int) -> DetachedSocket | None:
         """
         Hand the connection over to the caller.
 
-        A later :meth:`IBlobReader.read` begins anew: that is how to go on where the connection ended too early.
+        A later :meth:`IBlobReader.read` starts a new request. Use that to resume if the connection ends early.
 
-        :param offset: where the last read ended.
-        :param length: how much will be taken, at most to the end of the blob.
-        :return: ``None`` where it can't be done: read as before.
+        :param offset: the position at which the last read ended.
+        :param length: the number of bytes that the caller will consume. It must not extend past the end of the
+            blob.
+        :return: ``None`` if the connection cannot be handed over. The caller then continues with normal reads.
         """
 
 
 class IBlobBackend(Interface):
-    """A place for blobs."""
+    """A store for blobs."""
 
-    name: str = Attribute("``localfs``, ``s3`` ...: what requests, metrics and ``X-CallFS-Backend`` call it.")
+    name: str = Attribute("The name used in requests, metrics and ``X-CallFS-Backend``, such as ``s3``.")
 
     def stage(
         blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
     ) -> Deferred[IStagedBlob]:
         """
-        Begin a blob.
+        Start writing a new blob.
 
-        :param declared_size: bytes that will come, when known: refused at once when there is no room.
-        :param hashers: fed with the content on the way, off the reactor; read them after the commit.
-        :raises callfs.errors.InsufficientStorage: no room.
+        :param declared_size: the expected size in bytes, if known. The call fails immediately if it does not fit.
+        :param hashers: hash objects that are updated with the content, off the reactor thread. Read them after the
+            commit.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
 
     def store(blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
         """
-        Store a small blob whole: as staging it, one write, and the commit, but in one step.
+        Store a small blob in one step. This is equivalent to staging it, writing once and committing.
 
-        Not to be cancelled: shield it. On failure nothing is visible.
+        Callers must shield this call from cancellation. On failure the blob is not visible.
 
-        :raises callfs.errors.InsufficientStorage: no room.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
 
     def open(blob_id: str) -> Deferred[IBlobReader]:
         """
         Open a blob for reading.
 
-        :raises BlobMissing: there is none of this id.
-        :raises callfs.errors.PeerUnavailable: it can't be told just now.
+        :raises BlobMissing: the blob does not exist.
+        :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 
     def delete(blob_id: str) -> Deferred[None]:
-        """Delete a blob, durably; one that isn't there is no error."""
+        """Delete a blob durably. Deleting a missing blob is not an error."""
 
     def set_aside(blob_id: str) -> Deferred[None]:
-        """Take a blob out of sight of everything but the next three; what the sweep does first."""
+        """
+        Move a blob into quarantine. The orphan sweep does this before it deletes a blob.
+
+        A quarantined blob is visible only to :meth:`list_set_aside`, :meth:`put_back` and :meth:`purge_set_aside`.
+        """
 
     def list_set_aside(after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
-        """List a page of what is set aside, as :meth:`list_blobs`; ``modified_at`` says since when it is."""
+        """List a page of quarantined blobs, like :meth:`list_blobs`. ``modified_at`` is the time of quarantine."""
 
     def put_back(blob_id: str) -> Deferred[None]:
-        """Undo :meth:`set_aside`, durably; a blob that isn't set aside is no error."""
+        """Restore a blob from quarantine durably. It is not an error if the blob is not quarantined."""
 
     def purge_set_aside(before_at: int) -> Deferred[int]:
-        """Delete what was set aside before the instant, and return how many."""
+        """Delete the blobs that were quarantined before ``before_at``, and return their number."""
 
     def stat(blob_id: str) -> Deferred[BlobStat]:
         """
-        Return size and time of a blob.
+        Return the size and modification time of a blob.
 
-        :raises BlobMissing: there is none of this id.
+        :raises BlobMissing: the blob does not exist.
         """
 
     def list_blobs(after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
-        """List a page of the committed blobs, in an order of the backend's own that stays the same.
+        """
+        List a page of committed blobs, in a stable, backend-specific order.
 
-        :param after: the id of the last blob of the page before; empty for the first page.
-        :return: up to ``limit`` blobs; an empty list at the end.
+        :param after: the ID of the last blob on the previous page, or an empty string for the first page.
+        :return: up to ``limit`` blobs, or an empty list after the last page.
         """
 
     def remove_stale_staged(before_at: int) -> Deferred[int]:
-        """Remove the staged blobs of other processes that weren't written to since the instant; return how many."""
+        """
+        Remove other processes' staged blobs that were last written before ``before_at``, and return their number.
+        """
 
     def close() -> Deferred[None]:
-        """End the backend; staged blobs are aborted."""
+        """Close the backend and abort its staged blobs."""
 
 
 class ICopyingBackend(Interface):
-    """A backend that can copy a blob without its bytes passing through here."""
+    """A backend that can copy a blob without transferring the content through this process."""
 
     def copy(from_blob_id: str, to_blob_id: str) -> Deferred[BlobStat]:
         """
-        Make a new blob with the content of another one; it is durable when this fires. Not to be cancelled.
+        Copy a blob. The copy is durable when the Deferred fires. This call must not be cancelled.
 
-        The store answers for the copy: its content's digest is the one that is known of the first blob.
+        The backend guarantees the integrity of the copy, so the known digest of the source also applies to the
+        copy.
 
-        :param to_blob_id: a new id.
-        :return: what the new blob is; compare its size.
-        :raises BlobMissing: there is none to copy.
-        :raises callfs.errors.InsufficientStorage: no room.
-        :raises callfs.errors.PeerUnavailable: it can't be done just now.
+        :param to_blob_id: an unused ID for the copy.
+        :return: the metadata of the new blob. The caller should verify its size.
+        :raises BlobMissing: the source blob does not exist.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
+        :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 
 
 class ISeekingBackend(Interface):
-    """A backend that saves a request when it is told where reading will begin."""
+    """A backend that saves a request if it knows the offset of the first read in advance."""
 
     def open_at(blob_id: str, size: int, offset: int) -> Deferred[IBlobReader]:
         """
-        Open a blob of which the size is known.
+        Open a blob whose size is already known.
 
-        :param offset: where the first read will begin; less than ``size``.
-        :raises BlobMissing: there is none of this id that is so long.
-        :raises callfs.errors.PeerUnavailable: it can't be told just now.
+        :param offset: the offset of the first read. It must be less than ``size``.
+        :raises BlobMissing: no blob with this ID and size exists.
+        :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 
 
 class IGrowingContent(Interface):
     """
-    Content that comes in several requests, perhaps days apart, and of which a part may be lost on the way.
+    The content of a resumable upload. It arrives in several requests, possibly days apart, and any of them may
+    fail.
 
-    Its operations are carried out one after the other, and go on to their end when they are cancelled.
+    Operations run sequentially. A cancelled operation still runs to completion.
     """
 
-    id: str = Attribute("As it was begun.")
-    note: bytes = Attribute("What its owner wrote beside it.")
-    size: int = Attribute("Bytes that are kept: a crash leaves so many.")
-    changed_at: int = Attribute("An instant: when it last grew.")
+    id: str = Attribute("The ID that the upload was created with.")
+    note: bytes = Attribute("Opaque data that the owner stored with the upload.")
+    size: int = Attribute("The number of durable bytes, which survive a crash.")
+    changed_at: int = Attribute("The timestamp at which the content last grew.")
 
     def write(data: bytes, hashers: Sequence[Hasher] = ()) -> Deferred[None]:
         """
-        Append ``data``; it isn't kept yet.
+        Append ``data``. It is not durable until :meth:`checkpoint`.
 
-        :param hashers: fed with the data, off the reactor.
-        :raises callfs.errors.InsufficientStorage: the disk is full or would fall below its reserve.
+        :param hashers: hash objects that are updated with the data, off the reactor thread.
+        :raises callfs.errors.InsufficientStorage: the disk is full or would fall below its minimum free space.
         """
 
     def take(write_next: WriteNext, most_bytes: int) -> Deferred[int]:
-        """Append the next piece of something, if it is no longer than that; how long it is, 0 at the end."""
+        """
+        Append the next chunk from ``write_next``, unless it is longer than ``max_bytes``.
+
+        :return: the length of the chunk, or 0 at the end of the input.
+        """
 
     def describe(note: bytes) -> Deferred[None]:
-        """Put another note in the place of the first, durably."""
+        """Replace the note durably."""
 
     def keep() -> Deferred[int]:
-        """Make all that was written durable, and return the new size."""
+        """Make all written data durable, and return the new size."""
 
     def drop() -> Deferred[None]:
-        """Forget what was written since it was last kept."""
+        """Discard the data written since the last checkpoint."""
 
     def read(offset: int, length: int) -> Deferred[bytes]:
-        """Read kept bytes; as many as ``length`` unless they end before."""
+        """Read ``length`` bytes of durable content, or fewer if the content ends first."""
 
     def hash_beside() -> None:
-        """Begin to read what this process hasn't hashed yet, so that :meth:`sha256` needn't."""
+        """
+        Start hashing in the background any content that this process has not hashed, to speed up :meth:`sha256`.
+        """
 
     def sha256() -> Deferred[bytes]:
-        """Return the digest of what is kept."""
+        """Return the SHA-256 digest of the durable content."""
 
     def as_blob(blob_id: str) -> Deferred[CommittedBlob | None]:
         """
-        Make a committed blob of what is kept, without copying it; from now on nothing may be written.
+        Turn the durable content into a committed blob without copying it. No writes are allowed afterwards.
 
-        :return: ``None`` where the disk can't do that.
+        :return: ``None`` if the file system does not support this.
         """
 
     def finish(result: bytes) -> Deferred[None]:
-        """Remove the bytes, and keep the result in their place until it is purged."""
+        """Remove the content, and store ``result`` in its place until it is purged."""
 
     def remove() -> Deferred[None]:
-        """Remove all of it."""
+        """Remove the upload completely."""
 
 
 class IGrowingContents(Interface):
-    """Keeps content that comes in several requests."""
+    """Storage for the content of resumable uploads."""
 
     def begin(content_id: str, note: bytes, size: int | None) -> Deferred[IGrowingContent]:
         """
-        Begin with nothing.
+        Create an empty upload.
 
-        :param note: a line of text to find it by; durable when this fires.
-        :param size: how long it will be; so much room is kept for it. ``None``: room is looked for as it comes.
-        :raises callfs.errors.InsufficientStorage: there is no such room.
+        :param note: a single line of text that identifies the upload. It is durable when the Deferred fires.
+        :param size: the final size, for which space is reserved. If ``None``, space is reserved as data arrives.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
 
     def unfinished() -> Deferred[list[IGrowingContent]]:
-        """Open all that there is; called once, before anything else."""
+        """Open all unfinished uploads. Call this once, before any other method."""
 
     def result(content_id: str) -> Deferred[bytes | None]:
-        """Return what finished content came to; ``None`` for what isn't known (any more)."""
+        """Return the stored result of a finished upload, or ``None`` if it is unknown or has been purged."""
 
     def purge_results(before_at: int) -> Deferred[int]:
-        """Forget results that are older than the instant, and return how many."""
+        """Delete the results that are older than ``before_at``, and return their number."""
 
 
 class IPeers(Interface):
-    """The other nodes, as places for blobs."""
+    """Access to the blobs on other nodes."""
 
     def blobs(instance_id: str) -> Deferred[IBlobBackend]:
         """
-        Return the blobs on the local disk of another node. Its ``name`` is ``localfs``: what is there is there.
+        Return a backend for the blobs on another node's local disk. Its ``name`` is ``localfs``, as on that node.
 
-        Lists, and what belongs to the sweep, are the holder's own business: they fail with ``NotImplementedError``.
+        Listing and the operations of the orphan sweep are the responsibility of the node that stores the blobs.
+        They fail with ``NotImplementedError``.
 
-        :raises callfs.errors.PeerUnavailable: no node of this id is known, or it has just failed repeatedly and
-            isn't to be tried yet. What goes wrong with the node later fails each call the same way.
+        :raises callfs.errors.PeerUnavailable: the node is unknown, or its circuit breaker is open after repeated
+            failures. If the node fails later, calls to the returned backend raise the same error.
         """
 
     def known() -> Deferred[Mapping[str, str]]:
         """
-        Return the ids of all registered nodes, this one included, with the base URLs of their REST API.
+        Return the REST API base URL of every registered node, including this one, by node ID.
 
-        :raises callfs.errors.MetadataUnavailable: the metadata store, which knows them, doesn't answer.
+        :raises callfs.errors.MetadataUnavailable: the metadata store, which holds the node list, is unavailable.
         """
 
     def close() -> Deferred[None]:
-        """End all connections."""
+        """Close all connections."""
 
 
 class PassedAnswer(msgspec.Struct, frozen=True):
     """
-    What another node has answered to a request that was passed on.
+    Another node's response to a forwarded request.
 
-    :param headers: by lower-case name.
+    :param headers: the response headers, keyed by lowercase name.
     """
 
     status: int
@@ -376,7 +396,7 @@ class PassedAnswer(msgspec.Struct, frozen=True):
 
 
 class IRequestPasser(Interface):
-    """Passes requests on to the node that has what they are about."""
+    """A proxy that forwards a request to the node that owns the requested resource."""
 
     def pass_on(
         instance_id: str,
@@ -387,14 +407,16 @@ class IRequestPasser(Interface):
         length: int | None = None,
     ) -> Deferred[PassedAnswer]:
         """
-        Ask another node; its answer comes back whatever it is. Cancelling ends the request there, too.
+        Send a request to another node and return its response, whatever the status.
 
-        :param path: of the URL, encoded.
-        :param pieces: the body, which is sent as it comes.
-        :param length: of the body, when known.
-        :raises callfs.errors.PeerUnavailable: the node isn't known, or can't be reached.
+        Cancelling the Deferred also aborts the request on that node.
+
+        :param path: the percent-encoded URL path.
+        :param chunks: the request body, which is streamed as it arrives.
+        :param length: the length of the body, if known.
+        :raises callfs.errors.PeerUnavailable: the node is unknown or unreachable.
         """
 
 
 class BlobMissing(Exception):
-    """The backend has no blob of this id."""
+    """The backend has no blob with the requested ID."""

@@ -1,4 +1,4 @@
-"""Stores a small blob in the steps of a large one, for backends that send one request for it anyway."""
+"""A generic :meth:`IBlobBackend.store` for backends that send a small blob in one request anyway."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from callfs.runtime.deferreds import returns_deferred
 
 @returns_deferred
 async def store_in_steps(backend: IBlobBackend, blob_id: str, data: bytes) -> CommittedBlob:
-    """Stage, write and commit a blob; see :meth:`IBlobBackend.store`."""
+    """Stage, write and commit a blob. See :meth:`IBlobBackend.store`."""
     staged = await backend.stage(blob_id, len(data))
     try:
         await staged.write(data)

@@ -1,4 +1,4 @@
-"""How another process of this node writes the next piece of something to a file."""
+"""The callback that lets another process of this node write its next chunk directly to a file."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable
 
 WriteNext = Callable[[str, int, int], Awaitable[int | bytes]]
 """
-Waits for the next piece, and has the process that has it write it.
+Wait for the next chunk, and have the process that received it write it to a file.
 
-Gets the path, the offset, and how long a piece may be that is written. Returns how many bytes were written, or the
-piece where it wasn't; empty at the end. When this ends, cancelled or not, the other process has left off.
+The arguments are the path, the offset, and the maximum length of a chunk that may be written. The result is the
+number of bytes written, or the chunk itself if it was not written. An empty result marks the end of the input. When
+the call ends, even by cancellation, the other process has stopped writing.
 """
