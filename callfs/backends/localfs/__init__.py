@@ -1,21 +1,24 @@
 """
-Blobs on the local disk.
+The backend that stores blobs on the local disk.
 
-===================  ==============================================================
-``backend.py``       The blob backend: what the rest of CallFS calls
-``upload.py``        Staged blobs: written, hashed, made durable
-``growing.py``       Content that comes in several requests
-``growing_file.py``  Its files
-``reader.py``        Open blobs
-``recent.py``        The content of small blobs that were read lately
-``layout.py``        The folders of a root, and lists of the blobs in them
-``labels.py``        Writes beside a blob which file it is for
-``held.py``          Holds deleted blobs while a backup is being made
-``fsync.py``         Durable names: fsync of folders, shared by writers
-``disk.py``          The account of free space, and what errors mean
-``disk_watch.py``    Says when the disk takes no uploads, and when it does again
-``system_calls.py``  What Linux has beyond POSIX
-``root.py``          Locks a root folder, and marks it with an identity
-``identity.py``      Decides whether root folder and metadata store belong together
-===================  ==============================================================
+======================  ================================================================
+``backend.py``          The blob backend, which is the entry point of this package
+``upload.py``           Staged blobs: buffering of writes on the reactor thread
+``staged_file.py``      The blocking file operations of a staged blob
+``commits.py``          Group commit of staged files
+``syncfs.py``           Flushes many files with one ``syncfs`` call
+``partial_uploads.py``  Storage for resumable uploads
+``partial_file.py``     The data file and log of one resumable upload
+``reader.py``           Reads open blobs
+``cache.py``            A cache of small, recently read blobs
+``layout.py``           The layout of the data directory, and blob listings
+``labels.py``           Extended attributes that record which file a blob belongs to
+``backup_hold.py``      Retains deleted blobs while a backup runs
+``fsync.py``            Directory fsync, shared by concurrent writers
+``disk.py``             Free space accounting and translation of disk errors
+``disk_watch.py``       Monitors whether the disk accepts uploads
+``system_calls.py``     Linux-specific system calls
+``root.py``             Locks the data directory and stores its identity
+``identity.py``         Checks that the data directory and the metadata store match
+======================  ================================================================
 """

@@ -1,4 +1,4 @@
-"""Keeps blobs as files on the local disk."""
+"""The backend that stores blobs as files on the local disk."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ from callfs.runtime.threads import ThreadRunner
 _REMOVE_STEP = 1000
 
 _GATHERED_BYTES = 16 * 1024 * 1024
-"""About so much of all blobs that are under way waits for its thread; as much again can be in the threads."""
+"""Approximate limit on buffered data across all staged blobs. The threads can hold the same amount again."""
 _LEAST_FLUSH_BYTES = 128 * 1024
 
 T = TypeVar("T")
@@ -56,17 +56,17 @@ T = TypeVar("T")
 @implementer(IBlobBackend)
 class LocalBackend:
     """
-    Keeps blobs in the files of a root folder, which :class:`callfs.backends.localfs.root.RootFolder` has locked.
+    A backend that stores blobs in a data directory locked by :class:`callfs.backends.localfs.root.DataDirectory`.
 
-    :param root: exists; only this process writes in it.
-    :param pool: where everything that may block runs; its owner starts and stops it.
-    :param now: the instant, in microseconds.
-    :param min_free_bytes: uploads fail before the disk's free space falls below it.
-    :param failpoint: called at each step of a write, in its thread.
-    :param linux_calls: whether to use what Linux has beyond POSIX, where the kernel and the file system know it.
-    :ivar space: of the disk.
-    :ivar growing: content that comes in several requests, on the same disk.
-    :ivar staged_elsewhere: the ids of the blobs that other processes of this node are writing.
+    :param root: the data directory. It must exist, and only this process may write to it.
+    :param pool: the thread pool for blocking calls. Its owner starts and stops it.
+    :param now: returns the current timestamp in microseconds.
+    :param min_free_bytes: uploads fail before the disk's free space falls below this value.
+    :param failpoint: called at each step of a write, in the thread that performs it.
+    :param linux_calls: whether to use Linux-specific system calls if the kernel and file system support them.
+    :ivar space: the free space accounting for the disk.
+    :ivar partial_uploads: the storage for resumable uploads, on the same disk.
+    :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
     """
 
     name = "localfs"
@@ -100,9 +100,9 @@ class LocalBackend:
     def stage(
         self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
     ) -> Deferred[IStagedBlob]:
-        """See :meth:`IBlobBackend.stage`. A small blob makes its file only when it is committed."""
+        """See :meth:`IBlobBackend.stage`. The file of a small blob is not created until the commit."""
         if not is_blob_id(blob_id) or blob_id in self._staged:
-            return fail(ValueError(f"not an id for a new blob: {blob_id!r}"))
+            return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         file = StagedFile(self._disk, blob_id, declared_size, hashers)
         staged = LocalStagedBlob(
             blob_id, file, self._jobs, self._commits, lambda: self._forget(blob_id), self._flush_bytes
@@ -115,12 +115,12 @@ class LocalBackend:
     def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
         """See :meth:`IBlobBackend.store`."""
         if not is_blob_id(blob_id) or blob_id in self._staged:
-            return fail(ValueError(f"not an id for a new blob: {blob_id!r}"))
+            return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         file = StagedFile(self._disk, blob_id, len(data), ())
         return self._commits.commit(file, [data]).addErrback(self._store_fault, file)
 
     def _store_fault(self, failure: Failure, file: StagedFile) -> Failure:
-        """The caller's failure for one of the disk."""
+        """Translate a disk error into the failure that the caller sees."""
         return Failure(file.fault(failure.value, "store")) if isinstance(failure.value, OSError) else failure
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:
@@ -135,7 +135,7 @@ class LocalBackend:
             if fd is not None:
                 return succeed(self._reader(path, fd))
         except FileNotFoundError:
-            pass  # perhaps with the whole folder, which is for a thread to see
+            pass  # a thread checks whether the whole directory is missing
         except CallFSError as error:
             return fail(error)
         return release_if_cancelled(self._open(path), lambda reader: reader.close())
@@ -144,11 +144,11 @@ class LocalBackend:
         return self._change("delete", self._folders.blob_path, blob_id, self._delete)
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
-        """See :meth:`IBlobBackend.set_aside`; a blob that isn't there is no error."""
+        """See :meth:`IBlobBackend.set_aside`. A missing blob is not an error."""
         return self._change("set_aside", self._folders.blob_path, blob_id, self._set_aside)
 
     def list_set_aside(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
-        """See :meth:`IBlobBackend.list_set_aside`: by id."""
+        """See :meth:`IBlobBackend.list_set_aside`. Blobs are ordered by ID."""
         return self._look("list_set_aside", self._folders.aside, self._folders.list_set_aside, after, limit)
 
     def put_back(self, blob_id: str) -> Deferred[None]:
@@ -164,12 +164,14 @@ class LocalBackend:
         return self._look("stat", self._folders.blob_path(blob_id), self._folders.stat, blob_id)
 
     def list_blobs(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
-        """See :meth:`IBlobBackend.list_blobs`: by the id's last two characters, then by id."""
+        """
+        See :meth:`IBlobBackend.list_blobs`. Blobs are ordered by the last two characters of the ID, then by ID.
+        """
         return self._look("list_blobs", self._folders.blobs, self._folders.list_blobs, after, limit)
 
     @property
     def staged(self) -> Collection[str]:
-        """The ids of the blobs that this process is writing."""
+        """The IDs of the blobs that this process is writing."""
         return self._staged.keys()
 
     @returns_deferred
@@ -181,20 +183,24 @@ class LocalBackend:
 
     @returns_deferred
     async def close(self) -> None:
-        """See :meth:`IBlobBackend.close`; a commit under way is finished first."""
+        """See :meth:`IBlobBackend.close`. In-flight commits finish first."""
         while self._staged:
             for staged in list(self._staged.values()):
                 await staged.abort()
 
     def _flush_bytes(self) -> int:
-        """Less for each where many are under way: a coded upload has as many as it has shards here."""
+        """
+        Return the flush threshold for each staged blob, which shrinks as more blobs are staged.
+
+        An erasure-coded upload stages one blob for each of its shards on this node.
+        """
         return min(max(_GATHERED_BYTES // max(len(self._staged), 1), _LEAST_FLUSH_BYTES), FLUSH_BYTES)
 
     def _forget(self, blob_id: str) -> None:
         self._staged.pop(blob_id, None)
 
     def _reader(self, path: str, fd: int) -> IBlobReader:
-        """A reader that owns the descriptor."""
+        """Return a reader that takes ownership of ``fd``."""
         found = os.fstat(fd)
         if not stat.S_ISREG(found.st_mode):
             os.close(fd)
@@ -218,7 +224,7 @@ class LocalBackend:
 
     @returns_deferred
     async def _look(self, operation: str, path: str, function: Callable[..., T], *args: object) -> T:
-        """Run a job that only reads, about a file or a folder."""
+        """Run a read-only job on a file or directory, and translate its errors."""
         try:
             return await self._jobs.run(function, *args)
         except FileNotFoundError as error:
@@ -231,7 +237,7 @@ class LocalBackend:
     def _change(
         self, operation: str, path: Callable[[str], str], blob_id: str, function: Callable[[str], None]
     ) -> Deferred[None]:
-        """Run a job that changes a committed blob; once begun it goes on to its end."""
+        """Run a job that modifies a committed blob. The job is shielded from cancellation."""
         if not is_blob_id(blob_id):
             return succeed(None)
         return shielded(self._write_job(operation, path(blob_id), function, blob_id))
@@ -253,7 +259,12 @@ class LocalBackend:
         self._folder_sync.sync(self._folders.shard_path(blob_id))
 
     def _set_aside(self, blob_id: str) -> None:
-        """The time is durable first: should a crash come between, the blob isn't taken for one that waited long."""
+        """
+        Move a blob into quarantine.
+
+        The new modification time is made durable before the rename. Otherwise a crash between the two steps would
+        make the blob look as if it had been quarantined long ago.
+        """
         path = self._folders.blob_path(blob_id)
         try:
             self._set_time(path, self._now())
@@ -282,14 +293,14 @@ class LocalBackend:
     async def _remove_old(
         self, operation: str, folder: str, before_at: int, alive: Collection[str] = frozenset()
     ) -> int:
-        """Remove old files in steps, so that no thread is held for long."""
+        """Remove old files in batches, so that no thread is occupied for long."""
         removed = 0
         while count := await self._write_job(operation, folder, self._remove_step, folder, before_at, alive):
             removed += count
         return removed
 
     def _remove_step(self, folder: str, before_at: int, alive: Collection[str]) -> int:
-        """In a thread: unlink some of the old files that no living blob is written to."""
+        """Unlink one batch of old files, skipping blobs that are still being written. Runs in a thread."""
         found = self._folders.old_files(folder, before_at)
         abandoned = (name for name in found if name not in self._staged and name not in alive)
         old = list(itertools.islice(abandoned, _REMOVE_STEP))

@@ -1,8 +1,9 @@
 """
-Commits staged files: makes each durable under its final name.
+Commits staged files, which makes each one durable under its final name.
 
-Bytes are durable before they get their name, and the name is before anything refers to it: a crash leaves a staged
-file, or the whole blob. Many files take each step together, and then one synchronisation does for all of them.
+The content is durable before the file is renamed, and the name is durable before anything refers to it. A crash
+therefore leaves either a staged file or a complete blob. Small files go through each step as a batch, so that one
+sync covers all of them.
 """
 
 from __future__ import annotations
@@ -23,20 +24,24 @@ from callfs.runtime.gathering import Gathering
 from callfs.runtime.threads import ThreadRunner
 
 _MOST_TOGETHER = 64
-"""So many files share a commit, which has all of them open."""
+"""Maximum number of files in one batch. All of them are open during the commit."""
 
 _LARGEST_BYTES = 64 * 1024
-"""Larger ones are written and hashed side by side, on several cores."""
+"""Maximum size of a batched file. Larger files are written and hashed in parallel, on several cores."""
 
 _FEW_FOLDERS = 2
-"""So many folders are synchronised one by one: what comes within an eighth of a second has one in common."""
+"""
+Maximum number of directories that a batch syncs individually.
+
+Blobs created within the same eighth of a second share a directory.
+"""
 
 
 def commit(file: StagedFile, chunks: Sequence[bytes]) -> CommittedBlob:
     """
-    Write the last bytes of a file, and commit it; it blocks.
+    Write the final chunks of a file and commit it. This call blocks.
 
-    :raises Exception: whatever went wrong; nothing is left of the file.
+    :raises Exception: the commit failed, and the file has been removed.
     """
     (outcome,) = _Commit([file], None).outcomes([chunks])
     if isinstance(outcome, BaseException):
@@ -46,9 +51,9 @@ def commit(file: StagedFile, chunks: Sequence[bytes]) -> CommittedBlob:
 
 class _Commit:
     """
-    Commits some files at once. What goes wrong with one of them leaves nothing of it, and doesn't touch the others.
+    The commit of a batch of files. A file that fails is removed without affecting the others.
 
-    :param whole: synchronises for several files; ``None``: each for itself.
+    :param flusher: syncs several files with one call. If ``None``, each file is synced individually.
     """
 
     def __init__(self, files: Sequence[StagedFile], whole: WholeSync | None) -> None:
@@ -58,10 +63,10 @@ class _Commit:
 
     def outcomes(self, chunks: Sequence[Sequence[bytes]]) -> list[CommittedBlob | BaseException]:
         """
-        Carry it out; it blocks.
+        Commit the files. This call blocks.
 
-        :param chunks: the last bytes of each file.
-        :return: for each file what it is now, or what went wrong.
+        :param chunks: the final chunks of each file.
+        :return: the committed blob or the exception, for each file.
         """
         last = dict(zip(self._files, chunks, strict=True))
         if len(last) > 1:
@@ -81,14 +86,16 @@ class _Commit:
             self._succeeds(step, file)
 
     def _durably(self, sync: Callable[[StagedFile], None]) -> None:
-        """Take a step that synchronises; one file has to take it in any case, see :meth:`WholeSync.sync`."""
+        """
+        Run a sync step for the whole batch. One file always runs it individually; see :meth:`SyncfsFlusher.sync`.
+        """
         files = self._alive
         is_whole = self._whole is not None and len(files) > 1 and self._whole.sync(files[0].fd)
         if not (is_whole and self._succeeds(sync, files[-1])):
             self._each(sync)
 
     def _sync_names(self) -> None:
-        """Make the names durable: as a rule they are in one folder, whose fsync takes less than all that waits."""
+        """Make the names durable. They are usually in one directory, whose fsync is faster than a ``syncfs``."""
         folders: dict[str, list[StagedFile]] = {}
         for file in self._alive:
             folders.setdefault(file.folder, []).append(file)
@@ -119,9 +126,9 @@ _Waiting = tuple[StagedFile, Sequence[bytes], Deferred[CommittedBlob]]
 
 class Commits:
     """
-    Commits small files together: those that come while others are on their way to the disk go next.
+    Group commit for small files. Files that arrive during a commit form the next batch.
 
-    :param reactor: on whose thread all methods are called.
+    :param reactor: the reactor on whose thread all methods must be called.
     """
 
     def __init__(self, reactor: IReactorFromThreads, jobs: ThreadRunner, whole: WholeSync) -> None:
@@ -133,9 +140,9 @@ class Commits:
 
     def commit(self, file: StagedFile, chunks: Sequence[bytes]) -> Deferred[CommittedBlob]:
         """
-        Write the last bytes of a file, and commit it.
+        Write the final chunks of a file and commit it.
 
-        :raises Exception: whatever went wrong; nothing is left of the file.
+        :raises Exception: the commit failed, and the file has been removed.
         """
         is_small = not file.is_made and sum(map(len, chunks)) <= _LARGEST_BYTES
         if not is_small or not self._whole.is_possible:
@@ -148,7 +155,7 @@ class Commits:
 
     def _begin(self) -> None:
         if not self._whole.is_quick():
-            # Each in a thread: what is fsynced at the same time the kernel brings to the disk together.
+            # Commit each file in its own thread. The kernel combines concurrent fsyncs.
             while self._waiting:
                 file, chunks, committed = self._waiting.popleft()
                 self._jobs.run(commit, file, chunks).chainDeferred(committed)

@@ -1,4 +1,4 @@
-"""Keeps account of the local disk's free space, and translates its errors."""
+"""Free space accounting and error translation for the local disk."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ _log = Logger()
 
 
 def no_room() -> InsufficientStorage:
-    """Make the error that a client gets when the disk is full."""
+    """Return the error that a client receives when the disk is full."""
     return InsufficientStorage("There is not enough free space to store this content.")
 
 
 class FreeSpace:
     """
-    Keeps the account of the free space on a file system, for threads.
+    Thread-safe accounting of the free space on a file system.
 
-    *Reserved* are bytes that uploads under way may still write and that the file system doesn't count as used
-    yet; so two uploads can't both count on the same room.
+    *Reserved* bytes are bytes that in-flight uploads may still write and that the file system does not yet count as
+    used. Reservations prevent two uploads from relying on the same free space.
 
-    :param folder: a folder on the file system.
-    :param min_free_bytes: what stays free for the operator and the metadata.
-    :ivar refused: whether a write failed because the disk was full or read-only, and it may still be so.
+    :param directory: any directory on the file system.
+    :param min_free_bytes: the space that is kept free for the operator and the metadata.
+    :ivar refused: whether a write failed because the disk was full or read-only, and that may still be the case.
     """
 
     def __init__(self, folder: str, min_free_bytes: int) -> None:
@@ -43,14 +43,16 @@ class FreeSpace:
         self._seen_bytes = 0
 
     def has_ample(self, wanted_bytes: int) -> bool:
-        """Guess without a system call, from what was seen last, whether there is room for this and plenty more."""
+        """
+        Return whether ``wanted_bytes`` fit with a wide margin. Uses the last measurement, without a system call.
+        """
         return self._seen_bytes - self._reserved - wanted_bytes > _COMFORT_BYTES
 
     def reserve(self, wanted_bytes: int) -> None:
         """
-        Set room aside until :meth:`release`.
+        Reserve space until :meth:`release` is called.
 
-        :raises callfs.errors.InsufficientStorage: there isn't so much above the reserve.
+        :raises callfs.errors.InsufficientStorage: the reservation would leave less than ``min_free_bytes``.
         """
         found = os.statvfs(self.folder)
         with self._lock:
@@ -60,32 +62,34 @@ class FreeSpace:
             self._reserved += wanted_bytes
 
     def release(self, reserved_bytes: int) -> None:
-        """Give reserved room back: its bytes are written or allocated now, or will never come."""
+        """Release reserved space, because it is now written or allocated, or is no longer needed."""
         with self._lock:
             self._reserved -= reserved_bytes
 
     def write_fault(self, error: OSError, operation: str, path: str) -> CallFSError:
         """
-        Report a failed write, and make the caller's error.
+        Log a failed write, and return the error to raise to the caller.
 
-        :param path: of the file, for the log: a client learns neither path nor cause.
-        :return: ``InsufficientStorage`` for a disk that is full or read-only, ``PayloadTooLarge`` for a file that
-            is longer than the file system or a limit of the process allows, else ``InternalError``.
+        :param path: the path of the file, for the log only. Clients see neither the path nor the cause.
+        :return: ``InsufficientStorage`` if the disk is full or read-only, ``PayloadTooLarge`` if the file exceeds a
+            size limit of the file system or the process, and ``InternalError`` otherwise.
         """
         is_full = means_full(error)
         _report(error, operation, path, f"; {free_space(Path(self.folder))}" if is_full else "")
         if is_full or error.errno == errno.EROFS:
             self.refused = True
-            return no_room() if is_full else InsufficientStorage("The disk for this content can't be written to.")
+            return (
+                no_room() if is_full else InsufficientStorage("The disk that stores this content is not writable.")
+            )
         if error.errno == errno.EFBIG:
-            return PayloadTooLarge("The content is larger than a file on the disk of this node can be.")
+            return PayloadTooLarge("The content exceeds the maximum file size on this node's disk.")
         return InternalError("The content could not be stored.")
 
 
 def read_fault(error: OSError, operation: str, path: str) -> CallFSError:
-    """Report a failed read, and make the caller's error."""
+    """Log a failed read, and return the error to raise to the caller."""
     _report(error, operation, path)
-    return PeerUnavailable("The content can't be read just now.")
+    return PeerUnavailable("The content is temporarily unreadable.")
 
 
 def _report(error: OSError, operation: str, path: str, more: str = "") -> None:

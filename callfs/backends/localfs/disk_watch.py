@@ -1,4 +1,4 @@
-"""Watches whether the local disk takes new blobs, so that operators know it before their users do."""
+"""Monitors whether the local disk accepts new blobs, so that operators notice a problem before users do."""
 
 from __future__ import annotations
 
@@ -26,12 +26,13 @@ _OVERDUE_SECONDS = 60.0
 
 class DiskWatch(Service):
     """
-    Looks at the disk every ten seconds and whenever it is asked. The log says when uploads begin to be refused, and
-    when that is over; metrics have the free space.
+    A service that checks the disk every ten seconds and on demand.
 
-    :param space: of the disk; remembers that a write was refused.
-    :param jobs: where the disk is asked.
-    :ivar room: bytes that uploads may take still, and those that are taken; ``None`` before the first look.
+    It logs when the disk starts and stops rejecting uploads, and exports the free space as a metric.
+
+    :param space: the free space accounting for the disk, which records whether a write was rejected.
+    :param jobs: runs the blocking checks.
+    :ivar usage: the bytes still available to uploads and the bytes in use, or ``None`` before the first check.
     """
 
     _log = Logger()
@@ -52,24 +53,26 @@ class DiskWatch(Service):
             failed=self._failed,
         )
         registry = metrics.registry
-        self._free = Gauge("callfs_disk_free_bytes", "Free space on the disk of local files.", registry=registry)
+        self._free = Gauge("callfs_disk_free_bytes", "Free space on the local blob disk.", registry=registry)
         self._writable = Gauge(
-            "callfs_disk_writable", "1 while the disk of local files takes uploads, else 0.", registry=registry
+            "callfs_disk_writable", "1 if the local blob disk accepts uploads, otherwise 0.", registry=registry
         )
 
     def startService(self) -> None:
-        """Begin with a look."""
+        """Start monitoring, with an immediate first check."""
         Service.startService(self)
         self._job.start(at_once=True)
 
     def stopService(self) -> None:
-        """End; a look under way, which a dead disk may hold up for ever, isn't waited for."""
+        """Stop monitoring. An in-flight check is not awaited, because a dead disk can block it forever."""
         self._job.stop()
         Service.stopService(self)
 
     @returns_deferred
     async def problem(self) -> str:
-        """Look now, and say why uploads are refused, as a client may be told; empty while they aren't."""
+        """
+        Check the disk now, and return why it rejects uploads, or an empty string. The text is safe for clients.
+        """
         look = await self._jobs.run(self._look)
         self._free.set(look.free_bytes)
         self._writable.set(not look.problem)
@@ -82,9 +85,9 @@ class DiskWatch(Service):
     @returns_deferred
     async def measure(self) -> bool:
         """
-        Only find out how much room there is, where another process of the node watches.
+        Only update :attr:`usage`. This is for processes that leave the monitoring to another process of the node.
 
-        :return: whether writes of this process are refused for a reason that shows in no figure.
+        :return: whether this process's writes are being rejected for a reason that the disk statistics do not show.
         """
         self._measured(await self._jobs.run(self._look))
         return self._space.refused
@@ -95,21 +98,21 @@ class DiskWatch(Service):
 
     def _failed(self, error: Exception) -> None:
         self._metrics.error("disk_watch", type(error).__name__)
-        self._log.failure("the disk couldn't be looked at; it is tried again", event="disk_watch_failed")
+        self._log.failure("the disk check failed and will be retried", event="disk_watch_failed")
 
     def _report(self, look: _Look) -> None:
         write: Callable[..., None] = self._log.error if look.problem else self._log.info
         write(
             "{problem}: {folder} has {free_bytes} bytes free, server.min_free_bytes is {min_free_bytes}",
             event="disk_refuses_uploads" if look.problem else "disk_takes_uploads",
-            problem=look.problem or "the disk takes uploads again",
+            problem=look.problem or "the disk accepts uploads again",
             folder=self._space.folder,
             free_bytes=look.free_bytes,
             min_free_bytes=self._space.min_free_bytes,
         )
 
     def _look(self) -> _Look:
-        """In a thread."""
+        """Check the disk. Runs in a thread."""
         try:
             status = os.statvfs(self._space.folder)
         except OSError:
@@ -122,7 +125,8 @@ class DiskWatch(Service):
             return _Look("the disk is nearly full, so uploads are refused", free_bytes, used_bytes)
         state = DiskState.WRITABLE
         if self._space.refused:
-            # A full quota shows in no figure, and neither does a file system that gave up writing by itself.
+            # ``statvfs`` shows neither an exhausted quota nor a file system that has stopped accepting writes on
+            # its own.
             state = disk_state(Path(self._space.folder))
             self._space.refused = state is not DiskState.WRITABLE
         return _Look(_PROBLEMS.get(state, ""), free_bytes, used_bytes)
@@ -130,9 +134,9 @@ class DiskWatch(Service):
 
 class _Look(NamedTuple):
     """
-    What the disk said.
+    The result of a disk check.
 
-    :ivar problem: why uploads are refused, or empty.
+    :ivar problem: the reason why uploads are rejected, or an empty string.
     """
 
     problem: str

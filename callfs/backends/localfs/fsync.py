@@ -1,4 +1,4 @@
-"""Makes names durable: fsync of folders, shared by simultaneous writers."""
+"""Directory fsync that is shared by concurrent writers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from callfs.runtime.durable_files import sync_folder
 
 
 class _Round:
-    """One fsync of a folder, for all threads that wait for it."""
+    """One fsync of a directory, shared by all threads that wait for it."""
 
     def __init__(self) -> None:
         self.ended = threading.Event()
@@ -18,7 +18,7 @@ class _Round:
 
 
 class _Folder:
-    """A folder's rounds: at most one runs, at most one gathers."""
+    """The fsync state of one directory. At most one round is running, and at most one is pending."""
 
     def __init__(self) -> None:
         self.running = threading.Lock()
@@ -27,12 +27,12 @@ class _Folder:
 
 class DirectoryFsync:
     """
-    Brings folders to stable storage, for many threads with one fsync.
+    Syncs directories to stable storage, serving many threads with one fsync.
 
-    An fsync serves every change that was made before it began. So while one is running, all calls gather for
-    the next. What is remembered of a folder stays; a backend has about a thousand.
+    An fsync covers every change made before it started, so all calls that arrive during one fsync share the next.
+    Per-directory state is never discarded; a backend has only about a thousand directories.
 
-    :param sync_one: brings one folder to stable storage.
+    :param sync_one: syncs one directory to stable storage.
     """
 
     def __init__(self, sync_one: Callable[[str], None] = sync_folder) -> None:
@@ -42,9 +42,9 @@ class DirectoryFsync:
 
     def sync(self, path: str) -> None:
         """
-        Return when all that was changed in the folder before this call is on stable storage.
+        Block until all changes made to the directory before this call are on stable storage.
 
-        :raises OSError: the round that this call was part of failed.
+        :raises OSError: the fsync that this call shared failed.
         """
         with self._lock:
             folder = self._folders.get(path) or self._folders.setdefault(path, _Folder())
@@ -60,7 +60,7 @@ class DirectoryFsync:
             raise OSError(current.error.errno, current.error.strerror, path)
 
     def _lead(self, path: str, folder: _Folder, current: _Round) -> None:
-        """Wait for the round before, close the gathering, then fsync for all in it."""
+        """Wait for the previous round, close this round to new callers, then run its fsync."""
         with folder.running:
             with self._lock:
                 folder.gathering = None
@@ -69,7 +69,8 @@ class DirectoryFsync:
             except OSError as error:
                 current.error = error
             except BaseException as error:
-                # Whatever it was, such as a lack of memory: those that share this round have no durable names.
+                # After any other error, such as ``MemoryError``, the other callers in this round must fail too,
+                # because their changes are not durable.
                 current.error = OSError(errno.EIO, repr(error))
                 raise
             finally:

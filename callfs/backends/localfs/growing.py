@@ -1,4 +1,4 @@
-"""Keeps content on the local disk that comes in several requests: see :class:`IGrowingContents`."""
+"""Storage for resumable uploads on the local disk. See :class:`IPartialUploadStore`."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ T = TypeVar("T")
 @implementer(IGrowingContents)
 class LocalGrowingContents:
     """
-    Content under way below ``uploads`` in a root folder, and what it came to below ``uploads/results``.
+    Stores unfinished uploads in ``uploads`` and their results in ``uploads/results``, in the data directory.
 
-    :param jobs: where everything that blocks runs.
+    :param jobs: runs all blocking calls.
     """
 
     _log = Logger()
@@ -45,7 +45,7 @@ class LocalGrowingContents:
 
     @returns_deferred
     async def begin(self, content_id: str, note: bytes, size: int | None) -> IGrowingContent:
-        """See :meth:`IGrowingContents.begin`."""
+        """See :meth:`IPartialUploadStore.create`."""
         file = GrowingFile(self._disk, self._folder, content_id)
         content = LocalGrowingContent(content_id, file, self._jobs, self._results)
         await content.run(self._create, file, note, size)
@@ -60,12 +60,12 @@ class LocalGrowingContents:
 
     @returns_deferred
     async def unfinished(self) -> list[IGrowingContent]:
-        """See :meth:`IGrowingContents.unfinished`."""
+        """See :meth:`IPartialUploadStore.load_unfinished`."""
         files = await self._jobs.run(self._load)
         return [LocalGrowingContent(content_id, file, self._jobs, self._results) for content_id, file in files]
 
     def _load(self) -> list[tuple[str, GrowingFile]]:
-        """All files with a log that makes sense; others are removed, as are those with a result."""
+        """Load the uploads that have a valid log. Remove the others, and those that already have a result."""
         found = []
         for name in _names(self._folder):
             content_id = name.removesuffix(_LOG)
@@ -78,9 +78,9 @@ class LocalGrowingContents:
             except (FileNotFoundError, ValueError):
                 is_usable = False
             except OSError as error:
-                # That it can't be read just now is no reason to remove it; the next start looks again.
+                # A transient read error is no reason to remove the upload. The next startup retries it.
                 self._log.error(
-                    "the upload {id} can't be read: {reason}",
+                    "upload {id} can't be read: {reason}",
                     event="upload_unreadable",
                     id=content_id,
                     reason=str(error),
@@ -95,7 +95,7 @@ class LocalGrowingContents:
 
     @returns_deferred
     async def result(self, content_id: str) -> bytes | None:
-        """See :meth:`IGrowingContents.result`."""
+        """See :meth:`IPartialUploadStore.result`."""
         if not is_blob_id(content_id):
             return None
         try:
@@ -104,7 +104,7 @@ class LocalGrowingContents:
             return None
 
     def purge_results(self, before_at: int) -> Deferred[int]:
-        """See :meth:`IGrowingContents.purge_results`."""
+        """See :meth:`IPartialUploadStore.purge_results`."""
         return shielded(self._jobs.run(self._purge, before_at))
 
     def _purge(self, before_at: int) -> int:
@@ -127,10 +127,10 @@ def _names(folder: str) -> list[str]:
 @implementer(IGrowingContent)
 class LocalGrowingContent:
     """
-    One file that grows.
+    The content of one resumable upload on the local disk.
 
-    :param file: its methods run in threads, one at a time.
-    :param results: the folder for what it comes to.
+    :param file: the underlying file. Its methods run in threads, one at a time.
+    :param results: the directory that stores the results of finished uploads.
     """
 
     def __init__(self, content_id: str, file: GrowingFile, jobs: ThreadRunner, results: str) -> None:
@@ -143,21 +143,21 @@ class LocalGrowingContent:
 
     @property
     def note(self) -> bytes:
-        """See :class:`IGrowingContent`."""
+        """See :class:`IPartialUpload`."""
         return self._file.note
 
     @property
     def size(self) -> int:
-        """See :class:`IGrowingContent`."""
+        """See :class:`IPartialUpload`."""
         return self._file.kept_bytes
 
     @property
     def changed_at(self) -> int:
-        """See :class:`IGrowingContent`."""
+        """See :class:`IPartialUpload`."""
         return self._file.changed_at
 
     def run(self, function: Callable[..., T], *args: object) -> Deferred[T]:
-        """Run a job on the file after those before it."""
+        """Run a job on the file after all earlier jobs have finished."""
         return shielded(self._run(function, *args))
 
     @returns_deferred
@@ -171,12 +171,12 @@ class LocalGrowingContent:
             self._turn.release()
 
     def write(self, data: bytes, hashers: Sequence[Hasher] = ()) -> Deferred[None]:
-        """See :meth:`IGrowingContent.write`."""
+        """See :meth:`IPartialUpload.write`."""
         return self.run(self._file.append, data, hashers)
 
     @returns_deferred
     async def take(self, write_next: WriteNext, most_bytes: int) -> int:
-        """See :meth:`IGrowingContent.take`."""
+        """See :meth:`IPartialUpload.append_from`."""
         if self._file.is_open_ended:
             await self.run(self._file.make_room)
         written = await write_next(self._file.path, self._file.written_bytes, most_bytes)
@@ -189,51 +189,53 @@ class LocalGrowingContent:
         return len(written)
 
     def describe(self, note: bytes) -> Deferred[None]:
-        """See :meth:`IGrowingContent.describe`."""
+        """See :meth:`IPartialUpload.set_note`."""
         return self.run(self._file.describe, note)
 
     def keep(self) -> Deferred[int]:
-        """See :meth:`IGrowingContent.keep`."""
+        """See :meth:`IPartialUpload.checkpoint`."""
         return self.run(self._file.keep)
 
     def drop(self) -> Deferred[None]:
-        """See :meth:`IGrowingContent.drop`."""
+        """See :meth:`IPartialUpload.rollback`."""
         return self.run(self._file.drop)
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
-        """See :meth:`IGrowingContent.read`."""
+        """See :meth:`IPartialUpload.read`."""
         return self.run(self._file.read, offset, length)
 
     def hash_beside(self) -> None:
-        """See :meth:`IGrowingContent.hash_beside`."""
+        """See :meth:`IPartialUpload.start_hashing`."""
         if self._hashing is None:
             self._hashing = self._hash()
 
             def ended(_result: object) -> None:
-                self._hashing = None  # what it failed with shows when the digest is asked for
+                self._hashing = None  # any error resurfaces when the digest is requested
 
             self._hashing.addBoth(ended)
 
     @returns_deferred
     async def _hash(self) -> None:
-        """In steps, so that no thread is held for long; not in turn, because writing goes on meanwhile."""
+        """
+        Hash in steps, so that no thread is occupied for long. This bypasses the lock so that writes can continue.
+        """
         while await self._jobs.run(self._file.hash_some):
             pass
 
     @returns_deferred
     async def sha256(self) -> bytes:
-        """See :meth:`IGrowingContent.sha256`."""
+        """See :meth:`IPartialUpload.sha256`."""
         await self._hash()
         return await self.run(self._file.sha256)
 
     @returns_deferred
     async def as_blob(self, blob_id: str) -> CommittedBlob | None:
-        """See :meth:`IGrowingContent.as_blob`."""
+        """See :meth:`IPartialUpload.as_blob`."""
         await self._hash()
         return await self.run(self._file.link, blob_id, current_file())
 
     def finish(self, result: bytes) -> Deferred[None]:
-        """See :meth:`IGrowingContent.finish`."""
+        """See :meth:`IPartialUpload.finish`."""
         return self.run(self._finish, result)
 
     def _finish(self, result: bytes) -> None:
@@ -241,5 +243,5 @@ class LocalGrowingContent:
         self._file.remove()
 
     def remove(self) -> Deferred[None]:
-        """See :meth:`IGrowingContent.remove`."""
+        """See :meth:`IPartialUpload.remove`."""
         return self.run(self._file.remove)

@@ -1,9 +1,9 @@
 """
-Writes a file that grows over several requests: ``uploads/<id>``, with ``uploads/<id>.log`` beside it.
+The files of a resumable upload: the data in ``uploads/<id>`` and its log in ``uploads/<id>.log``.
 
-The log begins with the length that was announced, or ``-``, and the owner's note; then each line says how far the
-file was when it was last made durable. After a crash the last whole line counts, whatever else the file has.
-Everything here is for threads.
+The first line of the log holds the declared length (``-`` if unknown) and the owner's note. Each further line
+records the size of the data at a checkpoint. After a crash, the last complete line is authoritative, and any data
+beyond that size is ignored. Everything in this module blocks and must run in a thread.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ _HASHED_AT_ONCE = 4 * 1024 * 1024
 _PIECE_BYTES = 1024 * 1024
 _UNKNOWN = b"-"
 _ROOM_BYTES = 16 * 1024 * 1024
-"""So much is set aside at a time where nobody knows how long the file will be; no piece is longer."""
+"""Space reserved at a time for an upload of unknown length. No chunk is longer than this."""
 
 
 class GrowingFile:
     """
-    One such file. Only one method runs at a time, but for :meth:`hash_some`.
+    The data file and log of one upload. Only one method may run at a time, except for :meth:`hash_some`.
 
-    :param folder: where it is.
-    :ivar changed_at: the instant at which its log last changed.
+    :param directory: the directory that contains the files.
+    :ivar changed_at: the timestamp of the last change to the log.
     """
 
     def __init__(self, disk: Disk, folder: str, content_id: str) -> None:
@@ -56,11 +56,11 @@ class GrowingFile:
 
     def create(self, note: bytes, length: int | None) -> None:
         """
-        Make the file, its log, and the room for it.
+        Create the data file and the log, and reserve space for the data.
 
-        :param length: ``None``: not known yet.
-        :raises callfs.errors.InsufficientStorage: no room.
-        :raises OSError: the disk fails; nothing is left.
+        :param length: the declared length, or ``None`` if it is not known yet.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
+        :raises OSError: the disk failed. No files are left behind.
         """
         self.note, self._length = note, length
         self._reserve(length or 0)
@@ -77,7 +77,7 @@ class GrowingFile:
             raise
 
     def load(self) -> bool:
-        """Find out from the log how far the file is; false when there is no sense in it."""
+        """Restore the state from the log, and return whether the log is valid."""
         with open(self.log_path, "rb") as log:
             lines = log.read().split(b"\n")
         if len(lines) < 2:
@@ -100,7 +100,7 @@ class GrowingFile:
         return True
 
     def describe(self, note: bytes) -> None:
-        """Write the log anew, with another note."""
+        """Rewrite the log with a new note."""
         before, self.note = self.note, note
         try:
             replace_durably(Path(self.log_path), b"%b\n%d\n" % (self._first_line(), self.kept_bytes))
@@ -113,27 +113,29 @@ class GrowingFile:
 
     @property
     def is_open_ended(self) -> bool:
-        """Whether its length wasn't known when it was begun."""
+        """Whether the length was unknown when the upload was created."""
         return self._length is None
 
     def make_room(self, wanted_bytes: int = _ROOM_BYTES // 2) -> None:
         """
-        Set room aside for what comes next, where that wasn't done at the beginning.
+        Reserve space for the next writes, unless the full length was reserved at creation.
 
-        :raises callfs.errors.InsufficientStorage: no room.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
         if self._length is None and self._reserved_bytes < wanted_bytes:
             self._reserve(max(wanted_bytes, _ROOM_BYTES))
 
     def _give_room_back(self) -> None:
-        """Nobody knows when more comes, and how much."""
+        """
+        Release the reservation of an upload of unknown length, because more data may not arrive for a long time.
+        """
         if self._length is None:
             self._release(self._reserved_bytes)
 
     def append(self, data: bytes, hashers: Sequence[Hasher]) -> None:
-        """Write behind what was written."""
+        """Append ``data`` to the data written so far."""
         if self._length is not None and self._written + len(data) > self._length:
-            raise InternalError("more was written than had been announced")
+            raise InternalError("the data exceeds the declared length of the upload")
         self.make_room(len(data))
         with _opened(self.path, _OLD) as fd:
             rest, offset = memoryview(data), self._written
@@ -152,11 +154,11 @@ class GrowingFile:
 
     @property
     def written_bytes(self) -> int:
-        """Where the next piece belongs."""
+        """The number of bytes written, which is also the offset of the next chunk."""
         return self._written
 
     def grew(self, count: int) -> None:
-        """Another process has written so many bytes behind what was written."""
+        """Record that another process has appended ``count`` bytes."""
         with _opened(self.path, _OLD) as fd:
             self._disk.allocator.start_write_out(fd, self._written, count)
         self._release(min(self._reserved_bytes, count))
@@ -165,10 +167,10 @@ class GrowingFile:
 
     def keep(self) -> int:
         """
-        Make what was written durable, then say so in the log.
+        Make the written data durable, then record its size in the log.
 
-        What couldn't be made durable has to come again: the kernel may have dropped it, and would report success if
-        it were asked once more.
+        If the sync fails, the data is rolled back and must be sent again. The kernel may have dropped the dirty
+        pages, in which case a second sync would falsely report success.
         """
         if self._written != self.kept_bytes:
             try:
@@ -188,7 +190,7 @@ class GrowingFile:
         return self.kept_bytes
 
     def drop(self) -> None:
-        """Go back to what is kept; what the file has behind that is written over."""
+        """Return to the last checkpoint. Later writes overwrite the data beyond it."""
         self._give_room_back()
         with self._hash_lock:
             self._written = self.kept_bytes
@@ -196,16 +198,16 @@ class GrowingFile:
                 self._sha256, self._hashed = self._sha256_kept.copy(), self.kept_bytes
 
     def read(self, offset: int, length: int) -> bytes:
-        """Read kept bytes."""
+        """Read durable data."""
         with _opened(self.path, _OLD) as fd:
             return os.pread(fd, max(min(length, self.kept_bytes - offset), 0), offset)
 
     def hash_some(self) -> bool:
-        """Read and hash some of what isn't hashed yet; whether there is more."""
+        """Read and hash part of the unhashed data, and return whether more may remain."""
         with _opened(self.path, _OLD) as fd:
             for _ in range(_HASHED_AT_ONCE // _PIECE_BYTES):
                 with self._hash_lock:
-                    # Not beyond what is kept in one go: what is behind it may have to be forgotten.
+                    # Stop at the checkpoint and save the hash state there, because later data may be rolled back.
                     end = self.kept_bytes if self._hashed < self.kept_bytes else self._written
                     piece = os.pread(fd, min(_PIECE_BYTES, end - self._hashed), self._hashed)
                     if not piece:
@@ -217,18 +219,20 @@ class GrowingFile:
         return True
 
     def sha256(self) -> bytes:
-        """Return the digest of what is kept; :meth:`hash_some` has nothing left to do."""
+        """Return the digest of the durable data. :meth:`hash_some` must have finished first."""
         return self._sha256_kept.digest()
 
     def link(self, blob_id: str, label: tuple[str, str] | None) -> CommittedBlob | None:
-        """Give the bytes a second name, among the committed blobs; ``None`` where the file system has no such."""
+        """
+        Hard-link the data as a committed blob. Return ``None`` if the file system does not support hard links.
+        """
         digest = self.sha256()
         with _opened(self.path, _OLD) as fd:
             if os.fstat(fd).st_size != self.kept_bytes:
                 os.ftruncate(fd, self.kept_bytes)
             if label is not None:
                 write_label(fd, label, digest)
-            os.utime(fd)  # the sweep judges a blob by its age
+            os.utime(fd)  # the orphan sweep judges a blob by its age
             os.fsync(fd)
         try:
             self._disk.folders.link(self.path, blob_id)
@@ -238,14 +242,16 @@ class GrowingFile:
         return CommittedBlob(self.kept_bytes, digest)
 
     def remove(self) -> None:
-        """Remove bytes and log; the log goes last, so that the rest is found again should this break off."""
+        """
+        Remove the data and the log. The log is removed last, so that an interrupted removal is detected later.
+        """
         self._release(self._reserved_bytes)
         for path in (self.path, self.log_path):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)
 
     def fault(self, error: OSError, operation: str) -> Exception:
-        """Report an error of the disk, and make the caller's error."""
+        """Log a disk error, and return the error to raise to the caller."""
         return self._disk.space.write_fault(error, operation, self.path)
 
     def _reserve(self, wanted_bytes: int) -> None:
@@ -267,7 +273,11 @@ def _opened(path: str, flags: int) -> Iterator[int]:
 
 
 def _write_line(fd: int, line: bytes) -> int:
-    """Add a line to a log, durably, or nothing: the next number would go on from a part. Returns the instant."""
+    """
+    Append a line to a log durably, and return the log's new modification timestamp.
+
+    A partial write is undone, because the next number would otherwise be appended to the fragment.
+    """
     end, rest = os.fstat(fd).st_size, line + b"\n"
     try:
         while rest:

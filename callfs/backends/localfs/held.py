@@ -1,8 +1,8 @@
 """
-Holds deleted blobs while a backup is being made: it has the names of an instant, and the bytes come after them.
+Retains deleted blobs while a backup runs. A backup snapshots the metadata first and copies the content later.
 
-The backup makes a folder below the root folder and locks it; a blob that is deleted meanwhile goes there. What a
-backup that was killed has left goes with the next blob that is deleted, or with the next backup.
+The backup creates and locks a hold directory inside the data directory. Blobs deleted in the meantime are moved
+there. If a backup is killed, the next blob deletion or the next backup removes its hold directory.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 class BackupUnderWay(Exception):
-    """Another backup of this root folder is being made."""
+    """Another backup of this data directory is running."""
 
 
 def held_for_backup(root: str, path: str) -> bool:
     """
-    Take a blob that is to be deleted out of its place, if a backup is being made.
+    Move a blob that is being deleted into the hold directory, if a backup is running.
 
-    :return: whether it is gone from there; otherwise it is to be unlinked.
+    :return: whether the blob was moved. If not, the caller must unlink it.
     """
     folder = f"{root}/{_NAME}"
     try:
         os.rename(path, f"{folder}/{os.path.basename(path)}")
     except OSError:
-        # There is no such folder, as a rule; nor is a full disk a reason to keep a blob.
+        # Usually the hold directory does not exist. A full disk must not prevent the deletion either.
         return False
     if not _is_locked(folder):
         shutil.rmtree(folder, ignore_errors=True)
@@ -42,20 +42,20 @@ def held_for_backup(root: str, path: str) -> bool:
 @contextmanager
 def deleted_blobs_held(root: Path) -> Iterator[Path]:
     """
-    Have deleted blobs held for the length of a block.
+    Retain deleted blobs for the duration of a ``with`` block.
 
-    :return: the folder where they are, by their ids.
-    :raises BackupUnderWay: another process has them held.
-    :raises OSError: the folder can't be made.
+    :return: the hold directory, in which blobs are named by their IDs.
+    :raises BackupInProgress: another process already has a hold.
+    :raises OSError: the directory cannot be created.
     """
     folder, new = root / _NAME, root / f"{_NAME}.new"
     if _is_locked(str(folder)):
-        raise BackupUnderWay(f"another backup of {root} is being made")
+        raise BackupUnderWay(f"another backup of {root} is in progress")
     for left in (folder, new):
         shutil.rmtree(left, ignore_errors=True)
     new.mkdir(mode=0o700)
     if os.geteuid() == 0:
-        # The daemon has to be able to put something there.
+        # The daemon must be able to move blobs into the directory.
         owner = root.stat()
         os.chown(new, owner.st_uid, owner.st_gid)
     lock = os.open(new, _FOLDER_FLAGS)

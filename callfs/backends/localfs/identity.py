@@ -1,8 +1,9 @@
 """
-Decides whether a metadata store and a root folder belong together, before either is used.
+Checks that a metadata store and a data directory belong together, before either is used.
 
-A store that is empty, restored, or of another installation must never judge the bytes in a folder, and a folder
-that isn't the one the store knows (its disk isn't mounted, was wiped, was swapped) must not be taken for it.
+A store that is empty, restored or from another installation must never decide which blobs in the directory are
+orphans. Likewise, a directory must not be mistaken for the registered one if its disk is unmounted, wiped or
+swapped.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ VERSION = 1
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
     """
-    What a root folder says of itself.
+    The identity stored in a data directory.
 
-    :param store_id: the metadata store that it belongs to, 32 hex digits.
-    :param root_id: its own random identity, 32 hex digits.
-    :param version: of the folder's layout.
+    :param store_id: the ID of the metadata store that the directory belongs to, as 32 hex digits.
+    :param root_id: the directory's own random ID, as 32 hex digits.
+    :param version: the version of the directory layout.
     """
 
     store_id: str
@@ -30,31 +31,33 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UnreadableIdentity(Exception):
-    """The identity can't be understood; the message is for the operator."""
+    """The identity file cannot be parsed. The message is intended for the operator."""
 
 
 def parse_identity(data: bytes) -> Identity:
     """
-    Read an identity file's content.
+    Parse the content of an identity file.
 
-    :raises UnreadableIdentity: no identity, or one of a newer version.
+    :raises UnreadableIdentity: the content is invalid or has a newer layout version.
     """
     try:
         identity = msgspec.json.decode(data, type=Identity)
     except msgspec.DecodeError as error:
         raise UnreadableIdentity(f"is damaged ({error}); restore it from a backup") from error
     if identity.version != VERSION:
-        raise UnreadableIdentity(f"has layout version {identity.version}; this program knows {VERSION}: update it")
+        raise UnreadableIdentity(
+            f"has layout version {identity.version}, but this program supports version {VERSION}; upgrade CallFS"
+        )
     return identity
 
 
 def format_identity(identity: Identity) -> bytes:
-    """Make the identity file's content: JSON with a line end, for operators who look."""
+    """Return the content of an identity file, as human-readable JSON with a trailing newline."""
     return msgspec.json.format(msgspec.json.encode(identity)) + b"\n"
 
 
 class Verdict(enum.Enum):
-    """What to do with a root folder."""
+    """The action to take for a data directory."""
 
     ADOPT = "adopt"
     ACCEPT = "accept"
@@ -62,22 +65,20 @@ class Verdict(enum.Enum):
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """
-    What to do, and, when it is refused, the message for the operator: what is wrong and what to do.
-    """
+    """A verdict. For a refusal, ``message`` tells the operator what is wrong and how to fix it."""
 
     verdict: Verdict
     message: str = ""
 
 
 _RESTORE = (
-    "Restore the metadata store from its backup, or point the configuration at the right one; "
-    "start with another, empty folder if a new store is meant."
+    "Restore the metadata store from its backup, or point the configuration at the right one. To start over with "
+    "a new store, use a different, empty directory."
 )
 _WRONG_DISK = (
-    "Mount the disk, or correct backend.localfs_root_path; a further node needs an instance_discovery.instance_id "
-    "of its own. If the disk is lost and was really replaced, run 'callfs fsck --adopt-root': the files that it "
-    "held are then reported as lost."
+    "Mount the disk, or correct backend.localfs_root_path. An additional node needs its own "
+    "instance_discovery.instance_id. If the disk is lost and has been replaced, run 'callfs fsck --adopt-root'; "
+    "the files that it held are then reported as lost."
 )
 
 
@@ -91,13 +92,13 @@ def recognise(
     root_has_blobs: bool,
 ) -> Decision:
     """
-    Judge whether this store may use this root folder.
+    Decide whether a metadata store may use a data directory.
 
-    :param store_was_empty: the store was just made, or holds nothing but the root directory.
-    :param instance_id: this node.
-    :param registered: the nodes that the store knows, each with the identity of its root folder.
-    :param identity: what the folder says; ``None``: nothing.
-    :param root_has_blobs: whether there are bytes of files in the folder, set aside ones included.
+    :param store_was_empty: whether the store was just created or contains only the root directory.
+    :param instance_id: the ID of this node.
+    :param registered: the ID of each registered node's data directory, by node ID.
+    :param identity: the identity stored in the directory, or ``None`` if it has none.
+    :param root_has_blobs: whether the directory contains any blobs, including quarantined ones.
     """
     registered_root_id = registered.get(instance_id)
     if identity is None:
@@ -106,33 +107,36 @@ def recognise(
         return _foreign(store_was_empty, store_id, identity)
     if registered_root_id not in (None, identity.root_id):
         return _refuse(
-            f"The metadata store knows this node with the root folder {registered_root_id}, "
-            f"but this is {identity.root_id}. {_WRONG_DISK}"
+            f"The metadata store has the data directory {registered_root_id} registered for this node, but this "
+            f"directory is {identity.root_id}. {_WRONG_DISK}"
         )
     others = [name for name, root_id in registered.items() if root_id == identity.root_id and name != instance_id]
     if others:
         return _refuse(
-            f"The root folder is that of the node {others[0]}, but this one is called {instance_id}: its files "
-            f"would be looked for at a node that is gone. Set instance_discovery.instance_id to {others[0]}."
+            f"The data directory belongs to node {others[0]}, but this node is named {instance_id}, so its files "
+            "would be requested from a node that no longer exists. Set instance_discovery.instance_id to "
+            f"{others[0]}."
         )
     return Decision(Verdict.ACCEPT)
 
 
 def recognise_unmarked(registered_root_id: str | None, root_has_blobs: bool) -> Decision:
     """
-    Judge a folder without identity: it is new, unless there are blobs in it or the store knows another one.
+    Decide whether to adopt a directory that has no identity.
 
-    :param registered_root_id: the root folder that the store knows for this node; ``None``: none.
+    The directory is treated as new unless it contains blobs or another directory is registered for this node.
+
+    :param registered_root_id: the ID of the data directory registered for this node, or ``None`` if there is none.
     """
     if root_has_blobs:
         return _refuse(
-            "The root folder holds blobs, but its identity.json is missing, so nobody can tell which metadata "
-            "store they belong to. Restore identity.json from a backup, or choose an empty folder."
+            "The data directory contains blobs, but its identity.json is missing, so the metadata store that "
+            "they belong to is unknown. Restore identity.json from a backup, or choose an empty directory."
         )
     if registered_root_id is not None:
         return _refuse(
-            f"The metadata store knows this node with the root folder {registered_root_id}, "
-            f"but this folder is new and empty. {_WRONG_DISK}"
+            f"The metadata store has the data directory {registered_root_id} registered for this node, but this "
+            f"directory is new and empty. {_WRONG_DISK}"
         )
     return Decision(Verdict.ADOPT)
 
@@ -140,8 +144,8 @@ def recognise_unmarked(registered_root_id: str | None, root_has_blobs: bool) -> 
 def _foreign(store_was_empty: bool, store_id: str, identity: Identity) -> Decision:
     which = "a new, empty metadata store" if store_was_empty else "another metadata store"
     return _refuse(
-        f"The root folder belongs to the metadata store {identity.store_id}, but the configured one is {which}, "
-        f"{store_id}. {_RESTORE}"
+        f"The data directory belongs to the metadata store {identity.store_id}, but the configured one is "
+        f"{which}, {store_id}. {_RESTORE}"
     )
 
 

@@ -1,9 +1,9 @@
 """
-Writes beside a blob which file it is for.
+Labels that record which file a blob belongs to.
 
-It is an extended attribute of the blob's file, and also has the user who wrote the bytes, and their digest. Nothing
-reads it as long as there is a metadata store; should all names be lost, and every backup of them, the files get
-them back from there (``callfs fsck --rebuild-metadata``).
+A label is an extended attribute on the blob's file. It holds the file's path, the user who wrote the content, and
+the content's digest. Labels are not read in normal operation. If the metadata and all its backups are lost,
+``callfs fsck --rebuild-metadata`` uses them to recover the paths.
 """
 
 from __future__ import annotations
@@ -18,17 +18,20 @@ from callfs.telemetry import tracing
 
 _ATTRIBUTE = "user.callfs"
 _IN_INODE_BYTES = 64
-"""So long a label has room in an inode of ext4. A longer one takes a block, as much as a small file's own bytes."""
+"""
+Maximum label size that fits in an ext4 inode. A longer label takes a whole block, like a small file's content.
+"""
 _SHORT_DIGEST_BYTES = 4
 
 
 class Label(msgspec.Struct, frozen=True, array_like=True):
     """
-    What is written beside a blob.
+    The label stored with a blob.
 
-    :param path: of its file when the blob was written; later renames aren't in it.
-    :param user: who wrote it; empty for what a node did by itself.
-    :param sha256: the digest; of a small blob perhaps only its beginning, which still tells damage.
+    :param path: the path of the file when the blob was written. Later renames are not reflected.
+    :param user: the user who wrote the blob, or an empty string if a node wrote it on its own behalf.
+    :param sha256: the digest. For a small blob this may be only a prefix, which is still enough to detect
+        corruption.
     """
 
     path: str
@@ -41,7 +44,7 @@ _decoder = msgspec.msgpack.Decoder(Label)
 
 
 def current_file() -> tuple[str, str] | None:
-    """The path of the file that a blob made here is for, and the user."""
+    """Return the path and user for blobs created in the current context, or ``None`` if no path is set."""
     path = written_path()
     if path is None:
         return None
@@ -51,9 +54,9 @@ def current_file() -> tuple[str, str] | None:
 
 def write_label(fd: int, file: tuple[str, str], sha256: bytes, is_small: bool = False) -> None:
     """
-    Write a label beside the bytes; where the file system can't, or has no room for it, there is none.
+    Attach a label to an open file. Do nothing if the file system lacks support or space for it.
 
-    :param is_small: whether the bytes are so few that their digest is quickly computed again.
+    :param is_small: whether the content is small enough that its digest is cheap to recompute.
     """
     label = _encode(Label(*file, sha256))
     if is_small and 0 < len(label) - _IN_INODE_BYTES <= len(sha256) - _SHORT_DIGEST_BYTES:
@@ -64,9 +67,9 @@ def write_label(fd: int, file: tuple[str, str], sha256: bytes, is_small: bool = 
 
 def read_label(path: str) -> Label | None:
     """
-    Read the label of a blob's file; ``None`` without one.
+    Return the label of a blob's file, or ``None`` if it has none.
 
-    :raises OSError: the file can't be read.
+    :raises OSError: the file cannot be read.
     """
     try:
         return _decoder.decode(os.getxattr(path, _ATTRIBUTE, follow_symlinks=False))

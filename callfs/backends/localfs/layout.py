@@ -1,8 +1,8 @@
 """
-Finds and lists blobs below a root folder: ``blobs/<2>/<id>``, ``staging/<id>``, ``aside/<id>``.
+Locates and lists blobs in a data directory: ``blobs/<2>/<id>``, ``staging/<id>`` and ``aside/<id>``.
 
-``<2>`` are the id's last two characters, so that blobs spread over 1,024 folders.
-Everything here is for threads and raises ``OSError``.
+``<2>`` is the last two characters of the ID, which spreads blobs over 1,024 shard directories. ``aside`` is the
+quarantine. File operations in this module block and raise ``OSError``.
 """
 
 from __future__ import annotations
@@ -25,14 +25,15 @@ from callfs.runtime.durable_files import make_folder
 _SHARD = re.compile(r"[0-9a-hjkmnp-tv-z]{2}")
 
 _IDS_AHEAD = 10_000
-"""So many ids of a folder are known at a time: each look at it reads the names of all, whatever a page has."""
+"""Number of IDs prefetched from a directory. Every scan reads all of its entries, regardless of the page size."""
 
 
 class BlobFolders:
     """
-    Knows the folders of one root.
+    The directory layout of one data directory.
 
-    :param root: exists already: an unmounted disk must not be mistaken for an empty one.
+    :param root: the data directory. It must already exist, so that an unmounted disk is not mistaken for an empty
+        one.
     """
 
     _log = Logger()
@@ -48,11 +49,11 @@ class BlobFolders:
         self._made = False
         self._had_blobs = os.path.isdir(self.blobs)
         self._durable_shards: set[str] = set()
-        # Where the last page ended, and what comes next there.
+        # The directory and ID at which the last page ended, and the IDs that follow it.
         self._ahead: tuple[tuple[str, str], list[str]] = ("", ""), []
 
     def make(self) -> None:
-        """Make the three folders, durably, when called for the first time."""
+        """Create the blob, staging and quarantine directories durably. Only the first call has any effect."""
         if not self._made:
             self._make()
 
@@ -63,35 +64,36 @@ class BlobFolders:
             for path in (self.blobs, self.staging, self.aside):
                 make_folder(path)
                 if not stat.S_ISDIR(os.lstat(path).st_mode):
-                    raise NotADirectoryError(20, "not a folder", path)
+                    raise NotADirectoryError(20, "not a directory", path)
             self._sync.sync(self.root)
             self._made = True
 
     def are_away(self) -> bool:
-        """Say whether blobs were here and their folder isn't any more, as when its disk is unmounted."""
+        """Return whether the blob directory existed earlier and has disappeared, as when its disk is unmounted."""
         return (self._made or self._had_blobs) and not os.path.isdir(self.blobs)
 
     def staged_path(self, blob_id: str) -> str:
-        """Return where a blob is while it is written."""
+        """Return the path of a blob that is being written."""
         return f"{self.staging}/{blob_id}"
 
     def blob_path(self, blob_id: str) -> str:
-        """Return where a committed blob is."""
+        """Return the path of a committed blob."""
         return f"{self.blobs}/{blob_id[-2:]}/{blob_id}"
 
     def shard_path(self, blob_id: str) -> str:
-        """Return the folder of a committed blob."""
+        """Return the shard directory of a committed blob."""
         return f"{self.blobs}/{blob_id[-2:]}"
 
     def aside_path(self, blob_id: str) -> str:
-        """Return where the sweep puts a blob before it is deleted."""
+        """Return the path of a blob that the orphan sweep has quarantined."""
         return f"{self.aside}/{blob_id}"
 
     def make_shard(self, blob_id: str) -> None:
         """
-        Make the folder of a blob, durably.
+        Create a blob's shard directory durably.
 
-        That it exists isn't enough: another thread may have made it and not have synced its parent yet.
+        An existence check is not enough, because another thread may have created the directory without syncing its
+        parent yet.
         """
         shard = blob_id[-2:]
         if shard in self._durable_shards:
@@ -102,23 +104,23 @@ class BlobFolders:
 
     def publish(self, path: str, blob_id: str) -> str:
         """
-        Give a file its place among the committed blobs; the folder that it goes to is to be synced.
+        Rename a file to the path of a committed blob. The caller must sync the shard directory.
 
-        :return: where it is now.
+        :return: the new path.
         """
         target = self.blob_path(blob_id)
         self.make_shard(blob_id)
         try:
             os.rename(path, target)
         except FileNotFoundError:
-            # An operator tidied up: an empty folder that was known to be there has gone.
+            # The shard directory existed earlier, but an operator removed it while it was empty.
             self._durable_shards.discard(blob_id[-2:])
             self.make_shard(blob_id)
             os.rename(path, target)
         return target
 
     def link(self, path: str, blob_id: str) -> None:
-        """Give a file a second name, among the committed blobs; the folder of that name is to be synced."""
+        """Hard-link a file to the path of a committed blob. The caller must sync the shard directory."""
         self.make_shard(blob_id)
         try:
             os.link(path, self.blob_path(blob_id))
@@ -128,7 +130,9 @@ class BlobFolders:
             os.link(path, self.blob_path(blob_id))
 
     def list_blobs(self, after: str, limit: int) -> list[BlobStat]:
-        """List a page of the committed blobs, by folder, then by id. Their number makes no difference to memory."""
+        """
+        List a page of committed blobs, by shard and then by ID. Memory use is independent of the number of blobs.
+        """
         page: list[BlobStat] = []
         for shard in self._shards(after[-2:]):
             last = after if shard == after[-2:] else ""
@@ -138,11 +142,11 @@ class BlobFolders:
         return page
 
     def list_set_aside(self, after: str, limit: int) -> list[BlobStat]:
-        """List a page of what is in ``aside``, by id."""
+        """List a page of quarantined blobs, by ID."""
         return self._page(self.aside, "", after, limit, self.aside_path)
 
     def _page(self, folder: str, shard: str, after: str, limit: int, path: Callable[[str], str]) -> list[BlobStat]:
-        """What is in a folder; less than ``limit`` only at its end, whatever goes meanwhile."""
+        """List a page of one directory. Only the last page is short, even if blobs are deleted concurrently."""
         page: list[BlobStat] = []
         while len(page) < limit and (ids := self._next_ids(folder, shard, after, limit - len(page))):
             after = ids[-1]
@@ -150,11 +154,11 @@ class BlobFolders:
         return page
 
     def stat(self, blob_id: str) -> BlobStat:
-        """Return size and time of a committed blob."""
+        """Return the size and modification time of a committed blob."""
         return _stat(blob_id, self.blob_path(blob_id))
 
     def _shards(self, first: str) -> list[str]:
-        """The names of the folders of committed blobs, in order, from ``first``."""
+        """Return the sorted names of the shard directories, starting at ``first``."""
         try:
             with os.scandir(self.blobs) as entries:
                 names = [entry.name for entry in entries if entry.is_dir(follow_symlinks=False)]
@@ -165,7 +169,7 @@ class BlobFolders:
         return sorted(name for name in names if _SHARD.fullmatch(name) and name >= first)
 
     def _next_ids(self, folder: str, shard: str, after: str, limit: int) -> list[str]:
-        """The first ids in a folder that come after one. A list that goes on mostly finds them known."""
+        """Return the next IDs after ``after`` in a directory. A continued listing usually finds them prefetched."""
         place, ids = self._ahead
         if not after or place != (folder, after):
             ids = heapq.nsmallest(max(limit, _IDS_AHEAD), self._ids(folder, shard, after))
@@ -174,7 +178,7 @@ class BlobFolders:
         return found
 
     def _ids(self, folder: str, shard: str, after: str) -> Iterator[str]:
-        """The ids of the blobs in a folder that come after one, in no order."""
+        """Yield the IDs in a directory that are greater than ``after``, in arbitrary order."""
         foreign = 0
         try:
             with os.scandir(folder) as entries:
@@ -188,14 +192,14 @@ class BlobFolders:
             return
         if foreign:
             self._log.warn(
-                "{count} files in {folder} are no blobs and ignored",
+                "ignoring {count} files in {folder} that are not blobs",
                 event="foreign_files_ignored",
                 count=foreign,
                 folder=folder,
             )
 
     def old_files(self, folder: str, before_at: int) -> Iterator[str]:
-        """List the ids in ``staging`` or ``aside`` not modified since the instant."""
+        """Yield the IDs in the staging or quarantine directory that were last modified before ``before_at``."""
         try:
             with os.scandir(folder) as entries:
                 for entry in entries:
@@ -211,7 +215,7 @@ class BlobFolders:
 
 
 def _stat(blob_id: str, path: str) -> BlobStat:
-    """Size and time of a blob's file."""
+    """Return the size and modification time of a blob's file."""
     found = os.lstat(path)
     if not stat.S_ISREG(found.st_mode):
         raise FileNotFoundError(2, "not a regular file", blob_id)
@@ -219,7 +223,7 @@ def _stat(blob_id: str, path: str) -> BlobStat:
 
 
 def _stat_listed(blob_id: str, path: str) -> BlobStat | None:
-    """As :func:`_stat`; ``None`` when it went since it was listed."""
+    """Call :func:`_stat`, but return ``None`` if the file was deleted after it was listed."""
     try:
         return _stat(blob_id, path)
     except FileNotFoundError:

@@ -18,11 +18,11 @@ INLINE_BYTES = 256 * 1024
 @implementer(IBlobReader)
 class LocalBlobReader:
     """
-    Reads from a descriptor: what is in the page cache at once, the rest in a thread.
+    A reader for a file descriptor. Data in the page cache is read immediately, and the rest in a thread.
 
-    :param path: of the file, for the log.
-    :param fd: now the reader's own.
-    :param inline: whether to try the page cache (``preadv2`` with ``RWF_NOWAIT``, Linux) before a thread.
+    :param path: the path of the file, for log messages.
+    :param fd: the open file. The reader takes ownership of it.
+    :param inline: whether to try the page cache (``preadv2`` with ``RWF_NOWAIT`` on Linux) before using a thread.
     """
 
     def __init__(self, path: str, fd: int, size: int, jobs: ThreadRunner, inline: bool = True) -> None:
@@ -44,7 +44,7 @@ class LocalBlobReader:
         return shielded(self._read(offset, length, cached))
 
     def cached(self) -> bytes | None:
-        """All of a small blob, if the page cache has it."""
+        """Return the whole content of a small blob if it is in the page cache, or ``None`` otherwise."""
         content = self._read_cached(0, self.size) if self._inline else b""
         return content if len(content) == self.size else None
 
@@ -52,7 +52,9 @@ class LocalBlobReader:
         return None if self._closed else self._fd
 
     def close(self) -> None:
-        """See :meth:`IBlobReader.close`. The descriptor goes with the last read: its number could be used again."""
+        """
+        See :meth:`IBlobReader.close`. The descriptor stays open during reads, since its number could be reused.
+        """
         if not self._closed:
             self._closed = True
             self._close_unused()
@@ -62,14 +64,14 @@ class LocalBlobReader:
             os.close(self._fd)
 
     def _read_cached(self, offset: int, length: int) -> bytes:
-        """What the page cache has of the beginning of this range."""
+        """Return the prefix of the range that is in the page cache."""
         buffer = bytearray(length)
         try:
             got = os.preadv(self._fd, [buffer], offset, os.RWF_NOWAIT)
         except BlockingIOError:
             return b""
         except OSError:
-            self._inline = False  # the file system can't, or the disk fails: the thread tells
+            self._inline = False  # unsupported file system or disk error; the threaded read will tell which
             return b""
         return bytes(memoryview(buffer)[:got])
 
@@ -85,7 +87,7 @@ class LocalBlobReader:
             self._close_unused()
 
     def _read_all(self, offset: int, length: int, head: bytes) -> bytes:
-        """In a thread: all of the range, ``head`` being there; less only where the file ends."""
+        """Read the rest of the range after ``head``. The result is short only at end of file. Runs in a thread."""
         pieces = [head] if head else []
         got = len(head)
         while got < length:

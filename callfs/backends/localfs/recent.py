@@ -1,11 +1,11 @@
-"""Keeps the content of small blobs that were read lately."""
+"""An in-memory cache of small, recently read blobs."""
 
 from __future__ import annotations
 
 import os
 
 MOST_BYTES = 16 * 1024
-"""Of a blob that is kept."""
+"""Maximum size of a cached blob."""
 
 _MOST_IN_ALL = 8 * 1024 * 1024
 _ENTRY_BYTES = 512
@@ -13,10 +13,10 @@ _ENTRY_BYTES = 512
 
 class RecentBlobs:
     """
-    Keeps the content of small blobs, each for as long as its file is what it was.
+    A cache of small blobs. An entry is valid as long as its file is unchanged.
 
-    One look at that takes the place of opening, reading and closing it. It needs no disk: the kernel has
-    the names of files that were read lately.
+    A single ``lstat`` replaces opening, reading and closing the file. It needs no disk access, because the kernel
+    caches the directory entries of recently read files.
     """
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class RecentBlobs:
         self._bytes = 0
 
     def get(self, blob_id: str) -> bytes | None:
-        """The content of a blob; ``None`` when it isn't known, or its file was touched or has gone."""
+        """Return the content of a blob, or ``None`` if it is not cached or its file was modified or removed."""
         kept = self._kept.get(blob_id)
         if kept is None:
             return None
@@ -33,17 +33,17 @@ class RecentBlobs:
             if _state(os.lstat(path)) == state:
                 return content
         except OSError:
-            pass  # who opens it is told what is wrong
+            pass  # the caller gets the error when it opens the file
         del self._kept[blob_id]
         self._bytes -= len(content) + _ENTRY_BYTES
         return None
 
     def keep(self, path: str, found: os.stat_result, content: bytes) -> None:
         """
-        Keep the content of a blob.
+        Add a blob to the cache.
 
-        :param path: of its file, which has the name of the blob.
-        :param found: the file before it was read.
+        :param path: the path of the blob's file. Its last component is the blob ID.
+        :param status: the status of the file before it was read.
         """
         if self._bytes > _MOST_IN_ALL:
             self._kept.clear()

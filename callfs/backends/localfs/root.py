@@ -1,4 +1,4 @@
-"""Locks a root folder for one daemon, and marks it with an identity."""
+"""Locks a data directory for one daemon, and stores its identity."""
 
 from __future__ import annotations
 
@@ -20,20 +20,21 @@ _LOCK_FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class RootUnusable(StartupError):
-    """The root folder can't be used."""
+    """The data directory cannot be used."""
 
 
 class RootInUse(RootUnusable):
-    """Another process has locked the root folder."""
+    """Another process has locked the data directory."""
 
 
 class RootFolder:
     """
-    Locks and marks the folder below which a node keeps blobs. Its methods block shortly, and belong to
-    the start and the end.
+    The directory in which a node stores its blobs, with its lock and identity.
 
-    :param path: made when it is missing; its parent must be there.
-    :param token_bytes: chance, for a new identity.
+    The methods block briefly and are meant for startup and shutdown.
+
+    :param path: the directory, which is created if it is missing. Its parent must exist.
+    :param token_bytes: the source of randomness for a new identity.
     """
 
     def __init__(self, path: Path, token_bytes: Callable[[int], bytes]) -> None:
@@ -43,12 +44,13 @@ class RootFolder:
 
     def lock(self) -> None:
         """
-        Make the folder if need be, and take it for this process until :meth:`unlock` or the process's end.
+        Create the directory if necessary, and lock it until :meth:`unlock` is called or the process exits.
 
-        One that is in use already can be locked on a full or read-only disk, too: what is in it can be read.
+        A previously used directory can be locked even on a full or read-only disk, so that its content stays
+        readable.
 
-        :raises RootInUse: another process has it; the message names it.
-        :raises RootUnusable: no folder, no permission, nowhere to make it.
+        :raises RootInUse: another process holds the lock. The message includes its PID.
+        :raises RootUnusable: the path is not a directory, permission is denied, or the parent is missing.
         """
         try:
             self._make()
@@ -57,16 +59,18 @@ class RootFolder:
             self._refuse(error)
 
     def unlock(self) -> None:
-        """Give the folder free. The lock file stays: unlinking it would let two processes lock two of them."""
+        """
+        Release the lock. The lock file stays, because unlinking it would let two processes lock different files.
+        """
         if self._lock_fd is not None:
             os.close(self._lock_fd)
             self._lock_fd = None
 
     def identity(self) -> Identity | None:
         """
-        Read what the folder says of itself; ``None``: nothing. Needs no lock.
+        Return the directory's identity, or ``None`` if it has none. The lock is not required.
 
-        :raises RootUnusable: it says something that can't be understood, or can't be read.
+        :raises RootUnusable: the identity file cannot be read or parsed.
         """
         path = self.path / "identity.json"
         try:
@@ -80,12 +84,12 @@ class RootFolder:
 
     def adopt(self, store_id: str, root_id: str | None = None) -> Identity:
         """
-        Mark the folder, durably, as one of this store.
+        Durably mark the directory as belonging to a metadata store.
 
-        :param root_id: the identity of its own that it keeps; ``None``: a new one.
-        :raises RootUnusable: it can't be written.
+        :param root_id: the existing directory ID to keep, or ``None`` to generate a new one.
+        :raises RootUnusable: the identity file cannot be written.
         """
-        assert self._lock_fd is not None, "lock the folder first"
+        assert self._lock_fd is not None, "lock the directory first"
         root_id = root_id or new_store_id(self._token_bytes)
         identity = Identity(store_id=store_id, root_id=root_id, version=VERSION)
         try:
@@ -96,9 +100,9 @@ class RootFolder:
 
     def has_blobs(self) -> bool:
         """
-        Say whether there is anything among the committed blobs or those set aside.
+        Return whether the directory contains any committed or quarantined blobs.
 
-        :raises RootUnusable: it can't be read.
+        :raises RootUnusable: the directory cannot be read.
         """
         try:
             shards = [self.path / "aside", *_entries(self.path / "blobs")]
@@ -124,8 +128,8 @@ class RootFolder:
             holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
             os.close(fd)
             raise RootInUse(
-                f"The root folder {self.path} is in use by another CallFS process (pid {holder}). "
-                "Stop it first, or give this one a root folder of its own."
+                f"The data directory {self.path} is in use by another CallFS process (pid {holder}). Stop it "
+                "first, or give this process its own data directory."
             ) from error
         except OSError:
             os.close(fd)
@@ -146,16 +150,18 @@ class RootFolder:
 
 
 def _write_pid(fd: int) -> None:
-    """Write the holder's process id, if the disk takes it: only the message for a second process needs it."""
+    """
+    Write this process's PID to the lock file if possible. It is needed only for another process's error message.
+    """
     text = b"%d\n" % os.getpid()
     with contextlib.suppress(OSError):
-        # Over what is there: a full disk may not give back the block of a file that was emptied.
+        # Overwrite in place. If the file were truncated first, a full disk might not allocate its block again.
         written = os.pwrite(fd, text, 0)
         os.ftruncate(fd, written)
 
 
 def _entries(folder: Path) -> list[Path]:
-    """What is in a folder; nothing when it is missing."""
+    """Return the entries of a directory, or an empty list if it is missing."""
     try:
         return list(folder.iterdir())
     except FileNotFoundError:
@@ -163,17 +169,23 @@ def _entries(folder: Path) -> list[Path]:
 
 
 def _explain(path: Path, error: OSError) -> str:
-    """A message for the operator."""
+    """Return a message that explains ``error`` to the operator."""
     if error.errno == errno.ENOENT:
-        return f"The root folder {path} can't be made: its parent {path.parent} does not exist. Create it first."
+        return (
+            f"The data directory {path} can't be created: its parent {path.parent} does not exist. Create it first."
+        )
     if error.errno == errno.ENOTDIR:
-        return f"The root folder {path} is no folder. Set backend.localfs_root_path to one."
+        return f"The data directory {path} is not a directory. Set backend.localfs_root_path to a directory."
     if error.errno in (errno.EACCES, errno.EPERM):
         return (
-            f"No permission to use the root folder {path} ({error.filename}). It must belong to the daemon's user."
+            f"No permission to use the data directory {path} ({error.filename}). It must belong to the daemon's "
+            "user."
         )
     if error.errno == errno.EROFS:
-        return f"The root folder {path} is on a read-only file system. Remount it for writing."
+        return f"The data directory {path} is on a read-only file system. Remount it for writing."
     if means_full(error):
-        return f"The root folder {path} can't be used: its disk is full, {free_space(path.parent)}. Make room."
-    return f"The root folder {path} can't be used: {error.strerror} ({error.filename})."
+        return (
+            f"The data directory {path} can't be used: its disk is full, {free_space(path.parent)}. Free up some "
+            "space."
+        )
+    return f"The data directory {path} can't be used: {error.strerror} ({error.filename})."

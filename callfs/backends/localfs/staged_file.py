@@ -1,4 +1,4 @@
-"""Writes the file of a blob. Everything here blocks."""
+"""The file operations of a staged blob. Everything in this module blocks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from callfs.errors import BlobTaken, InsufficientStorage
 from callfs.runtime.failpoints import Failpoint
 
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
-_ALLOCATED_FROM_BYTES = 1024 * 1024  # less is written as soon as the file is there, which finds its room as well
+_ALLOCATED_FROM_BYTES = 1024 * 1024  # smaller files are written right away, which allocates their space
 _RESERVE_STEP_BYTES = 8 * 1024 * 1024
 _WRITE_OUT_STEP_BYTES = 8 * 1024 * 1024
 _SMALL_BYTES = 16 * 1024
@@ -26,9 +26,9 @@ _MAX_VECTORS = 512  # IOV_MAX is 1024
 
 class Disk:
     """
-    What the staged files of one root share.
+    The state shared by all staged files in one data directory.
 
-    :param failpoint: called at each step of a write, in its thread.
+    :param failpoint: called at each step of a write, in the thread that performs it.
     """
 
     def __init__(
@@ -48,10 +48,10 @@ class Disk:
 
 class StagedFile:
     """
-    Writes the file of a blob under way. Its methods block, and only one runs at a time.
+    The file of a staged blob. Its methods block, and only one may run at a time.
 
-    :param declared_size: bytes that will come, or ``None``.
-    :param hashers: fed with the content besides SHA-256.
+    :param declared_size: the expected size in bytes, or ``None`` if unknown.
+    :param hashers: hash objects to update with the content, in addition to SHA-256.
     """
 
     def __init__(self, disk: Disk, blob_id: str, declared_size: int | None, hashers: Sequence[Hasher]) -> None:
@@ -67,36 +67,36 @@ class StagedFile:
         self._allowed_bytes = 0
         self._reserved_bytes = 0
         self._written_out = 0
-        # Asked where the request runs: a thread doesn't know on whose behalf it works.
+        # Capture this now, because worker threads do not have the request's context.
         self._file = current_file()
 
     @property
     def is_made(self) -> bool:
-        """Whether there is a file yet."""
+        """Whether the file has been created."""
         return self._fd is not None
 
     @property
     def fd(self) -> int:
-        """The descriptor of the file, which has been made."""
+        """The file descriptor. The file must have been created."""
         assert self._fd is not None
         return self._fd
 
     @property
     def space(self) -> FreeSpace:
-        """Of the disk that it is on."""
+        """The free space accounting for the file's disk."""
         return self._disk.space
 
     @property
     def folder(self) -> str:
-        """Where its final name is."""
+        """The directory that will contain the committed blob."""
         return self._disk.folders.shard_path(self._blob_id)
 
     def create(self) -> None:
         """
-        Make the file, and its room on the disk when the size is declared.
+        Create the file, and reserve disk space if the size was declared.
 
-        :raises callfs.errors.InsufficientStorage: no room.
-        :raises OSError: the disk fails.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
+        :raises OSError: the disk failed.
         """
         self._disk.folders.make()
         if self._declared_size > self._allowed_bytes:
@@ -111,10 +111,10 @@ class StagedFile:
 
     def append(self, chunks: Sequence[bytes]) -> None:
         """
-        Write and hash; makes the file when it isn't there yet.
+        Write and hash ``chunks``, creating the file if necessary.
 
-        :raises callfs.errors.InsufficientStorage: no room.
-        :raises OSError: the disk fails; what was written then is unknown.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
+        :raises OSError: the disk failed. The amount of data written is unknown.
         """
         if self._fd is None:
             self.create()
@@ -130,46 +130,47 @@ class StagedFile:
                 hasher.update(chunk)
         self._start_write_out()
 
-    # The steps of a commit, in their order; see callfs.backends.localfs.commit.
+    # The steps of a commit, in order. See callfs.backends.localfs.commits.
 
     def complete(self, chunks: Sequence[bytes]) -> None:
-        """Write the last bytes, and beside them which file they are for."""
+        """Write the final chunks and the label."""
         self.append(chunks)
         self._digest = self._sha256.digest()
         self._disk.failpoint("blob.written")
         if self._declared_size > self._size:
-            os.ftruncate(self.fd, self._size)  # gives back what was allocated and not used
+            os.ftruncate(self.fd, self._size)  # frees the unused preallocated space
         if self._file is not None:
             write_label(self.fd, self._file, self._digest, self._size <= _SMALL_BYTES)
 
     def sync(self) -> None:
         """
-        Make the bytes durable.
+        Make the content durable.
 
-        An fsync that failed isn't tried again: the kernel may have dropped the pages and would report success.
+        A failed fsync is never retried, because the kernel may have dropped the dirty pages and would report
+        success.
         """
         os.fsync(self.fd)
 
     def publish(self) -> None:
-        """Give the file its final name."""
+        """Rename the file to its final name."""
         self._disk.failpoint("blob.fsynced")
         folders = self._disk.folders
         if os.path.lexists(folders.blob_path(self._blob_id)):
-            raise FileExistsError(17, "a blob of this id exists", self._blob_id)
+            raise FileExistsError(17, "a blob with this ID already exists", self._blob_id)
         self.path = folders.publish(self.path, self._blob_id)
         self._disk.failpoint("blob.renamed")
 
     def sync_name(self) -> None:
         """
-        Make the name durable.
+        Make the final name durable.
 
-        The folder that it came from needs no fsync: should a crash bring the old name back beside the new one,
-        removing it at the next start leaves the blob.
+        The staging directory needs no fsync. If a crash brings the old name back alongside the new one, the next
+        startup removes the old name without affecting the blob.
         """
         self._disk.folder_sync.sync(self.folder)
 
     def end(self) -> CommittedBlob:
-        """Close the file: everything is on stable storage."""
+        """Close the file, which is now on stable storage, and return the committed blob."""
         fd, self._fd = self.fd, None
         self._release(self._reserved_bytes)
         with contextlib.suppress(OSError):
@@ -179,9 +180,9 @@ class StagedFile:
 
     def discard(self) -> None:
         """
-        Close and unlink.
+        Close and unlink the file.
 
-        :raises OSError: the file can't be unlinked; the next start removes it.
+        :raises OSError: the file cannot be unlinked. The next startup removes it.
         """
         self._release(self._reserved_bytes)
         if self._fd is None:
@@ -194,7 +195,7 @@ class StagedFile:
                 os.unlink(self.path)
 
     def _write(self, chunks: Sequence[bytes], length: int) -> None:
-        """All of the chunks at the end of the file; a short write goes on where it stopped."""
+        """Append all chunks to the file, continuing after short writes."""
         if len(chunks) == 1:
             written = os.write(self.fd, chunks[0])
             if written == length:
@@ -209,37 +210,37 @@ class StagedFile:
                 rest[0] = memoryview(rest[0])[written:]
 
     def _reserve(self, wanted_bytes: int) -> None:
-        """Be allowed to write so many bytes more."""
+        """Reserve space for ``wanted_bytes`` more bytes."""
         self._disk.space.reserve(wanted_bytes)
         self.allow(wanted_bytes)
 
     def allow(self, reserved_bytes: int) -> None:
-        """Take over room that has been reserved for it."""
+        """Take over space that has already been reserved for this file."""
         self._reserved_bytes += reserved_bytes
         self._allowed_bytes += reserved_bytes
 
     def _reserve_more(self, missing: int) -> None:
-        """The same for a size that wasn't declared: a step ahead where there is so much, so as to ask seldom."""
+        """Reserve space beyond the declared size. Reserve a whole step if possible, to need fewer system calls."""
         if self._size and missing < _RESERVE_STEP_BYTES:
             with contextlib.suppress(InsufficientStorage):
                 return self._reserve(_RESERVE_STEP_BYTES)
         return self._reserve(missing)
 
     def _release(self, reserved_bytes: int) -> None:
-        """So many reserved bytes are on the disk, or won't come."""
+        """Release reserved bytes that have been written or are no longer needed."""
         if reserved_bytes:
             self._disk.space.release(reserved_bytes)
             self._reserved_bytes -= reserved_bytes
 
     def fault(self, error: OSError, operation: str) -> Exception:
-        """Report an error of the disk, and make the caller's error."""
+        """Log a disk error, and return the error to raise to the caller."""
         if isinstance(error, FileExistsError):
-            # The ids that this process writes it knows itself.
-            return BlobTaken("a blob of this id exists, or is being stored just now")
+            # The conflicting blob is not one that this process is staging, because the backend checks for those.
+            return BlobTaken("a blob with this ID already exists or is being stored")
         return self._disk.space.write_fault(error, operation, self.path)
 
     def _start_write_out(self) -> None:
-        """Start the disk on what has gathered, so that the fsync at the end is short."""
+        """Start writeback of the accumulated data, so that the final fsync is fast."""
         waiting = self._size - self._written_out
         if waiting >= _WRITE_OUT_STEP_BYTES and self._fd is not None:
             self._disk.allocator.start_write_out(self._fd, self._written_out, waiting)
@@ -248,9 +249,9 @@ class StagedFile:
 
 def reserve_together(files: Mapping[StagedFile, Sequence[bytes]]) -> None:
     """
-    Reserve room for several files with one question. Where there isn't enough for all, each asks for itself.
+    Reserve space for several files with one system call. If that fails, each file later reserves its own.
 
-    :param files: of one disk, and what will be written to each.
+    :param files: files on the same disk, each with the chunks that will be written to it.
     """
     sizes = {file: sum(map(len, chunks)) for file, chunks in files.items()}
     space = next(iter(files)).space

@@ -1,8 +1,7 @@
 """
-Calls what Linux has beyond POSIX and Python doesn't wrap: ``openat2``, ``fallocate``, ``sync_file_range`` and
-``syncfs``.
+Linux system calls that Python does not wrap: ``openat2``, ``fallocate``, ``sync_file_range`` and ``syncfs``.
 
-Where the kernel or the file system lacks one, each says so, and its callers work without it.
+If the kernel or the file system does not support a call, its wrapper reports that and the caller falls back.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _SYS_OPENAT2 = 437  # the same number on every architecture but Alpha
 _RESOLVE_CACHED = 0x20
 _FALLOC_FL_KEEP_SIZE = 1
 _SYNC_FILE_RANGE_WRITE = 2
-_BLOCK_BYTES = 512  # the unit of st_blocks, whatever the file system's own is
+_BLOCK_BYTES = 512  # the unit of st_blocks, regardless of the file system's block size
 READ_FLAGS = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK  # a FIFO must not block the open
 _NOT_SUPPORTED = frozenset({errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL, errno.EPERM, errno.ENODEV})
 
@@ -30,7 +29,7 @@ class _OpenHow(ctypes.Structure):
 
 
 def _function(name: str) -> Any:
-    """A function of the C library, or ``None``."""
+    """Return a function from the C library, or ``None`` if it is unavailable."""
     if not sys.platform.startswith("linux"):
         return None  # type: ignore[unreachable, unused-ignore]
     return getattr(ctypes.CDLL(None, use_errno=True), name, None)
@@ -38,11 +37,12 @@ def _function(name: str) -> Any:
 
 class CachedOpener:
     """
-    Opens files for reading only if that takes no disk access: ``openat2`` with ``RESOLVE_CACHED`` (Linux 5.12).
+    Opens files for reading if no disk access is needed, using ``openat2`` with ``RESOLVE_CACHED`` (Linux 5.12).
 
-    It spares small reads the way through a thread; where the kernel lacks it, every call says "don't know".
+    This saves small reads a round trip through a thread. Without kernel support, :meth:`open` always returns
+    ``None``.
 
-    :param enabled: false: as on a kernel that lacks it.
+    :param enabled: if false, behave as if the kernel lacked support.
     """
 
     def __init__(self, enabled: bool = True) -> None:
@@ -52,9 +52,9 @@ class CachedOpener:
 
     def open(self, path: str) -> int | None:
         """
-        Open a file; ``None`` when that can't be told without the disk.
+        Open a file, or return ``None`` if that would require disk access.
 
-        :raises FileNotFoundError: the kernel knows that there is no such file.
+        :raises FileNotFoundError: the kernel's cache shows that the file does not exist.
         """
         if self._syscall is None:
             return None
@@ -71,9 +71,9 @@ class CachedOpener:
 
 class Allocator:
     """
-    Reserves room on the disk and starts write-out early, where the system can.
+    Preallocates disk space and starts writeback early, if the system supports it.
 
-    :param enabled: false: as where it can't.
+    :param enabled: if false, behave as if the system lacked support.
     """
 
     def __init__(self, enabled: bool = True) -> None:
@@ -86,15 +86,15 @@ class Allocator:
 
     def reserve(self, fd: int, size: int) -> bool:
         """
-        Give the empty file ``size`` bytes of disk without changing its length (``FALLOC_FL_KEEP_SIZE``).
+        Allocate ``size`` bytes for an empty file without changing its length (``FALLOC_FL_KEEP_SIZE``).
 
-        :return: whether the bytes are the file's; false where the file system can't do that.
-        :raises OSError: the disk is full, or fails.
+        :return: whether the space was allocated. This is false if the file system does not support preallocation.
+        :raises OSError: the disk is full or failed.
         """
-        # Not posix_fallocate: where the file system can't, glibc writes zeros instead.
+        # Avoid posix_fallocate, because glibc emulates it by writing zeros if the file system lacks support.
         while self._fallocate is not None:
             if self._fallocate(fd, _FALLOC_FL_KEEP_SIZE, 0, size) == 0:
-                # ZFS only looks whether there is room just now, and reserves none of it.
+                # ZFS only checks that the space is currently available, and does not reserve it.
                 return os.fstat(fd).st_blocks * _BLOCK_BYTES >= size
             number = ctypes.get_errno()
             if number in _NOT_SUPPORTED:
@@ -104,16 +104,16 @@ class Allocator:
         return False
 
     def start_write_out(self, fd: int, offset: int, length: int) -> None:
-        """Let the kernel begin to write these bytes, so that the final fsync is short. A hint: it never fails."""
+        """Start writeback of a range, so that the final fsync is fast. This is only a hint and never fails."""
         if self._sync_file_range is not None:
             self._sync_file_range(fd, offset, length, _SYNC_FILE_RANGE_WRITE)
 
 
 class FileSystemSync:
     """
-    Synchronises a whole file system: ``syncfs``.
+    A wrapper for ``syncfs``, which syncs a whole file system.
 
-    :param enabled: false: as where it can't be done.
+    :param enabled: if false, behave as if the system lacked support.
     """
 
     def __init__(self, enabled: bool = True) -> None:
@@ -121,13 +121,13 @@ class FileSystemSync:
 
     @property
     def is_known(self) -> bool:
-        """Whether the system has it."""
+        """Whether the system provides ``syncfs``."""
         return self._syncfs is not None
 
     def sync(self, fd: int) -> bool:
         """
-        Synchronise the file system that a file is on; whether that succeeded.
+        Sync the file system that contains ``fd``, and return whether that succeeded.
 
-        It fails also when something of another program couldn't be written since the file was opened.
+        The call also fails if writeback of another program's data has failed since the file was opened.
         """
         return self._syncfs is not None and self._syncfs(fd) == 0

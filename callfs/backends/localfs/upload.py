@@ -1,4 +1,4 @@
-"""Gathers the bytes of a blob in the reactor's thread, and has them written to its file in others."""
+"""Buffers a staged blob's data on the reactor thread, and writes it to the file in worker threads."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ T = TypeVar("T")
 @implementer(IStagedBlob)
 class LocalStagedBlob:
     """
-    Gathers bytes, and lets threads write them while the next ones gather: a small blob takes one job in all.
+    A staged blob that buffers new data while a thread writes the previous buffer. A small blob needs only one job.
 
-    At most two times what ``flush_bytes`` says, and the largest single write, are in memory.
+    Memory use is at most twice the flush threshold plus the largest single write.
 
-    :param ended: called once, when the blob is committed or gone.
-    :param flush_bytes: so much gathers before a thread is woken; at most :data:`FLUSH_BYTES`.
+    :param on_done: called once, when the blob has been committed or discarded.
+    :param flush_bytes: returns the amount of data to buffer before a write starts, at most :data:`FLUSH_BYTES`.
     """
 
     _log = Logger()
@@ -57,25 +57,25 @@ class LocalStagedBlob:
         self._over = False
 
     def write(self, data: bytes) -> Deferred[None]:
-        """See :meth:`IStagedBlob.write`. A fault shows at the next call."""
+        """See :meth:`IStagedBlob.write`. A write error is reported by the next call."""
         if self._gathered + len(data) < self._flush_bytes() and self._failure is None and not self._spent:
             self._gather(data)
             return succeed(None)
         return self._write(data)
 
     def commit(self) -> Deferred[CommittedBlob]:
-        """See :meth:`IStagedBlob.commit`; shields itself."""
+        """See :meth:`IStagedBlob.commit`. This implementation shields itself from cancellation."""
         return shielded(self._commit())
 
     def abort(self) -> Deferred[None]:
-        """See :meth:`IStagedBlob.abort`; waits for the thread that is on the file."""
+        """See :meth:`IStagedBlob.abort`. Waits for any job that is using the file."""
         return shielded(self._abort())
 
     def prepare(self) -> Deferred[None]:
         """
-        Make the file now instead of with the first bytes.
+        Create the file now instead of on the first write.
 
-        :raises callfs.errors.InsufficientStorage: no room.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
         return self._prepare()
 
@@ -125,7 +125,7 @@ class LocalStagedBlob:
             await self._jobs.run(self._file.discard)
         except Exception as error:
             self._log.warn(
-                "the staged file {path} stays until the next start: {error}",
+                "could not remove the staged file {path}; it stays until the next start: {error}",
                 event="staged_file_left",
                 path=self._file.path,
                 blob_id=self._blob_id,
@@ -150,7 +150,7 @@ class LocalStagedBlob:
 
     @returns_deferred
     async def _work(self, operation: str, job: Deferred[T]) -> T:
-        """Wait for a job on the file; its failure is remembered for the next call."""
+        """Wait for a job on the file, and record any failure for the next call."""
         self._working = True
         try:
             return await job

@@ -1,8 +1,8 @@
 """
-Brings all that waits for a disk to it, with one system call for any number of files.
+Flushes any number of files to disk with a single ``syncfs`` call.
 
-``syncfs`` takes along what other programs have written to the file system. So it is used only while that is little,
-and left alone for a while when it took long all the same, as on a disk that turns.
+``syncfs`` also flushes everything that other programs have written to the file system, so it is used only while
+there is little dirty data. If a call is slow anyway, as on a spinning disk, it is suspended for a while.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from callfs.backends.localfs.system_calls import FileSystemSync
 from callfs.runtime.durable_files import file_system_type
 
 _FILE_SYSTEMS = frozenset({"ext4", "xfs"})
-"""On others it does less than an fsync (FUSE), or far more (btrfs)."""
+"""The supported file systems. On others, ``syncfs`` does less than an fsync (FUSE) or far more (btrfs)."""
 
 _OLDEST_LINUX = (5, 8)
-"""Before, it didn't tell that something couldn't be written."""
+"""The minimum kernel version. Earlier versions do not report writeback errors from ``syncfs``."""
 
 _WAITING = re.compile(rb"\nDirty: +(\d+) kB\nWriteback: +(\d+) kB\n")
 _MOST_WAITING_BYTES = 32 << 20
 _SLOW_SECONDS = 0.25
 _REST_TIMES = 10.0
-"""It is left alone for so many times as long as it took."""
+"""After a slow call, ``syncfs`` is suspended for this multiple of the call's duration."""
 
 
 class WholeSync:
     """
-    Synchronises the file system of a folder where that is quicker than an fsync for each of several files.
+    Syncs a directory's whole file system when that is faster than one fsync per file.
 
-    :param folder: exists when the first question comes.
-    :param enabled: false: as where it can't be done.
-    :param now_seconds: a clock that never goes back.
+    :param directory: a directory on the file system. It must exist before the first use.
+    :param enabled: if false, behave as if the system lacked support.
+    :param now_seconds: a monotonic clock.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class WholeSync:
 
     @cached_property
     def is_possible(self) -> bool:
-        """Whether it can ever be done here."""
+        """Whether the kernel and the file system are suitable for ``syncfs``."""
         return (
             self._system.is_known and _linux() >= _OLDEST_LINUX and file_system_type(self._folder) in _FILE_SYSTEMS
         )
@@ -59,25 +59,25 @@ class WholeSync:
         return os.stat(self._folder).st_dev
 
     def is_quick(self) -> bool:
-        """Whether it should take no longer than an fsync does; asks no disk."""
+        """Return whether ``syncfs`` is expected to be as fast as an fsync. This does not access the disk."""
         return self.is_possible and self.is_rested() and _waiting_bytes() <= _MOST_WAITING_BYTES
 
     def is_rested(self) -> bool:
-        """Whether it was quick the last time, or that is long ago."""
+        """Return whether the last call was fast, or the backoff after a slow call has expired."""
         return self._now_seconds() >= self._rests_until
 
     def sync(self, fd: int) -> bool:
         """
-        Bring everything to the disk; it blocks.
+        Flush the file system. This call blocks.
 
-        What the disk has in a cache of its own may be lost still, and some kernels don't say that the file system
-        has failed. An fsync of a single file afterwards settles both.
+        Data in the disk's own write cache can still be lost, and some kernels do not report that the file system
+        has failed. The caller must therefore fsync one file afterwards, which covers both cases.
 
-        :param fd: a file that was opened before anything was written that matters.
-        :return: whether it succeeded; if not, each file has to be asked.
+        :param fd: a file that was opened before any of the relevant data was written.
+        :return: whether the flush succeeded. If not, each file must be synced individually.
         """
         if os.fstat(fd).st_dev != self._device:
-            return False  # another disk has been mounted there
+            return False  # a different disk has been mounted there
         began = self._now_seconds()
         is_done = self._system.sync(fd)
         ended = self._now_seconds()
@@ -87,17 +87,17 @@ class WholeSync:
 
 
 def _linux() -> tuple[int, ...]:
-    """The version of the kernel, as far as it counts."""
+    """Return the major and minor version of the kernel."""
     numbers = os.uname().release.split(".")[:2]
     return tuple(int(number) for number in numbers if number.isdecimal())
 
 
 def _waiting_bytes() -> float:
-    """How much has been written by all programs and isn't on any disk yet; endless where that can't be told."""
+    """Return the system-wide amount of data that has not reached a disk yet, or infinity if it is unknown."""
     try:
         with open("/proc/meminfo", "rb", buffering=0) as file:
             found = _WAITING.search(file.read())
     except OSError:
-        # Out of descriptors, or hidden: the blobs that wait for this answer are committed all the same.
+        # The process is out of file descriptors, or /proc is hidden. The pending blobs must still be committed.
         return inf
     return sum(map(int, found.groups())) * 1024 if found else inf
