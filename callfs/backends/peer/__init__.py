@@ -1,16 +1,17 @@
 """
-Blobs on another node's disk, over its internal API.
+The backend for blobs on another node's disk, accessed through that node's internal API.
 
-======================  ===============================================
-``backend.py``          The blob backend: what the rest of CallFS calls
-``registry.py``         Finds the other nodes
-``reader.py``           Open blobs
-``upload.py``           Staged blobs
-``requests.py``         Requests to one node, and what its answers mean
-``responses.py``        Headers and small bodies of answers
-``client.py``           The HTTP client, with the internal secret
-``circuit_breaker.py``  Spares a node that failed repeatedly
-``tls.py``              Verifies certificates
-``metrics.py``          Counts requests and failures
-======================  ===============================================
+======================  ====================================================
+``backend.py``          The blob backend for one peer
+``registry.py``         Peer discovery
+``reader.py``           Reads open blobs
+``upload.py``           Uploads staged blobs
+``forwarding.py``       Forwards client requests to another node
+``requests.py``         Sends requests to one peer and interprets its errors
+``responses.py``        Reads response headers and small bodies
+``client.py``           The HTTP client, which adds the internal secret
+``circuit_breaker.py``  Suspends requests to a peer that keeps failing
+``tls.py``              Certificate verification
+``metrics.py``          Request and failure metrics
+======================  ====================================================
 """

@@ -1,4 +1,4 @@
-"""Reaches the blobs on another node's local disk."""
+"""The backend for blobs on another node's local disk."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ T = TypeVar("T")
 @implementer(IBlobBackend, ISeekingBackend)
 class PeerBlobs:
     """
-    Reads, writes and deletes another node's blobs through its ``/v1/internal/blobs``.
+    A backend that reads, writes and deletes another node's blobs through its ``/v1/internal/blobs`` API.
 
-    A node lists and sweeps its blobs itself, so here that fails with ``NotImplementedError``.
+    Each node lists and sweeps its own blobs, so those operations fail with ``NotImplementedError``.
 
-    :param jobs: where large pieces are hashed.
+    :param jobs: hashes large chunks in threads.
     """
 
     name = "localfs"
@@ -59,11 +59,13 @@ class PeerBlobs:
         self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
     ) -> IStagedBlob:
         """
-        See :meth:`IBlobBackend.stage`. A peer without room says so while the bytes are on their way: a write or the
-        commit then fails with :class:`callfs.errors.InsufficientStorage`.
+        See :meth:`IBlobBackend.stage`.
+
+        A peer reports a lack of space only during the transfer. A write or the commit then fails with
+        :class:`callfs.errors.InsufficientStorage`.
         """
         if _ID.fullmatch(blob_id) is None or blob_id in self._staged:
-            raise ValueError(f"not an id for a new blob: {blob_id!r}")
+            raise ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}")
         staged = PeerStagedBlob(
             self._calls, _path(blob_id), declared_size, hashers, self._jobs, lambda: self._forget(blob_id)
         )
@@ -81,7 +83,7 @@ class PeerBlobs:
         size = response.length
         if response.code != 200 or not isinstance(size, int):
             self._calls.abandon(response)
-            raise self._calls.unusable(f"status {response.code} and a length of {size}, to a read")
+            raise self._calls.unusable(f"unexpected status {response.code} or length {size} in response to a read")
         return PeerReader(self._calls, path, size, stream_of(self._calls, response, 0, size))
 
     @returns_deferred
@@ -110,31 +112,31 @@ class PeerBlobs:
         self._calls.abandon(response)
         size, modified_at = header(response, "X-CallFS-Size"), _instant(header(response, "X-CallFS-MTime"))
         if size is None or _SIZE.fullmatch(size) is None or modified_at is None:
-            raise self._calls.unusable("neither size nor time of a blob")
+            raise self._calls.unusable("the size or modification time of the blob is missing or invalid")
         return BlobStat(id=blob_id, size=int(size), modified_at=modified_at)
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
-        """Fail: the other node does this itself."""
+        """Fail with ``NotImplementedError``. The peer does this itself."""
         return _not_here()
 
     def list_set_aside(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
-        """Fail: the other node does this itself."""
+        """Fail with ``NotImplementedError``. The peer does this itself."""
         return _not_here()
 
     def put_back(self, blob_id: str) -> Deferred[None]:
-        """Fail: the other node does this itself."""
+        """Fail with ``NotImplementedError``. The peer does this itself."""
         return _not_here()
 
     def purge_set_aside(self, before_at: int) -> Deferred[int]:
-        """Fail: the other node does this itself."""
+        """Fail with ``NotImplementedError``. The peer does this itself."""
         return _not_here()
 
     def list_blobs(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
-        """Fail: the other node does this itself."""
+        """Fail with ``NotImplementedError``. The peer does this itself."""
         return _not_here()
 
     def remove_stale_staged(self, before_at: int) -> Deferred[int]:
-        """Fail: the other node does this itself."""
+        """Fail with ``NotImplementedError``. The peer does this itself."""
         return _not_here()
 
     @returns_deferred
@@ -145,13 +147,13 @@ class PeerBlobs:
     async def _asked(
         self, operation: str, method: str, blob_id: str, headers: Mapping[str, str] | None = None
     ) -> IResponse:
-        """A request without a body, of which only "missing" is no fault."""
+        """Send a request without a body. The only expected error response is a missing blob."""
         try:
             return await self._calls.ask(operation, method, _path(blob_id), headers)
         except BlobExists as error:
-            raise self._calls.unusable(f"a conflict, to {operation}") from error
+            raise self._calls.unusable(f"unexpected conflict in response to {operation}") from error
         except InsufficientStorage as error:
-            raise self._calls.unusable(f"no room, to {operation}") from error
+            raise self._calls.unusable(f"unexpected out-of-space error in response to {operation}") from error
 
     def _forget(self, blob_id: str) -> None:
         self._staged.pop(blob_id, None)
@@ -162,14 +164,14 @@ def _path(blob_id: str) -> str:
 
 
 def _existing(blob_id: str) -> str:
-    """The path of a blob; of what is no id there is none."""
+    """Return the URL path of an existing blob. Raise ``BlobMissing`` if the ID is invalid."""
     if _ID.fullmatch(blob_id) is None:
         raise BlobMissing(blob_id)
     return _path(blob_id)
 
 
 def _instant(text: str | None) -> int | None:
-    """What a peer writes in ``X-CallFS-MTime``, as an instant."""
+    """Parse an ``X-CallFS-MTime`` header into a timestamp, or return ``None`` if it is invalid."""
     try:
         moment = datetime.fromisoformat(text or "")
     except ValueError:

@@ -1,20 +1,20 @@
 """
-Spares a peer that failed repeatedly for a while, then tries it with a single call.
+A circuit breaker that suspends calls to a failing peer for a while, then probes it with a single trial call.
 
-=========  ======================  ======================  ==========================  =====================
-state      may a call be made?     a call succeeded        a call failed               a call was given up
-=========  ======================  ======================  ==========================  =====================
-closed     yes                     forget the failures     count it; at the threshold  nothing
-                                                           open, for the first delay
-open       no; when the delay is   closed                  nothing: it had begun       nothing
-           over half-open, and                             before
-           this call is the trial
-half-open  no; if the trial takes  closed                  open, for twice the delay   open, the next call is
-           too long another one                            before, up to the longest   a trial
-=========  ======================  ======================  ==========================  =====================
+=========  =========================  ===============  ============================  ===================
+State      Is a call allowed?         On success       On failure                    On cancellation
+=========  =========================  ===============  ============================  ===================
+closed     Yes                        Reset the        Count it. At the threshold,   No change
+                                      failure count    open for the initial delay
+open       No. After the delay, the   Close            No change, because the call   No change
+           next call is the trial                      started earlier
+           (half-open)
+half-open  No. If the trial takes     Close            Open for twice the previous   Open. The next call
+           too long, another starts                    delay, up to the maximum      is a trial
+=========  =========================  ===============  ============================  ===================
 
-Delays are shortened by chance, by up to a half, so that many nodes don't come back to a peer at the same moment.
-A sign of life ends a delay.
+Jitter shortens each delay by up to half, so that many nodes do not retry a peer at the same moment. A heartbeat
+from the peer ends the delay.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from dataclasses import dataclass
 
 
 class BreakerState(enum.Enum):
-    """What a breaker does with calls."""
+    """The state of a circuit breaker."""
 
     CLOSED = "closed"
     HALF_OPEN = "half_open"
@@ -34,10 +34,12 @@ class BreakerState(enum.Enum):
 @dataclass(frozen=True, kw_only=True)
 class BreakerSettings:
     """
-    :param threshold: after so many failures in a row the peer is spared.
-    :param first_delay_seconds: for how long at first.
-    :param longest_delay_seconds: for how long at most.
-    :param trial_seconds: after so long a trial without a result isn't waited for any more.
+    The settings of a circuit breaker.
+
+    :param threshold: the number of consecutive failures that opens the breaker.
+    :param initial_delay_seconds: how long the breaker stays open the first time.
+    :param max_delay_seconds: the maximum time that the breaker stays open.
+    :param trial_seconds: how long to wait for the result of a trial call before allowing another.
     """
 
     threshold: int = 3
@@ -48,8 +50,9 @@ class BreakerSettings:
 
 class Breaker:
     """
-    Keeps the state of one peer. Time is a parameter, in seconds of a clock that never goes back; so is chance, a
-    number from 0 to 1.
+    The circuit breaker for one peer.
+
+    The caller supplies the time, in seconds of a monotonic clock, and the jitter, as a random number from 0 to 1.
     """
 
     def __init__(self, settings: BreakerSettings) -> None:
@@ -60,11 +63,15 @@ class Breaker:
         self.state = BreakerState.CLOSED
 
     def refuses(self, now: float) -> bool:
-        """Say whether a call made now would be refused; asking changes nothing."""
+        """Return whether a call made now would be rejected. This does not change the state."""
         return self.state is not BreakerState.CLOSED and now < self._until
 
     def admits(self, now: float) -> bool:
-        """Say whether a call may be made; if so one of the other three methods is told of its end."""
+        """
+        Return whether a call may be made.
+
+        If so, report its outcome with :meth:`succeeded`, :meth:`failed` or :meth:`cancelled`.
+        """
         if self.refuses(now):
             return False
         if self.state is not BreakerState.CLOSED:
@@ -73,17 +80,17 @@ class Breaker:
         return True
 
     def wait_seconds(self, now: float) -> float:
-        """Return how long calls will still be refused; 0 when they aren't."""
+        """Return how much longer calls will be rejected, or 0 if they are allowed."""
         return self._until - now if self.refuses(now) else 0.0
 
     def succeeded(self) -> None:
-        """Note that the peer answered, whatever it said."""
+        """Record that the peer responded, with any status."""
         self._failures = 0
         self._delay_seconds = 0.0
         self.state = BreakerState.CLOSED
 
     def failed(self, now: float, chance: float) -> None:
-        """Note that the peer didn't answer, or not in time."""
+        """Record that the peer did not respond, or not in time."""
         settings = self._settings
         self._failures += 1
         if self.state is BreakerState.OPEN:
@@ -94,13 +101,13 @@ class Breaker:
             self._open(now, settings.first_delay_seconds, chance)
 
     def cancelled(self, now: float) -> None:
-        """Note that the call was cancelled before there was a result."""
+        """Record that the call was cancelled before it had a result."""
         if self.state is BreakerState.HALF_OPEN:
             self.state = BreakerState.OPEN
             self._until = now
 
     def heartbeat_seen(self, now: float) -> None:
-        """The peer may be back: the next call is a trial."""
+        """Record that the peer may have recovered, so that the next call is a trial."""
         self._until = now
 
     def _open(self, now: float, delay_seconds: float, chance: float) -> None:

@@ -1,4 +1,4 @@
-"""Sends requests to other nodes, with the internal secret and the id of the request on whose behalf they are."""
+"""Sends requests to other nodes, with the internal secret and the ID of the originating request."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from callfs.runtime.http.request_body import RequestBody
 from callfs.telemetry import tracing
 
 KEPT_CONNECTIONS = 16
-"""So many idle ones to each peer."""
+"""Maximum number of idle connections per peer."""
 
 
 class PeerClient:
     """
-    Makes requests with the internal secret; all share one pool of connections.
+    An HTTP client that authenticates with the internal secret. All requests share one connection pool.
 
-    :param secrets: ``auth.internal_proxy_secret``; the first is sent.
-    :param policy: how certificates are verified; see :mod:`callfs.backends.peer.tls`.
-    :param connect_seconds: how long a connection may take to come about.
+    :param secrets: the values of ``auth.internal_proxy_secret``. Only the first is sent.
+    :param policy: the certificate verification policy. See :mod:`callfs.backends.peer.tls`.
+    :param connect_seconds: the connection timeout.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class PeerClient:
         self.socket_paused_by = self._client.socket_paused_by
 
     def replace_secrets(self, secrets: Sequence[Secret]) -> None:
-        """Send another secret from now on."""
+        """Replace the secrets for future requests."""
         self._secrets = tuple(secrets)
 
     async def request(
@@ -62,5 +62,5 @@ class PeerClient:
 
     @returns_deferred
     async def close(self) -> None:
-        """End all connections; requests under way fail."""
+        """Close all connections. In-flight requests fail."""
         await self._client.close()

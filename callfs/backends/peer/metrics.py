@@ -1,4 +1,4 @@
-"""Counts the calls to other nodes."""
+"""Metrics for calls to other nodes."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ _LEVELS = {BreakerState.CLOSED: 0, BreakerState.HALF_OPEN: 1, BreakerState.OPEN:
 
 class PeerMetrics:
     """
-    Counts by peer: there are as many series as nodes.
+    Metrics labeled by peer. The number of series grows with the number of nodes.
 
-    :param registry: of the node's other metrics.
+    :param registry: the node's metrics registry.
     """
 
     def __init__(self, registry: CollectorRegistry) -> None:
@@ -25,7 +25,7 @@ class PeerMetrics:
         )
         self._breakers = Gauge(
             "callfs_peer_breaker_state",
-            "0 while a node is called, 1 while one call tries it, 2 while it is spared.",
+            "Circuit breaker state for a peer: 0 closed, 1 half-open, 2 open.",
             ["peer"],
             registry=registry,
         )
@@ -34,16 +34,16 @@ class PeerMetrics:
         """
         Count a call.
 
-        :param operation: ``stage``, ``open``, ``read``, ``stat``, ``delete``.
+        :param operation: ``stage``, ``open``, ``read``, ``stat``, ``delete`` or ``pass_on``.
         """
         self._requests.labels(peer, operation).inc()
 
     def peer_failure(self, peer: str, reason: str) -> None:
         """
-        Count a call that failed.
+        Count a failed call.
 
-        :param reason: ``connection``, ``timeout``, ``tls``, ``cut``, ``credentials``, ``identity``, ``spared``,
-            ``storage`` or ``answer``.
+        :param reason: ``connection``, ``timeout``, ``tls``, ``cut`` (connection lost), ``credentials``,
+            ``identity``, ``spared`` (circuit breaker open), ``storage`` or ``answer`` (invalid response).
         """
         self._failures.labels(peer, reason).inc()
 

@@ -1,4 +1,4 @@
-"""Passes whole requests on to another node, and brings back its answers."""
+"""Forwards client requests to another node and returns its responses."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from callfs.runtime.http.response_body import BodyFailed
 @implementer(IRequestPasser)
 class RequestPasser:
     """
-    Asks other nodes on behalf of a client, with the internal secret.
+    Sends requests to other nodes on behalf of a client, authenticated with the internal secret.
 
-    :param seconds: how long the rest of a short answer may take.
+    :param seconds: the timeout for reading the short response body.
     """
 
     def __init__(self, peers: Peers, seconds: float) -> None:
@@ -39,7 +39,7 @@ class RequestPasser:
         pieces: AsyncIterator[bytes] | None = None,
         length: int | None = None,
     ) -> PassedAnswer:
-        """See :meth:`IRequestPasser.pass_on`."""
+        """See :meth:`IRequestForwarder.forward`."""
         calls = await self._peers.calls(instance_id)
         body = None if pieces is None else RequestBody(length)
         asking = Deferred.fromCoroutine(calls.pass_on(method, path, headers, body))
@@ -59,7 +59,7 @@ class RequestPasser:
         try:
             content = await read_small(response, calls.context.clock, self._seconds)
         except BodyFailed as error:
-            raise PeerUnavailable(f"the node {instance_id} broke off its answer") from error
+            raise PeerUnavailable(f"the response from node {instance_id} was incomplete") from error
         found = {
             name.decode("latin-1").lower(): values[-1].decode("latin-1")
             for name, values in response.headers.getAllRawHeaders()
@@ -70,7 +70,7 @@ class RequestPasser:
 async def _sent(
     body: RequestBody, pieces: AsyncIterator[bytes], asking: Deferred[IResponse], failures: list[Exception]
 ) -> None:
-    """Send the body as it comes; when it breaks off, so does the request, and the other node keeps what it has."""
+    """Stream the body as it arrives. If the input fails, abort the request. The peer keeps what it has received."""
     try:
         await body.begun
         async for piece in pieces:

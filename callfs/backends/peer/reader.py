@@ -17,22 +17,22 @@ from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed, BodySilent, ResponseBody
 
 FIRST_BYTES = 64 * 1024
-"""So much is taken in before the first read, which may want to begin elsewhere."""
+"""Buffer limit before the first read, which may start at a different offset."""
 
 MOST_BYTES = 1024 * 1024
-"""So much waits at most; what arrived with the piece that went over it comes on top."""
+"""Buffer limit. The chunk that crosses the limit is still buffered in full."""
 
 _SKIPPED_BYTES = 1024 * 1024
-"""To pass over so much costs less than another request."""
+"""Maximum distance to skip in a stream. Up to this, skipping is cheaper than a new request."""
 
 
 def stream_of(calls: PeerCalls, response: IResponse, position: int, length: int) -> ResponseBody:
     """
-    Begin to receive the body of an answer.
+    Start receiving the body of a response.
 
-    :param position: where in the blob it begins.
-    :param length: how long it has to be.
-    :raises callfs.errors.PeerUnavailable: it isn't.
+    :param position: the offset in the blob at which the body starts.
+    :param length: the expected length of the body.
+    :raises callfs.errors.PeerUnavailable: the body has a different length.
     """
     if response.length != length:
         calls.abandon(response)
@@ -50,11 +50,11 @@ def stream_of(calls: PeerCalls, response: IResponse, position: int, length: int)
 
 class _DetachedBody:
     """
-    A body whose rest is read from its connection's socket, not from here.
+    A response body whose remainder the caller reads directly from the socket.
 
-    :param descriptor: the connection's socket once more: ours, because the connection may end at any time and the
-        number of its own socket then be used again.
-    :param expected: which bytes of the blob it was to bring.
+    :param descriptor: a duplicate of the socket, owned by this object. The original could be closed at any time and
+        its number reused.
+    :param expected: the range of the blob that the socket should deliver.
     """
 
     def __init__(self, stream: ResponseBody, descriptor: int, expected: range) -> None:
@@ -63,7 +63,7 @@ class _DetachedBody:
         self._descriptor = descriptor
 
     def stop(self) -> None:
-        """End the connection; once."""
+        """Close the connection. Call this only once."""
         os.close(self._descriptor)
         self._stream.abort()
 
@@ -71,14 +71,13 @@ class _DetachedBody:
 @implementer(ISocketReader)
 class PeerReader:
     """
-    Reads a blob on another node. Reads one after the other come out of one response; a read elsewhere begins
-    another one.
+    A reader for a blob on another node. Sequential reads share one response, and a seek starts a new request.
 
-    While the first answer lasts, the peer keeps the blob open. So a read that goes on, or goes forwards, finds its
-    bytes even when the blob is deleted meanwhile; one that goes back may not.
+    The peer keeps the blob open for as long as the first response lasts. Sequential reads and forward seeks
+    therefore succeed even if the blob is deleted in the meantime, but a backward seek may fail.
 
-    :param path: of the blob's URL.
-    :param stream: the blob from its beginning.
+    :param path: the URL path of the blob.
+    :param stream: the body of the first response.
     """
 
     def __init__(self, calls: PeerCalls, path: str, size: int, stream: ResponseBody) -> None:
@@ -107,7 +106,7 @@ class PeerReader:
         return self._read(offset, length)
 
     def fileno(self) -> int | None:
-        """See :meth:`IBlobReader.fileno`: the file is elsewhere."""
+        """See :meth:`IBlobReader.fileno`. Always returns ``None``, because the file is on another node."""
         return None
 
     def detach_socket(self, offset: int, length: int) -> DetachedSocket | None:
@@ -140,7 +139,7 @@ class PeerReader:
                 self._take_back(self._detached, offset)
             return await self._all_of(offset, length)
         except BaseException:
-            # Where the stream stands isn't known any more.
+            # The position of the stream is now unknown.
             self._drop()
             raise
         finally:
@@ -148,8 +147,10 @@ class PeerReader:
 
     def _take_back(self, detached: _DetachedBody, offset: int) -> None:
         """
-        End a detached connection. If the caller reads bytes that it should have brought, that transfer has failed;
-        the circuit breaker doesn't count it, because a client that reads slowly can be the cause.
+        Close a detached connection.
+
+        If the caller now reads data that the connection should have delivered, the transfer failed. This is counted
+        in the metrics but not by the circuit breaker, because a slow client can be the cause.
         """
         self._drop()
         if offset in detached.expected:
@@ -170,7 +171,7 @@ class PeerReader:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     async def _stream_at(self, offset: int) -> ResponseBody:
-        """A stream that stands at ``offset``: the one there is, if it is there or will be soon, or a new one."""
+        """Return a stream positioned at ``offset``. Reuse the current one if it is at most a short skip away."""
         stream = self._stream
         if stream is not None and 0 <= offset - stream.position <= _SKIPPED_BYTES:
             return await self._forwarded(stream, offset)
@@ -193,20 +194,21 @@ class PeerReader:
         try:
             piece = await stream.read(most)
         except BodySilent:
-            raise self._calls.failure(RequestFailed("timeout", "it stopped in the middle of a blob")) from None
+            raise self._calls.failure(RequestFailed("timeout", "it stalled in the middle of a blob")) from None
         if not piece:
-            raise BodyFailed("it ended too early")
+            raise BodyFailed("the response ended early")
         return piece
 
     async def _after(self, stream: ResponseBody, cut: BodyFailed, offset: int) -> ResponseBody:
         """
-        Go on after a cut that was our own doing: a client that reads slowly makes the peer wait, whose patience
-        has an end. Any other cut is a fault.
+        Resume after a disconnect that this node caused. Any other disconnect is a peer failure.
+
+        A slow client makes this node pause the stream, and the peer eventually times out.
         """
         if self._closed:
             raise _closed()
         if not stream.kept_waiting:
-            raise self._calls.failure(RequestFailed("cut", f"in the middle of a blob {cut}"))
+            raise self._calls.failure(RequestFailed("cut", f"{cut} in the middle of a blob"))
         try:
             return await self._another(offset)
         except BlobMissing:
@@ -214,17 +216,17 @@ class PeerReader:
 
     async def _another(self, offset: int) -> ResponseBody:
         """
-        Ask for the blob from ``offset`` on. Only then the stream before is let go.
+        Request the blob starting at ``offset``. The previous stream is released only after this succeeds.
 
-        :raises BlobMissing: the blob is gone.
+        :raises BlobMissing: the blob has been deleted.
         """
         try:
             response = await self._calls.ask("read", "GET", self._path, {"Range": f"bytes={offset}-"})
         except BlobExists as error:
-            raise self._calls.unusable("a conflict, to a read") from error
+            raise self._calls.unusable("unexpected conflict in response to a read") from error
         if response.code != 206 or header(response, "Content-Range") != self._range_from(offset):
             self._calls.abandon(response)
-            raise self._calls.unusable("another part of the blob than was asked for")
+            raise self._calls.unusable("it returned a different range of the blob than requested")
         stream = stream_of(self._calls, response, offset, self.size - offset)
         self._drop()
         if self._closed:
@@ -237,7 +239,7 @@ class PeerReader:
         return f"bytes {offset}-{self.size - 1}/{self.size}"
 
     def _deleted(self) -> PeerUnavailable:
-        return PeerUnavailable(f"the bytes on the node {self._calls.instance_id} were deleted meanwhile")
+        return PeerUnavailable(f"the content on node {self._calls.instance_id} was deleted during the read")
 
     def _drop(self) -> None:
         stream, self._stream = self._stream, None

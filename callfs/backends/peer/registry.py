@@ -1,4 +1,4 @@
-"""Finds the other nodes, and gives access to their blobs."""
+"""Discovers the other nodes and provides access to their blobs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ASK_AGAIN_SECONDS = 1.0
 
 
 class _Node:
-    """One other node: the calls to it, and its blobs."""
+    """The request session and the blob backend for one peer."""
 
     def __init__(self, calls: PeerCalls, blobs: PeerBlobs) -> None:
         self.calls = calls
@@ -35,14 +35,14 @@ class _Node:
 @implementer(IPeers)
 class Peers:
     """
-    Finds other nodes through the configuration and the metadata store.
+    A registry of the other nodes, built from the configuration and the metadata store.
 
-    :param instance_id: this node.
-    :param endpoint: base URL of this node's API.
-    :param configured: instance id → base URL; wins over what is registered.
-    :param registered: the nodes in the metadata store. Asked when a node isn't known yet, and again when one fails
-        at its endpoint: it may have another one by now, or be back.
-    :param jobs: where large pieces are hashed.
+    :param instance_id: the ID of this node.
+    :param endpoint: the base URL of this node's API.
+    :param configured: the configured base URLs by instance ID. They take precedence over registered ones.
+    :param registered: lists the nodes in the metadata store. It is called for an unknown node, and again when a
+        node fails, because the node may have moved or recovered.
+    :param jobs: hashes large chunks in threads.
     """
 
     _log = Logger()
@@ -77,7 +77,7 @@ class Peers:
 
     async def calls(self, instance_id: str) -> PeerCalls:
         """
-        Return what makes requests to a node.
+        Return the session for sending requests to a node.
 
         :raises callfs.errors.PeerUnavailable: as for :meth:`blobs`.
         """
@@ -85,10 +85,11 @@ class Peers:
 
     async def _reachable(self, instance_id: str) -> _Node:
         if instance_id == self._instance_id:
-            raise PeerUnavailable(f"{instance_id} is this node itself, which has no local disk")
+            raise PeerUnavailable(f"{instance_id} is this node, which has no local disk")
         spared = self._nodes.get(instance_id)
         if spared is not None and spared.calls.is_circuit_open():
-            # Each time, not once a second: a node registers before it is ready, and the next call is to find it.
+            # Refresh on every call instead of once a second. A node registers before it is ready, and the first
+            # call after that must reach it.
             await self._ask_about(instance_id)
         node = self._node(instance_id, await self._endpoint_of(instance_id))
         if node.seen_at != (seen_at := self._seen_at.get(instance_id)):
@@ -100,7 +101,7 @@ class Peers:
     @returns_deferred
     async def known(self) -> Mapping[str, str]:
         await self._ask()
-        # A node that was forgotten may still stand in the configuration, and mustn't be given anything.
+        # A forgotten node may still be in the configuration, and must not be given any data.
         configured = {peer: url for peer, url in self._configured.items() if peer in self._seen_at}
         return {**self._endpoints, **configured, self._instance_id: self._endpoint}
 
@@ -112,9 +113,9 @@ class Peers:
 
     async def _endpoint_of(self, instance_id: str) -> str:
         """
-        Where a node is.
+        Return the endpoint of a node.
 
-        :raises PeerUnavailable: it isn't known.
+        :raises PeerUnavailable: the node is unknown.
         """
         if (configured := self._configured.get(instance_id)) is not None:
             return configured
@@ -124,7 +125,7 @@ class Peers:
             await self._ask_about(instance_id)
         endpoint = self._endpoints.get(instance_id)
         if endpoint is None:
-            raise PeerUnavailable(f"nobody knows a node {instance_id!r}, or where it is")
+            raise PeerUnavailable(f"node {instance_id!r} is unknown or has no endpoint")
         return endpoint
 
     def _may_ask_again(self) -> bool:
@@ -132,12 +133,12 @@ class Peers:
         return self._asked_at is None or now - self._asked_at >= _ASK_AGAIN_SECONDS
 
     async def _ask_about(self, instance_id: str) -> None:
-        """Ask for the registered nodes; when that can't be told, what was known before will do."""
+        """Reload the registered nodes. If that fails, fall back to the last known state."""
         try:
             await self._ask()
         except MetadataUnavailable as error:
             if instance_id not in self._endpoints and instance_id not in self._configured:
-                raise PeerUnavailable(f"it can't be told just now where the node {instance_id} is") from error
+                raise PeerUnavailable(f"the endpoint of node {instance_id} can't be looked up right now") from error
         except CallFSError as error:
             log_failed(self._log, "the registered nodes can't be read", error, event="peers_unknown")
 
@@ -152,7 +153,7 @@ class Peers:
         }
 
     def _node(self, instance_id: str, endpoint: str) -> _Node:
-        """The node at this endpoint; at another one than before it gets a fresh start."""
+        """Return the state for a node. If its endpoint has changed, start with fresh state."""
         node = self._nodes.get(instance_id)
         if node is None or node.calls.endpoint != endpoint:
             self._doubtful.discard(instance_id)

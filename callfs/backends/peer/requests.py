@@ -1,4 +1,4 @@
-"""Makes requests to one other node, unless its circuit breaker is open, and checks that the node itself answers."""
+"""Sends requests to one peer through its circuit breaker, and verifies that the intended node responded."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ INSTANCE_HEADER = "X-CallFS-Instance-ID"
 
 _GOOD = frozenset((200, 201, 204, 206))
 _PASSING = frozenset((502, 503, 504))
-"""A node that still starts answers so, and so does a proxy whose node is down: neither says which node it is."""
+"""Statuses sent by a node that is starting, or by a proxy whose node is down. Neither identifies the node."""
 
 _COMPLAINT_SECONDS = 30.0
 
 
 class BlobExists(Exception):
-    """The peer has a blob of this id, with other content."""
+    """The peer already has a blob with this ID and different content."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PeerContext:
     """
-    What the calls to all peers share.
+    The dependencies shared by the sessions of all peers.
 
-    :param clock: for time limits; never goes back.
-    :param chance: a random number from 0 to 1.
-    :param timeout_seconds: how long a peer may keep silent where it is its turn.
+    :param clock: the monotonic clock used for timeouts.
+    :param random: returns a random number from 0 to 1.
+    :param timeout_seconds: how long a peer may be unresponsive while this node waits for it.
     """
 
     client: PeerClient
@@ -53,12 +53,12 @@ class PeerContext:
 
 class PeerCalls:
     """
-    Makes requests to one node at one endpoint.
+    Sends requests to one node at one endpoint.
 
-    :param instance_id: the node that has to answer.
-    :param endpoint: base URL of its API, without a slash at its end.
-    :param failed: called when the node couldn't be reached there, or another one was.
-    :param answered: called when something was reached there.
+    :param instance_id: the ID of the node that must respond.
+    :param endpoint: the base URL of the node's API, without a trailing slash.
+    :param on_failure: called when the endpoint is unreachable or belongs to a different node.
+    :param on_response: called when any response arrives from the endpoint.
     """
 
     _log = Logger()
@@ -83,24 +83,24 @@ class PeerCalls:
         context.observer.peer_breaker(instance_id, breaker.state)
 
     def is_circuit_open(self) -> bool:
-        """Whether :meth:`check_circuit` would raise."""
+        """Return whether :meth:`check_circuit` would raise."""
         return self._breaker.refuses(self.context.clock.seconds())
 
     def heartbeat_seen(self) -> None:
-        """The node may be back: the next call tries it."""
+        """Record that the node may have recovered, so that the next call is a trial."""
         self._breaker.heartbeat_seen(self.context.clock.seconds())
 
     def check_circuit(self) -> None:
         """
-        Fail while the circuit breaker is open.
+        Fail if the circuit breaker is open.
 
-        :raises PeerUnavailable: it failed repeatedly, and the time to try it again hasn't come.
+        :raises PeerUnavailable: the node has failed repeatedly, and the retry delay has not expired.
         """
         now = self.context.clock.seconds()
         if self._breaker.refuses(now):
             self.context.observer.peer_failure(self.instance_id, "spared")
             raise PeerUnavailable(
-                f"the node {self.instance_id} doesn't answer; it is tried again soon",
+                f"node {self.instance_id} is not responding; it will be retried soon",
                 max(1.0, self._breaker.wait_seconds(now)),
             )
 
@@ -113,17 +113,18 @@ class PeerCalls:
         body: RequestBody | None = None,
     ) -> IResponse:
         """
-        Make a request.
+        Send a request.
 
-        :param operation: what metrics call it.
-        :param path: of the URL, with its first slash, encoded.
-        :param body: the caller sees to it that it ends, or cancels: the time limit is only for requests without.
-        :return: a response of that node, a good one, whose body hasn't been read.
-        :raises PeerUnavailable: no answer in time, none at all, or one that can't be used.
-        :raises BlobMissing: 404 or 416.
-        :raises BlobExists: 409.
-        :raises callfs.errors.PayloadTooLarge: 413.
-        :raises callfs.errors.InsufficientStorage: 507.
+        :param operation: the metric label for the request.
+        :param path: the percent-encoded URL path, with a leading slash.
+        :param body: the request body. Requests with a body have no timeout, so the caller must finish the body or
+            cancel.
+        :return: a successful response from the intended node, with its body unread.
+        :raises PeerUnavailable: the request timed out or failed, or the response is invalid.
+        :raises BlobMissing: the status is 404 or 416.
+        :raises BlobExists: the status is 409.
+        :raises callfs.errors.PayloadTooLarge: the status is 413.
+        :raises callfs.errors.InsufficientStorage: the status is 507.
         """
         response = await self._request(operation, method, path, headers or {}, body)
         await self._check_identity(response)
@@ -135,9 +136,9 @@ class PeerCalls:
         self, method: str, path: str, headers: Mapping[str, str], body: RequestBody | None
     ) -> IResponse:
         """
-        Make a request on behalf of a client, and return whatever the node answers.
+        Send a request on behalf of a client, and return the node's response, whatever its status.
 
-        :raises PeerUnavailable: as for :meth:`ask`.
+        :raises PeerUnavailable: as for :meth:`request`.
         """
         response = await self._request("pass_on", method, path, headers, body)
         await self._check_identity(response)
@@ -169,7 +170,7 @@ class PeerCalls:
         abandon(response, self.context.clock, self.context.timeout_seconds)
 
     def failure(self, fault: RequestFailed) -> PeerUnavailable:
-        """Count and report a failure on the way to the node, and make the caller's error."""
+        """Count and log a transport failure, and return the error to raise to the caller."""
         context = self.context
         context.observer.peer_failure(self.instance_id, fault.reason)
         self._breaker.failed(context.clock.seconds(), context.chance())
@@ -178,26 +179,28 @@ class PeerCalls:
         self._warn_rate_limited(
             LogLevel.warn,
             "peer_failed",
-            "the node {instance_id} can't be reached at {endpoint}: {reason}",
+            "node {instance_id} can't be reached at {endpoint}: {reason}",
             reason=fault.text,
         )
-        told = f"the node {self.instance_id} can't be reached"
+        told = f"node {self.instance_id} can't be reached"
         return PeerUnavailable(f"{told}: {fault.text}" if fault.reason == "tls" else told)
 
     def unusable(self, text: str, level: Any = LogLevel.error) -> PeerUnavailable:
-        """Count and report an answer that makes no sense, and make the caller's error."""
+        """Count and log an invalid response, and return the error to raise to the caller."""
         self.context.observer.peer_failure(self.instance_id, "answer")
         self._warn_rate_limited(
             level,
             "peer_answer_unusable",
-            "the answer of the node {instance_id} at {endpoint} can't be used: {reason}",
+            "invalid response from node {instance_id} at {endpoint}: {reason}",
             reason=text,
         )
-        return PeerUnavailable(f"the node {self.instance_id} can't serve this just now")
+        return PeerUnavailable(f"node {self.instance_id} can't serve this request right now")
 
     def _answered(self) -> None:
         if self._breaker.state is not BreakerState.CLOSED:
-            self._log.info("the node {instance_id} answers again", event="peer_back", instance_id=self.instance_id)
+            self._log.info(
+                "node {instance_id} is responding again", event="peer_back", instance_id=self.instance_id
+            )
         self._breaker.succeeded()
         self._reached()
         self._complained.pop("peer_failed", None)
@@ -208,15 +211,17 @@ class PeerCalls:
 
     async def _check_identity(self, response: IResponse) -> None:
         """
-        :raises PeerUnavailable: the secret was refused, or it isn't the node that it should be.
+        Verify that the response comes from the intended node.
+
+        :raises PeerUnavailable: the secret was rejected, or a different node responded.
         """
         if response.code == 401:
             self.abandon(response)
             raise self._misconfigured(
                 "credentials",
                 "peer_refuses_secret",
-                "the node {instance_id} at {endpoint} refuses the internal secret: make"
-                " auth.internal_proxy_secret the same on all nodes",
+                "node {instance_id} at {endpoint} rejects the internal secret: set auth.internal_proxy_secret to "
+                "the same value on all nodes",
             )
         found = header(response, INSTANCE_HEADER)
         if found == self.instance_id:
@@ -226,14 +231,14 @@ class PeerCalls:
             raise self._misconfigured(
                 "identity",
                 "peer_is_another",
-                "{endpoint} is the node {found}, not {instance_id}: correct instance_discovery.peer_endpoints here,"
-                " or server.external_url and instance_discovery.instance_id there",
+                "{endpoint} is node {found}, not {instance_id}: correct instance_discovery.peer_endpoints on "
+                "this node, or server.external_url and instance_discovery.instance_id on that node",
                 found=found[:64],
             )
         text = await self._text(response)
         if response.code in _PASSING:
             raise self.unusable(f"status {response.code} {text}".rstrip(), LogLevel.warn)
-        raise self.unusable(f"status {response.code}, and it doesn't say which node it comes from {text}".rstrip())
+        raise self.unusable(f"status {response.code} without a node ID header {text}".rstrip())
 
     async def _text(self, response: IResponse) -> str:
         try:
@@ -246,22 +251,22 @@ class PeerCalls:
         self.context.observer.peer_failure(self.instance_id, reason)
         self._failed()
         self._warn_rate_limited(LogLevel.critical, event, text, **fields)
-        return PeerUnavailable(f"the node {self.instance_id} can't be reached")
+        return PeerUnavailable(f"node {self.instance_id} can't be reached")
 
     def _refused(self, status: int, path: str, text: str) -> Exception:
-        if status in (404, 416):  # there is none, or none that is so long
+        if status in (404, 416):  # the blob is missing or too short
             return BlobMissing(path.rpartition("/")[2])
         if status == 409:
             return BlobExists(path.rpartition("/")[2])
         if status == 413:
-            return PayloadTooLarge(f"The content is larger than a file on the node {self.instance_id} can be.")
+            return PayloadTooLarge(f"The content exceeds the maximum file size on node {self.instance_id}.")
         if status == 507:
             self.context.observer.peer_failure(self.instance_id, "storage")
-            return InsufficientStorage(f"the disk of the node {self.instance_id} takes no more")
+            return InsufficientStorage(f"the disk of node {self.instance_id} is full or not writable")
         return self.unusable(f"status {status} {text}")
 
     def _warn_rate_limited(self, level: Any, event: str, text: str, **fields: str) -> None:
-        """Log, but the same of the same node not again and again."""
+        """Log a message, unless the same event was logged for this node recently."""
         now = self.context.clock.seconds()
         last = self._complained.get(event)
         if last is None or now - last >= _COMPLAINT_SECONDS:

@@ -1,4 +1,4 @@
-"""Reads what peers answer besides bytes of blobs: headers, and small bodies."""
+"""Reads the headers and small bodies of peer responses."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ class _Refusal(msgspec.Struct):
 
 def read_small(response: IResponse, clock: IReactorTime, seconds: float) -> Deferred[bytes]:
     """
-    Read a short body.
+    Read a short response body.
 
-    :param seconds: how long it may take.
-    :raises BodyFailed: it was too long, came too late, or was cut.
+    :param seconds: the timeout for the whole body.
+    :raises BodyFailed: the body was too long, timed out, or was truncated.
     """
     body = ResponseBody(response, clock, seconds, buffer_bytes=_MOST_BYTES)
     whole = Deferred.fromCoroutine(body.read_all(_MOST_BYTES))
-    return with_timeout(whole, seconds, clock, lambda: BodyFailed("it came too late"))
+    return with_timeout(whole, seconds, clock, lambda: BodyFailed("the response body timed out"))
 
 
 def abandon(response: IResponse, clock: IReactorTime, seconds: float) -> None:
     """
-    Discard a response's body. A short one is read to its end, so that the connection can be kept.
+    Discard a response's body. A short body is read to the end, so that the connection can be reused.
 
-    :param seconds: how long it may take; then the connection is ended.
+    :param seconds: the timeout after which the connection is closed.
     """
     read_small(response, clock, seconds).addErrback(_unwanted)
 
@@ -46,13 +46,13 @@ def _unwanted(failure: Failure) -> None:
 
 def header(response: IResponse, name: str) -> str | None:
     """Return the last value of a header."""
-    # By its name as bytes: as text, Twisted would decode the value and stumble over one that is no UTF-8.
+    # Look the name up as bytes. With a ``str`` name, Twisted decodes the value and fails if it is not UTF-8.
     values: list[bytes] | None = response.headers.getRawHeaders(name.encode("ascii"))
     return values[-1].decode("latin-1") if values else None
 
 
 def refusal_text(body: bytes) -> str:
-    """Return the code and the message of an error as CallFS answers it; nothing if it isn't one."""
+    """Return the code and message of a CallFS error response, or an empty string if the body is not one."""
     try:
         refusal = msgspec.json.decode(body, type=_Refusal)
     except msgspec.MsgspecError:

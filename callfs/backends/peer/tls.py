@@ -27,15 +27,15 @@ _PEM_END = b"-----END CERTIFICATE-----"
 
 
 class UnusableCertificates(StartupError):
-    """The file of ``backend.internal_proxy_ca_file`` holds no certificates."""
+    """The file in ``backend.internal_proxy_ca_file`` contains no usable certificates."""
 
 
 def read_certificates(path: Path) -> tuple[Certificate, ...]:
     """
-    Read the certificates of a PEM file.
+    Read the certificates in a PEM file.
 
-    :raises UnusableCertificates: there are none, or one can't be read.
-    :raises OSError: the file can't be read.
+    :raises UnusableCertificates: the file has no certificates, or one of them cannot be parsed.
+    :raises OSError: the file cannot be read.
     """
     blocks = [block + _PEM_END for block in path.read_bytes().split(_PEM_END)[:-1]]
     try:
@@ -49,10 +49,12 @@ def read_certificates(path: Path) -> tuple[Certificate, ...]:
 
 def authorities_expire_at(path: Path) -> float:
     """
-    When the last authority of a PEM file ends, in seconds since 1970: an old one may stand beside its successor.
+    Return the latest expiry time of the CAs in a PEM file, in seconds since the epoch.
+
+    The file may contain an old CA alongside its successor.
 
     :raises UnusableCertificates: see :func:`read_certificates`.
-    :raises OSError: the file can't be read.
+    :raises OSError: the file cannot be read.
     """
     ends = [each.original.to_cryptography().not_valid_after_utc for each in read_certificates(path)]
     latest: datetime = max(ends)
@@ -62,9 +64,9 @@ def authorities_expire_at(path: Path) -> float:
 @implementer(IPolicyForHTTPS)
 class VerifiedPeers:
     """
-    Accepts certificates that are valid for the name in the peer's endpoint (RFC 9110, section 4.3.4).
+    A TLS policy that accepts certificates valid for the host name in the peer's endpoint (RFC 9110, section 4.3.4).
 
-    :param authorities: which may have signed them; none: those that the system trusts.
+    :param ca_certificates: the trusted CAs. If empty, the system's trust store is used.
     """
 
     def __init__(self, authorities: Sequence[Certificate] = ()) -> None:
@@ -76,7 +78,7 @@ class VerifiedPeers:
 
 @implementer(IPolicyForHTTPS)
 class UnverifiedPeers:
-    """Accepts every certificate: ``backend.internal_proxy_skip_tls_verify``."""
+    """A TLS policy that accepts any certificate, for ``backend.internal_proxy_skip_tls_verify``."""
 
     def __init__(self) -> None:
         self._options = CertificateOptions(verify=False, raiseMinimumTo=TLSVersion.TLSv1_2)
@@ -87,12 +89,12 @@ class UnverifiedPeers:
 
 def policy_for(skip_verify: bool, ca_file: Path | None) -> IPolicyForHTTPS:
     """
-    Make what verifies certificates as the configuration says.
+    Return the TLS policy for the given settings.
 
-    :param skip_verify: ``backend.internal_proxy_skip_tls_verify``.
-    :param ca_file: ``backend.internal_proxy_ca_file``; then only the authorities in it are trusted.
-    :raises UnusableCertificates: the file has none.
-    :raises OSError: the file can't be read.
+    :param skip_verify: the value of ``backend.internal_proxy_skip_tls_verify``.
+    :param ca_file: the value of ``backend.internal_proxy_ca_file``. If set, only the CAs in it are trusted.
+    :raises UnusableCertificates: the file has no usable certificates.
+    :raises OSError: the file cannot be read.
     """
     if skip_verify:
         return UnverifiedPeers()

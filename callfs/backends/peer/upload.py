@@ -1,4 +1,4 @@
-"""Sends a blob to another node with one streaming PUT, as fast as the node takes it."""
+"""Uploads a blob to another node in one streaming PUT, with back-pressure."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from callfs.runtime.threads import ThreadRunner
 DECLARED_SIZE_HEADER = "X-CallFS-Declared-Size"
 
 _PIECE_BYTES = 256 * 1024
-"""A peer has to take so much within the time limit."""
+"""The amount of data that a peer must accept within one timeout."""
 
 _INLINE_BYTES = 32 * 1024
-"""So little is hashed sooner than a thread is woken."""
+"""Up to this size, hashing inline is faster than waking a thread."""
 
 _SYNC_BYTES_PER_SECOND = 16 * 1024 * 1024
-"""A commit may take longer than other answers: the peer has to bring what it got to its disk first."""
+"""The assumed disk speed of a peer. It extends the commit timeout, because the peer must sync the blob first."""
 
 
 class _Stalled(Exception):
-    """The peer has taken nothing for too long."""
+    """The peer has accepted no data within the timeout."""
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -44,13 +44,13 @@ class _Stored(msgspec.Struct, frozen=True):
 @implementer(IStagedBlob)
 class PeerStagedBlob:
     """
-    A blob under way to another node.
+    A blob that is being uploaded to another node.
 
-    :param path: where the peer takes it: a URL's path.
-    :param declared_size: told to the peer, which refuses at once what it has no room for.
-    :param hashers: fed on the way.
-    :param jobs: where large pieces are hashed.
-    :param ended: called once, when the blob is committed or gone.
+    :param path: the URL path to upload to.
+    :param declared_size: sent to the peer, which rejects the upload immediately if it does not fit.
+    :param hashers: hash objects to update with the content.
+    :param jobs: hashes large chunks in threads.
+    :param on_done: called once, when the blob has been committed or discarded.
     """
 
     def __init__(
@@ -81,15 +81,15 @@ class PeerStagedBlob:
         self._request: Deferred[None] = Deferred.fromCoroutine(self._ask(headers))
 
     async def _ask(self, headers: dict[str, str]) -> None:
-        """The request from its beginning to its answer, good or bad; never fails."""
+        """Run the request and record its response or error. Never fails."""
         try:
             self._response = await self._calls.ask("stage", "PUT", self._path, headers, self._body)
         except CancelledError:
-            self._failure = self._failure or PeerUnavailable("the upload was given up")
+            self._failure = self._failure or PeerUnavailable("the upload was aborted")
         except BlobExists as error:
-            self._failure = ValueError(f"a blob of this id exists: {error}")
+            self._failure = ValueError(f"a blob with this ID already exists: {error}")
         except BlobMissing:
-            self._failure = self._calls.unusable("it doesn't know where to store a blob")
+            self._failure = self._calls.unusable("it responded to a blob upload with 'not found'")
         except Exception as error:
             self._failure = error
         self._body.stop()
@@ -97,9 +97,9 @@ class PeerStagedBlob:
 
     async def begin(self) -> None:
         """
-        Wait until there is a connection.
+        Wait until the connection is established.
 
-        :raises PeerUnavailable: there is none.
+        :raises PeerUnavailable: the connection failed.
         """
         try:
             await self._waiting(self._body.begun, self._calls.context.timeout_seconds)
@@ -114,14 +114,14 @@ class PeerStagedBlob:
         return self._write(data)
 
     def commit(self) -> Deferred[CommittedBlob]:
-        """See :meth:`IStagedBlob.commit`; shields itself."""
+        """See :meth:`IStagedBlob.commit`. This implementation shields itself from cancellation."""
         return shielded(self._commit())
 
     @returns_deferred
     async def abort(self) -> None:
         self._spent = True
         if not self._over:
-            self._give_up(PeerUnavailable("the upload was given up"))
+            self._give_up(PeerUnavailable("the upload was aborted"))
             self._end()
 
     @returns_deferred
@@ -138,12 +138,12 @@ class PeerStagedBlob:
                     await self._waiting(room, self._calls.context.timeout_seconds)
                 self._check_usable()
         finally:
-            # The next piece must not overtake this one.
+            # The next write must not be hashed before this one.
             if hashed is not None:
                 await hashed
 
     def _hash(self, data: bytes) -> Deferred[None] | None:
-        """Feed the hashers; fires when they are done, ``None`` when they are."""
+        """Update the hashers. Return ``None`` if that is already done, or else a Deferred that fires when it is."""
         if len(data) * len(self._hashers) > _INLINE_BYTES:
             return shielded(self._jobs.run(self._update, data))
         self._update(data)
@@ -166,12 +166,14 @@ class PeerStagedBlob:
             assert self._response is not None
             return await self._checked(self._response)
         finally:
-            self._give_up(PeerUnavailable("the upload is over"))
+            self._give_up(PeerUnavailable("the upload has ended"))
             self._end()
 
     async def _checked(self, response: IResponse) -> CommittedBlob:
         """
-        :raises PeerUnavailable: what the peer stored isn't what was sent.
+        Verify the size and digest that the peer reports, and return the committed blob.
+
+        :raises PeerUnavailable: the peer stored something other than what was sent.
         """
         context = self._calls.context
         committed = CommittedBlob(size=self._size, sha256=self._sha256.digest())
@@ -179,14 +181,14 @@ class PeerStagedBlob:
             body = await read_small(response, context.clock, context.timeout_seconds)
             stored = msgspec.json.decode(body, type=_Stored)
         except (BodyFailed, msgspec.MsgspecError) as error:
-            raise self._calls.unusable(f"it doesn't say what it stored: {error}") from error
+            raise self._calls.unusable(f"it did not report what it stored: {error}") from error
         if (stored.size, stored.sha256) != (committed.size, committed.sha256.hex()):
             await self._discard()
-            raise self._calls.unusable("it stored other bytes than it was sent")
+            raise self._calls.unusable("the content that it stored differs from the content that was sent")
         return committed
 
     async def _discard(self) -> None:
-        """Best effort: an unnamed blob is found by its holder's sweep."""
+        """Try to delete the blob. If this fails, the peer's orphan sweep removes it."""
         try:
             await self._calls.ask("delete", "DELETE", self._path)
         except (PeerUnavailable, BlobMissing):
@@ -194,19 +196,19 @@ class PeerStagedBlob:
 
     async def _waiting(self, deferred: Deferred[None], seconds: float) -> None:
         """
-        Wait for the peer, but not for long.
+        Wait for the peer, with a timeout.
 
-        :raises PeerUnavailable: it took too long; the request is over.
+        :raises PeerUnavailable: the wait timed out, and the request has been aborted.
         """
         try:
             await with_timeout(deferred, seconds, self._calls.context.clock, _Stalled)
         except _Stalled:
-            failure = self._calls.failure(RequestFailed("timeout", "it takes nothing"))
+            failure = self._calls.failure(RequestFailed("timeout", "it stopped accepting data"))
             self._give_up(failure)
             raise failure from None
 
     def _give_up(self, failure: Exception) -> None:
-        """End the request, unless it has ended."""
+        """Abort the request, unless it has already ended."""
         if not self._request.called:
             self._failure = self._failure or failure
             self._body.stop()
@@ -218,7 +220,7 @@ class PeerStagedBlob:
         if self._failure is not None:
             raise self._failure
         if self._response is not None:
-            raise self._calls.unusable("it answered before it had all")
+            raise self._calls.unusable("it responded before the upload was complete")
 
     def _end(self) -> None:
         if not self._over:
