@@ -1,23 +1,23 @@
 """
-Blobs in an S3 bucket.
+The backend that stores blobs in an S3 bucket.
 
 =========================  ==================================================================
-``backend.py``             The blob backend: what the rest of CallFS calls
-``startup_gate.py``        Refuses all operations until the bucket is known to be the store's
-``bucket_identity.py``     Checks at the start that bucket and metadata store belong together
-``quarantine.py``          Orphan blobs, kept under other keys for a while before deletion
-``reader.py``              Open blobs
-``upload.py``              Staged blobs: cuts what is written into parts
-``part_uploader.py``       Sends the parts of an upload, several at a time
-``parts.py``               How large each part is, and the buffer that it gathers in
-``objects.py``             Requests about whole objects, and lists of them
-``multipart_requests.py``  The requests of multipart uploads, and copies on the server
-``client.py``              Signs requests, and tries them again
-``signing.py``             Credentials, and Signature V4
-``request.py``             Requests, replies and URLs, as values
+``backend.py``             The blob backend, which is the entry point of this package
+``startup_gate.py``        Rejects all operations until the bucket's identity is verified
+``bucket_identity.py``     Checks at startup that the bucket and the metadata store match
+``quarantine.py``          Keeps orphaned blobs under other keys until they are deleted
+``reader.py``              Reads open blobs
+``upload.py``              Staged blobs, which split the written data into parts
+``part_uploader.py``       Uploads parts concurrently
+``parts.py``               Part sizes and the part buffer
+``objects.py``             Requests for whole objects, and listings
+``multipart_requests.py``  Multipart upload requests and server-side copies
+``client.py``              Signs and retries requests
+``signing.py``             Credentials and Signature V4
+``request.py``             Value types for requests, responses and URLs
 ``transport.py``           Sends one request over HTTP
-``xml.py``                 Reads and writes the XML of S3
-``errors.py``              Error codes: which may pass, and advice for the operator
-``settings.py``            The settings, and the keys of all objects
+``xml.py``                 Parses and generates S3 XML
+``errors.py``              Classifies error codes and provides advice for the operator
+``settings.py``            The settings and the layout of object keys
 =========================  ==================================================================
 """

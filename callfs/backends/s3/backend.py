@@ -1,4 +1,4 @@
-"""Keeps blobs as objects of an S3 bucket."""
+"""The backend that stores blobs as objects in an S3 bucket."""
 
 from __future__ import annotations
 
@@ -44,29 +44,29 @@ _log = Logger()
 
 def write_fault(fault: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> CallFSError:
     """
-    Translate a fault of a change: ``InsufficientStorage`` where there is no room, ``PeerUnavailable`` where the
-    same may succeed later, else ``InternalError``.
+    Log a failed write, and return the error to raise to the caller. Clients never see the cause.
 
-    The cause goes to the log, for the operator, and never to a client.
+    :return: ``InsufficientStorage`` if the bucket is full, ``PeerUnavailable`` if a retry may succeed, and
+        ``InternalError`` otherwise.
     """
     _report(fault, settings, operation, blob_id)
     if isinstance(fault, S3Refusal) and fault.cause is Cause.FULL:
         return no_room()
-    # MinIO forgets uploads when its disk is full: a new one may go well.
+    # MinIO discards multipart uploads when its disk is full, so a new upload may succeed.
     if fault.passing or (isinstance(fault, S3Refusal) and fault.code == "NoSuchUpload"):
-        return PeerUnavailable("The storage for this content doesn't answer just now.")
+        return PeerUnavailable("The storage for this content is temporarily unavailable.")
     return InternalError("The content could not be stored.")
 
 
 def read_fault(fault: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> CallFSError:
-    """Translate a fault of a read: the bytes can't be read just now. The cause goes to the log."""
+    """Log a failed read, and return the ``PeerUnavailable`` error to raise to the caller."""
     _report(fault, settings, operation, blob_id)
-    return PeerUnavailable("The content can't be read just now.")
+    return PeerUnavailable("The content is temporarily unreadable.")
 
 
 def _report(fault: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> None:
     _log.error(
-        "{operation} of the blob {blob_id} failed: {advice}",
+        "{operation} of blob {blob_id} failed: {advice}",
         event="s3_fault",
         operation=operation,
         blob_id=blob_id,
@@ -81,16 +81,16 @@ T = TypeVar("T")
 @implementer(IBlobBackend, ICopyingBackend)
 class S3Backend:
     """
-    Keeps each blob as an object, below a prefix that all nodes of one metadata store share.
+    A backend that stores each blob as an object, under a prefix shared by all nodes of one metadata store.
 
-    :param pool: where content is hashed and credentials are looked for; the caller starts and stops it.
-    :param now: the time, in microseconds.
-    :param clock: for timeouts and pauses.
-    :param random: from 0 to 1, for the jitter of repetitions.
-    :param on_recovered: called when S3 answers after a request was given up because it didn't.
-    :param copy_limits: those of S3.
-    :ivar client: sends all requests.
-    :ivar staged_elsewhere: the ids of the blobs that other processes of this node are writing.
+    :param pool: the thread pool for hashing and credential lookups. The caller starts and stops it.
+    :param now: returns the current timestamp in microseconds.
+    :param clock: the clock used for timeouts and retry delays.
+    :param random: returns a random number from 0 to 1, for retry jitter.
+    :param on_recovered: called when S3 responds again after a request failed because it was unavailable.
+    :param copy_limits: S3's size limits for server-side copies.
+    :ivar client: the client that sends all requests.
+    :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
     """
 
     name = "s3"
@@ -133,59 +133,62 @@ class S3Backend:
     @returns_deferred
     async def recognise(self, store_id: str, store_was_empty: bool, names_blobs: NamesBlobs) -> None:
         """
-        Check that the bucket can be used, and belongs to this metadata store; a new prefix is claimed for it. Call
-        this before anything else.
+        Verify that the bucket is usable and belongs to this metadata store, claiming the prefix if it is new.
 
-        :param store_id: of the metadata store.
-        :param store_was_empty: the store was just made, or holds nothing but the root directory.
-        :param names_blobs: says whether the store names blobs on S3, which are missing in a new prefix; only asked
-            about one.
-        :raises callfs.errors.S3Unusable: the message tells the operator what is wrong and what to do.
-        :raises callfs.errors.PeerUnavailable: S3 doesn't answer; the message says why. To be tried again.
+        Call this before any other method.
+
+        :param store_id: the ID of the metadata store.
+        :param store_was_empty: whether the store was just created or contains only the root directory.
+        :param references_blobs: returns whether the store references blobs on S3, which a new prefix would lack. It
+            is called only for a new prefix.
+        :raises callfs.errors.S3Unusable: the bucket is unusable. The message tells the operator how to fix it.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable, for the reason in the message. Retry later.
         """
         await self._identity.recognise(store_id, store_was_empty, names_blobs)
 
     @returns_deferred
     async def owner(self) -> str | None:
         """
-        The identity of the metadata store that the bucket's prefix belongs to; ``None``: of none.
+        Return the ID of the metadata store that owns the bucket's prefix, or ``None`` if it is unclaimed.
 
-        :raises callfs.errors.S3Unusable: the bucket can't be read.
-        :raises callfs.errors.PeerUnavailable: S3 doesn't answer.
+        :raises callfs.errors.S3Unusable: the bucket cannot be read.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable.
         """
         return await self._identity.owner()
 
     @returns_deferred
     async def confirm(self, store_id: str, store_was_empty: bool) -> None:
         """
-        Check that the bucket belongs to this metadata store, and write nothing: for a tool that only reads.
+        Verify that the bucket belongs to this metadata store, without writing. This is for read-only tools.
 
-        :raises callfs.backends.s3.bucket_identity.S3Unusable: as :meth:`recognise`, and when the prefix is new.
-        :raises callfs.errors.PeerUnavailable: S3 doesn't answer; the message says why.
+        :raises callfs.errors.S3Unusable: as for :meth:`verify_or_claim`, and also if the prefix is new.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable, for the reason in the message.
         """
         await self._identity.confirm(store_id, store_was_empty)
 
     @returns_deferred
     async def check(self) -> None:
         """
-        Check that S3 answers.
+        Check that S3 is available.
 
-        :raises callfs.errors.PeerUnavailable: it doesn't, or refuses; the cause is in the log, for the operator.
+        :raises callfs.errors.PeerUnavailable: S3 did not respond, or rejected the request. The cause is logged.
         """
         try:
             await self._objects.list(self._keys.blobs, limit=1, policy=self.client.check_policy)
         except S3Fault as fault:
             answers = isinstance(fault, S3Refusal) and not fault.passing
             read_fault(fault, self._settings, "check", "")
-            text = "S3 refuses what it is asked" if answers else "S3 doesn't answer"
-            raise PeerUnavailable(f"{text}; the log says more") from fault
+            text = "S3 rejects requests" if answers else "S3 is not responding"
+            raise PeerUnavailable(f"{text}; see the log for details") from fault
 
     def stage(
         self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
     ) -> Deferred[IStagedBlob]:
-        """See :meth:`IBlobBackend.stage`. S3 hears of it when its first part is full."""
+        """
+        See :meth:`IBlobBackend.stage`. No request is sent until the first part is full or the blob is committed.
+        """
         if not is_blob_id(blob_id) or blob_id in self._staged:
-            return fail(ValueError(f"not an id for a new blob: {blob_id!r}"))
+            return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         self._staged[blob_id] = staged = S3StagedBlob(
             self._keys.blob(blob_id),
             declared_size,
@@ -200,14 +203,14 @@ class S3Backend:
 
     @property
     def staged(self) -> Collection[str]:
-        """The ids of the blobs that this process is writing."""
+        """The IDs of the blobs that this process is writing."""
         return [*self._staged, *self._copy_targets]
 
     def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
         return store_in_steps(self, blob_id, data)
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:
-        """See :meth:`IBlobBackend.open`. The first bytes are on their way then."""
+        """See :meth:`IBlobBackend.open`. This also starts downloading the beginning of the blob."""
         if not is_blob_id(blob_id):
             return fail(BlobMissing(blob_id))
         return release_if_cancelled(self._open(blob_id), lambda reader: reader.close())
@@ -216,12 +219,12 @@ class S3Backend:
         return self._change("delete", blob_id, lambda: self._objects.delete(self._keys.blob(blob_id)))
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
-        """See :meth:`IBlobBackend.set_aside`; a blob that isn't there is no error."""
+        """See :meth:`IBlobBackend.set_aside`. A missing blob is not an error."""
         return self._change("set_aside", blob_id, lambda: self._quarantine.add(blob_id, self._now()))
 
     @returns_deferred
     async def list_set_aside(self, after: str = "", limit: int = 1000) -> list[BlobStat]:
-        """See :meth:`IBlobBackend.list_set_aside`: by id."""
+        """See :meth:`IBlobBackend.list_set_aside`. Blobs are ordered by ID."""
         return await self._translate_read("list_set_aside", after, self._quarantine.page(after, limit))
 
     def put_back(self, blob_id: str) -> Deferred[None]:
@@ -239,13 +242,17 @@ class S3Backend:
 
     @returns_deferred
     async def list_blobs(self, after: str = "", limit: int = 1000) -> list[BlobStat]:
-        """See :meth:`IBlobBackend.list_blobs`: by the id's last two characters, then by id."""
+        """
+        See :meth:`IBlobBackend.list_blobs`. Blobs are ordered by the last two characters of the ID, then by ID.
+        """
         return await self._translate_read("list_blobs", after, self._list_blobs(after, limit))
 
     def remove_stale_staged(self, before_at: int) -> Deferred[int]:
         """
-        See :meth:`IBlobBackend.remove_stale_staged`. What other nodes are sending just now is in the bucket, too:
-        the instant has to be old enough.
+        See :meth:`IBlobBackend.remove_stale_staged`.
+
+        The bucket also holds the in-flight uploads of other nodes, so ``before_at`` must be old enough to exclude
+        them.
         """
         return shielded(self._translate_write("remove_stale_staged", "", self._remove_stale(before_at)))
 
@@ -253,19 +260,20 @@ class S3Backend:
         if not is_blob_id(from_blob_id):
             return fail(BlobMissing(from_blob_id))
         if not is_blob_id(to_blob_id) or to_blob_id in self._staged or to_blob_id in self._copy_targets:
-            return fail(ValueError(f"not an id for a new blob: {to_blob_id!r}"))
+            return fail(ValueError(f"invalid or duplicate ID for a new blob: {to_blob_id!r}"))
         return shielded(self._translate_write("copy", from_blob_id, self._copy(from_blob_id, to_blob_id)))
 
     def cut(self) -> None:
         """
-        Fail every operation under way, commits too, and every later one, at once. For a node that can't wait for
-        S3 any longer; the sweep removes what this leaves in the bucket.
+        Immediately fail all in-flight and future operations, including commits.
+
+        This is for a node that cannot wait for S3 any longer. The orphan sweep removes anything left in the bucket.
         """
         self.client.cut()
 
     @returns_deferred
     async def close(self) -> None:
-        """See :meth:`IBlobBackend.close`; a commit under way is finished first. Open readers are closed."""
+        """See :meth:`IBlobBackend.close`. In-flight commits finish first, and open readers are closed."""
         while self._staged:
             for staged in list(self._staged.values()):
                 await staged.abort()
@@ -291,7 +299,7 @@ class S3Backend:
         return reader
 
     async def _open_object(self, key: str) -> OpenObject | None:
-        """Open an object at its first byte; ``None`` if it is empty, because S3 refuses any range of that."""
+        """Open an object at offset 0. Return ``None`` for an empty object, for which S3 rejects every range."""
         try:
             return await self._objects.open(key, 0, FIRST_BYTES)
         except S3Refusal as refusal:
@@ -337,7 +345,7 @@ class S3Backend:
             self._copy_targets.discard(to_blob_id)
 
     def _change(self, operation: str, blob_id: str, begin: Callable[[], Awaitable[None]]) -> Deferred[None]:
-        """Change a committed blob; the change goes on to its end even if the caller is cancelled."""
+        """Modify a committed blob. The operation is shielded from cancellation."""
         if not is_blob_id(blob_id):
             return succeed(None)
         return shielded(self._translate_write(operation, blob_id, begin()))

@@ -1,4 +1,4 @@
-"""Checks, before anything is used, that a bucket's prefix and the metadata store belong together."""
+"""Checks that a bucket prefix and the metadata store belong together, before either is used."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ _OFF = 'backend.s3_server_side_encryption to "" (the bucket\'s own default)'
 
 class StoreMark(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The content of the object ``callfs-store``.
+    The content of the ``callfs-store`` object.
 
-    :param store_id: the metadata store that it belongs to, 32 hex digits.
-    :param version: of the layout.
+    :param store_id: the ID of the metadata store that owns the prefix, as 32 hex digits.
+    :param version: the version of the key layout.
     """
 
     store_id: str
@@ -34,7 +34,7 @@ class StoreMark(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class S3Identity:
-    """Reads and writes the object ``callfs-store``, which says to which metadata store a prefix belongs."""
+    """Reads and writes the ``callfs-store`` object, which records the metadata store that owns a prefix."""
 
     def __init__(self, objects: S3Objects, keys: S3Keys, settings: S3Settings) -> None:
         self._objects = objects
@@ -43,13 +43,15 @@ class S3Identity:
 
     async def recognise(self, store_id: str, store_was_empty: bool, names_blobs: NamesBlobs) -> None:
         """
-        Check that the bucket can be read and written, and that the prefix is this store's. A new prefix is claimed,
-        unless the store has blobs that should be in it.
+        Verify that the bucket is readable and writable, and that the prefix belongs to this store.
 
-        :param store_was_empty: the store was just made, or holds nothing but the root directory.
-        :param names_blobs: asked about a new prefix: whether the store names blobs on S3.
-        :raises S3Unusable: it can't be used.
-        :raises callfs.errors.PeerUnavailable: S3 doesn't answer; to be tried again.
+        A new prefix is claimed, unless the store references blobs that should be in it.
+
+        :param store_was_empty: whether the store was just created or contains only the root directory.
+        :param references_blobs: returns whether the store references blobs on S3. It is called only for a new
+            prefix.
+        :raises S3Unusable: the bucket cannot be used.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable. Retry later.
         """
         try:
             has_blobs = await self._has_blobs()
@@ -64,8 +66,8 @@ class S3Identity:
             if mark is None:
                 self._refuse_foreign(await self._claim(store_id), store_id, store_was_empty)
             await self._objects.delete(self._keys.probe)
-            # Where the server ignores If-None-Match, two stores that start at once both claim the prefix, and the
-            # later mark replaces the other one: so look once more.
+            # If the server ignores If-None-Match, two stores that start simultaneously can both claim the prefix,
+            # and the later marker overwrites the earlier one. Read it again to detect that.
             mark = await self._read()
             if mark is None:
                 raise self._vanished()
@@ -76,10 +78,10 @@ class S3Identity:
 
     async def owner(self) -> str | None:
         """
-        The identity of the metadata store that the prefix belongs to; ``None``: of none. Nothing is written.
+        Return the ID of the metadata store that owns the prefix, or ``None`` if it is unclaimed. Writes nothing.
 
-        :raises S3Unusable: it can't be read.
-        :raises callfs.errors.PeerUnavailable: S3 doesn't answer.
+        :raises S3Unusable: the bucket cannot be read.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable.
         """
         try:
             mark = await self._read()
@@ -90,11 +92,11 @@ class S3Identity:
 
     async def confirm(self, store_id: str, store_was_empty: bool) -> None:
         """
-        Check that the prefix is this store's, and write nothing, not even to a new one.
+        Verify that the prefix belongs to this store. Writes nothing, even if the prefix is new.
 
-        :param store_was_empty: as in :meth:`recognise`.
-        :raises S3Unusable: it isn't, or can't be read.
-        :raises callfs.errors.PeerUnavailable: S3 doesn't answer; to be tried again.
+        :param store_was_empty: as in :meth:`verify_or_claim`.
+        :raises S3Unusable: the prefix does not belong to this store, or cannot be read.
+        :raises callfs.errors.PeerUnavailable: S3 is unavailable. Retry later.
         """
         try:
             has_blobs = await self._has_blobs()
@@ -105,17 +107,17 @@ class S3Identity:
         if mark is None:
             self._refuse_unmarked(has_blobs)
             raise S3Unusable(
-                "The bucket's prefix is empty, and doesn't belong to any metadata store: correct "
-                "backend.s3_bucket_name or backend.s3_key_prefix, unless no node has used it yet; the first one "
-                f"that starts makes it its store's. ({self._place})"
+                "The bucket's prefix is empty, and doesn't belong to any metadata store. If a node has used S3 "
+                "before, correct backend.s3_bucket_name or backend.s3_key_prefix. Otherwise, the first node that "
+                f"starts will claim the prefix. ({self._place})"
             )
         self._refuse_foreign(mark, store_id, store_was_empty)
 
     async def _check_writes(self) -> None:
         """
-        Write the probe, and check that it is encrypted if the settings ask for that.
+        Write the probe object, and verify that it is encrypted if the settings require that.
 
-        :raises S3Unusable: the server can't encrypt, or doesn't although it takes the request.
+        :raises S3Unusable: the server cannot encrypt, or accepts the request without encrypting.
         """
         asked, policy = self._settings.server_side_encryption, self._objects.client.read_policy
         try:
@@ -123,24 +125,26 @@ class S3Identity:
         except S3Refusal as refusal:
             if not asked or not refusal.passing:
                 raise
-            # SeaweedFS without a key of its own answers 500 to whatever is to be encrypted, for ever.
+            # SeaweedFS without an encryption key always responds with 500 to a request for encryption.
             await self._objects.put(self._keys.probe, _PROBE, encrypted=False, policy=policy)
             try:
                 done = await self._objects.put(self._keys.probe, _PROBE, policy=policy)
             except S3Refusal as again:
                 raise S3Unusable(
-                    f"The server stores objects, but none that it is to encrypt ({asked}): it has no key for that. "
-                    f"Give it one, or set {_OFF}. ({self._place}) [{again}]"
+                    f"The server stores unencrypted objects but fails to store encrypted ones ({asked}), because "
+                    f"it has no encryption key. Configure a key on the server, or set {_OFF}. ({self._place}) "
+                    f"[{again}]"
                 ) from again
         if asked and done != asked:
             raise S3Unusable(
-                f"The server doesn't encrypt as it is asked to ({asked}): it stored an object with "
-                f"{done or 'no encryption'}. Set {_OFF} if that will do, or use another server. ({self._place})"
+                f"The server did not apply the requested encryption ({asked}): it stored an object with "
+                f"{done or 'no encryption'}. Set {_OFF} if that is acceptable, or use another server. "
+                f"({self._place})"
             )
 
     async def _has_blobs(self) -> bool:
-        """Whether the prefix has blobs, also set aside ones."""
-        # Without the right to list, S3 answers 403 for an object that is missing: this finds that out first.
+        """Return whether the prefix contains any blobs, including quarantined ones."""
+        # Without list permission, S3 responds with 403 for a missing object. Listing first detects that case.
         pages = [await self._objects.list(prefix, limit=1) for prefix in (self._keys.blobs, self._keys.aside)]
         return any(page.objects for page in pages)
 
@@ -160,14 +164,14 @@ class S3Identity:
             ) from error
         if mark.version != _VERSION:
             raise S3Unusable(
-                f"The bucket {self._settings.bucket} has layout version {mark.version}; this program knows "
-                f"{_VERSION}: update it."
+                f"The bucket {self._settings.bucket} has layout version {mark.version}, but this program supports "
+                f"version {_VERSION}; upgrade CallFS."
             )
         return mark
 
     async def _claim(self, store_id: str) -> StoreMark:
         """
-        Mark the prefix as this store's, unless another node is quicker; return the mark that is there then.
+        Claim the prefix for this store unless another node has done so first, and return the resulting marker.
         """
         found = await self._read()
         if found is not None:
@@ -177,7 +181,7 @@ class S3Identity:
             await self._objects.put(self._keys.identity, content_of([data]), only_new=True)
         except S3Refusal as refusal:
             if refusal.code == "NotImplemented":
-                # An older server of another make: the look afterwards has to do.
+                # Some older S3-compatible servers lack conditional writes. Rely on reading the marker back.
                 await self._objects.put(self._keys.identity, content_of([data]))
             elif refusal.code != "PreconditionFailed":
                 raise
@@ -187,7 +191,9 @@ class S3Identity:
         return found
 
     def _vanished(self) -> S3Unusable:
-        return S3Unusable(f"The object {self._keys.identity} is gone as soon as it is written ({self._place}).")
+        return S3Unusable(
+            f"The object {self._keys.identity} disappeared immediately after it was written ({self._place})."
+        )
 
     @property
     def _place(self) -> str:
@@ -196,17 +202,17 @@ class S3Identity:
     def _refuse_unmarked(self, has_blobs: bool) -> None:
         if has_blobs:
             raise S3Unusable(
-                f"The bucket holds blobs, but its object {self._keys.identity} is missing, so nobody can tell "
-                "which metadata store they belong to. Restore it from a backup or an older version, or choose "
-                f"another backend.s3_key_prefix. ({self._place})"
+                f"The bucket contains blobs, but its object {self._keys.identity} is missing, so the metadata "
+                "store that they belong to is unknown. Restore the object from a backup or an older version, or "
+                f"choose another backend.s3_key_prefix. ({self._place})"
             )
 
     def _misplaced(self, store_id: str) -> str:
         return (
-            "The metadata store names files on S3, but the bucket's prefix is new and empty: they must be "
-            "elsewhere. Correct backend.s3_bucket_name, backend.s3_key_prefix or backend.s3_endpoint. If the "
-            f"bucket is lost and was really replaced, put an object {self._keys.identity} into it whose content is "
-            f"{_encoded(store_id).decode()}; files of which S3 had the only copy are lost then. ({self._place})"
+            "The metadata store references files on S3, but the bucket's prefix is new and empty, so they must "
+            "be elsewhere. Correct backend.s3_bucket_name, backend.s3_key_prefix or backend.s3_endpoint. If the "
+            f"bucket is lost and has been replaced, create an object {self._keys.identity} in it whose content is "
+            f"{_encoded(store_id).decode()}; files whose only copy was on S3 are then lost. ({self._place})"
         )
 
     def _refuse_foreign(self, mark: StoreMark, store_id: str, store_was_empty: bool) -> None:
@@ -216,7 +222,7 @@ class S3Identity:
         raise S3Unusable(
             f"The bucket's prefix belongs to the metadata store {mark.store_id}, but the configured one is "
             f"{which}, {store_id}. Restore the metadata store from its backup, or point the configuration at the "
-            f"right one; choose another backend.s3_key_prefix if a new store is meant. ({self._place})"
+            f"right one. To start over with a new store, choose another backend.s3_key_prefix. ({self._place})"
         )
 
 

@@ -1,4 +1,4 @@
-"""Sends signed requests to one bucket, and repeats them where that may help."""
+"""Sends signed requests to one bucket, and retries transient failures."""
 
 from __future__ import annotations
 
@@ -24,22 +24,23 @@ _SHORTEST_SILENCE_SECONDS = 1.0
 _REPLY_BYTES = 16 * 1024 * 1024
 _CHECKSUM = "x-amz-checksum"
 _CODED_STATUSES = frozenset({400, 401, 404, 405})
-"""S3 always says by a code what these mean."""
+"""Statuses for which S3 always includes an error code in the body."""
 
 T = TypeVar("T")
 
 
 class S3Client:
     """
-    Sends requests to a bucket, and tries again what may pass.
+    A client for one bucket that retries transient failures.
 
-    :param now: the time, in microseconds.
-    :param clock: for timeouts and pauses.
-    :param random: from 0 to 1, for the jitter.
-    :param on_recovered: called when a request succeeds after one was given up that wasn't answered.
-    :param credentials: those of the settings unless given.
-    :ivar is_away: whether a request was given up because it wasn't answered, and none has succeeded since.
-    :ivar on_away: called with each request that is given up so.
+    :param now: returns the current timestamp in microseconds.
+    :param clock: the clock used for timeouts and retry delays.
+    :param random: returns a random number from 0 to 1, for retry jitter.
+    :param on_recovered: called when a request succeeds after S3 was marked unavailable.
+    :param credentials: the credentials provider. Defaults to one based on ``settings``.
+    :ivar is_unavailable: whether a request exhausted its retries on a transient error, and none has succeeded
+        since.
+    :ivar on_unavailable: called each time a request exhausts its retries in that way.
     """
 
     def __init__(
@@ -59,26 +60,28 @@ class S3Client:
         self.clock = clock
         outage_seconds = 6 * timeout_seconds
         self.read_policy = RetryPolicy(silence_seconds=timeout_seconds, total_seconds=timeout_seconds, attempts=6)
-        """For requests that a client of the API waits for."""
+        """The policy for requests that an API client is waiting for."""
         self.resume_policy = RetryPolicy(
             silence_seconds=timeout_seconds, total_seconds=max(outage_seconds, 60), retry_seconds=outage_seconds
         )
-        """For the rest of a download that has begun."""
+        """The policy for resuming a download that has already started."""
         self.write_policy = RetryPolicy(
             silence_seconds=max(timeout_seconds, 30),
             total_seconds=max(outage_seconds, 60),
             retry_seconds=outage_seconds,
         )
-        """For requests whose failure would fail an upload."""
+        """The policy for requests whose failure would fail an upload."""
         self.assembly_policy = RetryPolicy(
             silence_seconds=max(timeout_seconds, 600), total_seconds=600, retry_seconds=outage_seconds
         )
-        """For requests that take the server minutes: it assembles or copies large objects."""
+        """The policy for requests that can take minutes, because the server assembles or copies large objects."""
         check_seconds = min(timeout_seconds, 3)
         self.check_policy = RetryPolicy(silence_seconds=check_seconds, total_seconds=check_seconds, attempts=6)
-        """For health checks: a load balancer that waits longer takes the node for dead."""
+        """The policy for health checks. A load balancer that has to wait longer considers the node dead."""
         self.cleanup_policy = RetryPolicy(silence_seconds=6, total_seconds=6)
-        """For what a sweep does later if it fails, while the client of the API waits."""
+        """
+        The policy for cleanup while an API client is waiting. If the cleanup fails, the orphan sweep does it later.
+        """
         self._settings = settings
         self._now = now
         self._random = random
@@ -86,7 +89,7 @@ class S3Client:
         self._transport = S3Transport(reactor, clock, timeout_seconds)
         self._on_recovered = on_recovered
         self.sends_checksums = True
-        """Whether the server knows ``x-amz-checksum-*``, as far as is known."""
+        """Whether to send ``x-amz-checksum-*`` headers. This is true until the server rejects them."""
         self.is_away = False
         self.on_away: Callable[[], None] = lambda: None
         self._is_cut = False
@@ -94,17 +97,18 @@ class S3Client:
 
     async def request(self, request: S3Request, policy: RetryPolicy, parse: Callable[[S3Reply], T]) -> T:
         """
-        Send a request, and read the reply.
+        Send a request and read the whole response.
 
-        :param parse: makes the result of a reply; where it raises :exc:`S3Unreachable`, the request is repeated.
-        :raises S3Fault: it was refused, or not answered in spite of all repetitions.
+        :param parse: converts the response to the result. If it raises :exc:`S3Unreachable`, the request is
+            retried.
+        :raises S3Error: the request was rejected, or all retries failed.
         """
 
         async def attempt(silence_seconds: float) -> T:
             answer = await self._attempt(request, silence_seconds)
             body = await read_all(answer.body)
             if parse_error(body) is not None:
-                # S3 has to begin some answers before it is done, so it reports an error in a success.
+                # S3 starts some responses before the operation is done, so a success status can have an error body.
                 raise self._fault(request, answer.status, answer.headers, body)
             return parse(S3Reply(request.operation, answer.status, answer.headers, body))
 
@@ -112,10 +116,10 @@ class S3Client:
 
     async def open(self, request: S3Request, policy: RetryPolicy, parse: Callable[[Answer], T]) -> T:
         """
-        Send a request whose reply has a body for the caller to read; it has to be aborted if it isn't read whole.
+        Send a request and leave the response body to the caller, who must read it completely or abort it.
 
-        :param parse: as in :meth:`request`, of the headers.
-        :raises S3Fault: it was refused, or not answered in spite of all repetitions.
+        :param parse: as in :meth:`request`, but called as soon as the headers have arrived.
+        :raises S3Error: the request was rejected, or all retries failed.
         """
 
         async def attempt(silence_seconds: float) -> T:
@@ -129,14 +133,14 @@ class S3Client:
         return await self._with_retries(attempt, policy)
 
     def cut(self) -> None:
-        """Fail every request under way, also those that wait to be tried again, and every later one."""
+        """Fail all in-flight and future requests, including those that are waiting to be retried."""
         self._is_cut = True
         for pause in list(self._pauses):
             pause.cancel()
         self._transport.cut()
 
     async def close(self) -> None:
-        """Cut every connection."""
+        """Close all connections."""
         await self._transport.close()
 
     async def _with_retries(self, attempt: Callable[[float], Coroutine[Any, Any, T]], policy: RetryPolicy) -> T:
@@ -156,7 +160,7 @@ class S3Client:
                 raise
             except S3Fault as fault:
                 if self._is_cut:
-                    # A reply that was cut on its way looks like one that the network lost.
+                    # A response that was aborted locally looks like a network failure.
                     raise S3Closed from fault
                 if not attempts:
                     retry_until_seconds = min(ends_at_seconds, self.clock.seconds() + policy.retry_seconds)
@@ -170,9 +174,10 @@ class S3Client:
                 await self._pause(pause_seconds)
 
     def went_away(self) -> None:
-        """S3 doesn't answer: the next request that succeeds, whichever it is, is the recovery."""
+        """Mark S3 as unavailable. The next successful request of any kind counts as the recovery."""
         self.is_away = True
-        # Also if it was away before: another process may have found it there for a moment.
+        # Notify even if S3 was already marked unavailable, because another process may have reached it in the
+        # meantime.
         self.on_away()
 
     def _succeeded(self) -> None:
@@ -181,11 +186,9 @@ class S3Client:
             self._on_recovered()
 
     def _pause_seconds(self, attempts: int, fault: S3Fault) -> float:
-        """
-        The pause before the next attempt: random, up to a limit that doubles.
-        """
-        # "Full jitter" (AWS Architecture Blog: Exponential Backoff and Jitter): clients that failed together don't
-        # come back together.
+        """Return the delay before the next attempt: a random value up to an exponentially growing limit."""
+        # "Full jitter" (AWS Architecture Blog: Exponential Backoff and Jitter) keeps clients that failed together
+        # from retrying together.
         wished = fault.retry_after_seconds if isinstance(fault, S3Refusal) else 0.0
         limit = min(_FIRST_PAUSE_SECONDS * (1 << min(attempts, 10)), _LONGEST_PAUSE_SECONDS)
         return max(wished, limit * self._random())
@@ -204,7 +207,7 @@ class S3Client:
             self._pauses.discard(pause)
 
     async def _attempt(self, request: S3Request, silence_seconds: float) -> Answer:
-        """Send a request once; raise what isn't a success."""
+        """Send a request once, and raise an error unless it succeeds."""
         credentials = None if self._is_cut else await self._credentials.current()
         if credentials is None or self._is_cut:
             raise S3Closed
@@ -228,7 +231,7 @@ class S3Client:
         if _is_of_credentials(request, fault) and self._credentials.refused(credentials):
             raise _CredentialsRefused(fault)
         if any(_CHECKSUM in name for name in sent) and _is_of_checksums(fault):
-            # The signature covers the SHA-256 of each body as well, so little is lost.
+            # Little is lost, because the signature also covers the SHA-256 of each body.
             self.sends_checksums = False
             return await self._attempt(request, silence_seconds)
         raise fault
@@ -236,7 +239,7 @@ class S3Client:
     def _fault(self, request: S3Request, status: int, headers: Mapping[str, str], body: bytes) -> S3Fault:
         error = parse_error(body)
         if error is None and request.method != "HEAD" and status in _CODED_STATUSES:
-            # Traefik, for instance, answers 404 while the server behind it restarts.
+            # Traefik, for example, responds with 404 while the server behind it restarts.
             return ForeignReply(request.operation, status, text_of(body), passing=status == 404)
         return S3Refusal(
             request.operation,
@@ -257,7 +260,7 @@ class S3Client:
 
 
 class _CredentialsRefused(Exception):
-    """Credentials were refused that may have been replaced meanwhile."""
+    """The server rejected credentials that may have been rotated in the meantime."""
 
     def __init__(self, fault: S3Fault) -> None:
         super().__init__(str(fault))
@@ -265,8 +268,8 @@ class _CredentialsRefused(Exception):
 
 
 def _is_of_credentials(request: S3Request, fault: S3Fault) -> bool:
-    """Whether other credentials may help."""
-    # The reply to HEAD has no code, so any refusal may be one of credentials.
+    """Return whether fresh credentials might fix the error."""
+    # A HEAD response has no error code, so any rejection may be caused by the credentials.
     if not isinstance(fault, S3Refusal):
         return False
     unknown = request.method == "HEAD" and fault.status in (400, 403)
@@ -274,16 +277,16 @@ def _is_of_credentials(request: S3Request, fault: S3Fault) -> bool:
 
 
 def _is_of_checksums(fault: S3Fault) -> bool:
-    """Whether the server names the header of a checksum as something that it doesn't know."""
+    """Return whether the server rejected a checksum header as unsupported."""
     return isinstance(fault, S3Refusal) and not fault.passing and _CHECKSUM in fault.message.lower()
 
 
 async def read_all(body: ResponseBody) -> bytes:
-    """Read all of a short body."""
+    """Read a short body completely."""
     try:
         return await body.read_all(_REPLY_BYTES)
     except BodyFailed as error:
-        raise S3Unreachable(f"the reply was cut: {error}") from error
+        raise S3Unreachable(f"the response was truncated: {error}") from error
 
 
 def _retry_after_seconds(text: str) -> float:

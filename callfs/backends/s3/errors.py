@@ -1,7 +1,8 @@
 """
-The errors of S3 by code: whether to try again, and what the operator has to do.
+Classifies S3 errors by code: whether to retry, and what the operator should do.
 
-Codes: "Error responses" in the Amazon S3 API Reference; those with an ``X`` at the front are MinIO's.
+The codes are from "Error responses" in the Amazon S3 API Reference. Those that start with ``X`` are specific to
+MinIO.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from callfs.backends.s3.settings import S3Settings
 PASSING_STATUSES = frozenset({408, 429, 500, 502, 503, 504})
 PASSING_CODES = frozenset(
     {
-        "BadDigest",  # the bytes changed on their way: the next attempt sends them again
+        "BadDigest",  # the data was corrupted in transit, and a retry sends it again
         "BandwidthLimitExceeded",
-        "InvalidDigest",  # Garage's word for BadDigest
+        "InvalidDigest",  # Garage's equivalent of BadDigest
         "ConditionalRequestConflict",
         "IncompleteBody",
         "InternalError",
@@ -40,11 +41,11 @@ PASSING_CODES = frozenset(
 
 
 class Cause(enum.Enum):
-    """The cause of a refusal that an operator can mend."""
+    """The cause of an error that an operator can fix."""
 
     BUCKET = "bucket"
     ACCESS_KEY = "access_key"
-    SECRET_KEY = "secret_key"  # noqa: S105 - a name
+    SECRET_KEY = "secret_key"  # noqa: S105 - not a secret
     EXPIRED = "expired"
     CLOCK = "clock"
     DENIED = "denied"
@@ -101,109 +102,113 @@ _STATUS_CODES: Mapping[int, str] = {
     507: "InsufficientStorage",
 }
 
-_KEYS_SOURCE = "or what the AWS chain (environment, profile, instance role) gives, if no keys are configured"
+_KEYS_SOURCE = (
+    "or, if no keys are configured, the credentials in the AWS credential chain (environment, profile, instance "
+    "role)"
+)
 
 ADVICE: Mapping[Cause, str] = {
     Cause.BUCKET: (
-        "The bucket {bucket} doesn't exist there. Create it, or correct backend.s3_bucket_name, "
+        "The bucket {bucket} doesn't exist on that server. Create it, or correct backend.s3_bucket_name, "
         "backend.s3_endpoint and backend.s3_region."
     ),
-    Cause.ACCESS_KEY: f"The access key isn't known there. Correct backend.s3_access_key, {_KEYS_SOURCE}.",
+    Cause.ACCESS_KEY: f"The server does not know the access key. Correct backend.s3_access_key, {_KEYS_SOURCE}.",
     Cause.SECRET_KEY: (
-        f"The secret key isn't that of the access key. Correct backend.s3_secret_key, {_KEYS_SOURCE}."
+        f"The secret key does not match the access key. Correct backend.s3_secret_key, {_KEYS_SOURCE}."
     ),
     Cause.EXPIRED: (
-        "The temporary credentials have expired, and the AWS chain has no newer ones. Renew them where they come "
-        "from."
+        "The temporary credentials have expired, and the AWS credential chain has no newer ones. Renew them at "
+        "their source."
     ),
     Cause.CLOCK: (
-        "This machine's clock and the server's are too far apart{skew}. Synchronise the clock, for instance with "
+        "This machine's clock and the server's are too far apart{skew}. Synchronize the clock, for example with "
         "systemd-timesyncd or chrony."
     ),
     Cause.DENIED: (
-        "These credentials may not do this ({operation}). Grant what the operator's guide lists under S3 tier: "
-        "s3:ListBucket, s3:ListBucketMultipartUploads, s3:GetObject, s3:PutObject, s3:DeleteObject, "
-        "s3:AbortMultipartUpload, s3:ListMultipartUploadParts, s3:PutObjectAcl if backend.s3_acl is set, and the "
-        "use of the KMS key if there is one. Some servers, such as Garage, also say this when they don't know the "
-        "access key, or the secret key is wrong."
+        "These credentials are not authorized for this operation ({operation}). Grant the permissions that the "
+        "operator's guide lists under S3 tier: s3:ListBucket, s3:ListBucketMultipartUploads, s3:GetObject, "
+        "s3:PutObject, s3:DeleteObject, s3:AbortMultipartUpload, s3:ListMultipartUploadParts, s3:PutObjectAcl if "
+        "backend.s3_acl is set, and the use of the KMS key if there is one. Some servers, such as Garage, also "
+        "return this error for an unknown access key or a wrong secret key."
     ),
-    Cause.FULL: "There is no room left there, or a quota is exhausted. Make room, or raise the quota.",
+    Cause.FULL: "The server is out of space, or a quota is exhausted. Free up space, or raise the quota.",
     Cause.REGION: "The bucket is in another region{region}. Set backend.s3_region to it.",
-    Cause.ACL: 'The bucket takes no access control lists. Set backend.s3_acl to "" (empty).',
+    Cause.ACL: 'The bucket does not support access control lists. Set backend.s3_acl to "" (empty).',
     Cause.ENCRYPTION: (
-        "The encryption that is asked for can't be used. Check backend.s3_kms_key_id, that the key is enabled and "
-        "in the bucket's region, and that these credentials may use it."
+        "The requested encryption can't be used. Check backend.s3_kms_key_id, that the key is enabled and in the "
+        "bucket's region, and that these credentials may use it."
     ),
     Cause.UNSUPPORTED: (
-        "The server doesn't support something that is asked for. Where it has no encryption of its own (MinIO "
-        'without a KMS), set backend.s3_server_side_encryption to "" (empty).'
+        "The server does not support a requested feature. If it has no server-side encryption (MinIO without a "
+        'KMS), set backend.s3_server_side_encryption to "" (empty).'
     ),
 }
 
 
 _UNTRUSTED = (
-    "Its TLS certificate isn't good. Correct backend.s3_endpoint; if the certificate is signed by an authority of "
-    "your own, add that to what the system trusts, or name its file in the environment variable SSL_CERT_FILE."
+    "Its TLS certificate could not be verified. Correct backend.s3_endpoint. If the certificate is signed by a "
+    "private CA, add the CA to the system's trust store, or set the environment variable SSL_CERT_FILE to its "
+    "file."
 )
 
 
 _FOREIGN = (
-    "Something other than S3 answers there. If a proxy stands in front of S3, see why it doesn't reach it; else "
-    "correct backend.s3_endpoint: the address, the port, and http or https."
+    "Something other than S3 is responding at this endpoint. If there is a proxy in front of S3, check why it "
+    "can't reach S3. Otherwise, correct backend.s3_endpoint: the address, the port, and http or https."
 )
 
 
 class S3Fault(Exception):
     """
-    A request has failed.
+    The base class for failed S3 requests.
 
-    :ivar passing: it may go well when tried again.
+    :ivar is_transient: whether a retry may succeed.
     """
 
     passing = True
 
 
 class S3Unreachable(S3Fault):
-    """No reply, or half a reply: it can't be told whether the request was carried out."""
+    """The response is missing or incomplete, so it is unknown whether the request was executed."""
 
 
 class ForeignReply(S3Unreachable):
     """
-    Something other than S3 answered, such as a proxy that can't reach it.
+    Something other than S3 responded, such as a proxy that cannot reach it.
 
-    :param text: what it said.
+    :param text: the text of the response.
     """
 
     def __init__(self, operation: str, status: int, text: str, passing: bool = True) -> None:
         self.passing = passing
-        super().__init__(f"{operation}: {status}, which isn't S3's: {text or 'an empty page'}")
+        super().__init__(f"{operation}: non-S3 response with status {status}: {text or 'an empty page'}")
 
 
 class S3Closed(S3Unreachable):
-    """The backend was closed meanwhile."""
+    """The backend was closed during the request."""
 
     def __init__(self) -> None:
         super().__init__("this node is stopping")
 
 
 class S3Untrusted(S3Fault):
-    """The server's TLS certificate isn't good."""
+    """The server's TLS certificate could not be verified."""
 
     passing = False
 
 
 class S3NoCredentials(S3Fault):
-    """There are no credentials just now; the message is for the operator."""
+    """No credentials are currently available. The message is intended for the operator."""
 
 
 class S3Refusal(S3Fault):
     """
-    S3 refused a request.
+    S3 responded to a request with an error.
 
-    :param code: S3's; from the status where it gave none.
-    :param region: where the bucket is, if S3 said so.
+    :param code: the S3 error code. If empty, it is derived from the status.
+    :param region: the bucket's region, if S3 reported it.
     :param skew_seconds: how far this machine's clock is ahead of the server's.
-    :param retry_after_seconds: what the server wishes.
+    :param retry_after_seconds: the retry delay that the server requested.
     """
 
     def __init__(
@@ -227,7 +232,7 @@ class S3Refusal(S3Fault):
 
     @property
     def cause(self) -> Cause | None:
-        """The cause, if the operator can mend it; ``None`` if this table doesn't know it."""
+        """The cause if it is a known one that the operator can fix, or ``None`` otherwise."""
         if self.code.startswith(("KMS.", "kms:")):
             return Cause.ENCRYPTION
         if self.code == "AuthorizationHeaderMalformed" and not self.region:
@@ -236,19 +241,19 @@ class S3Refusal(S3Fault):
 
     @property
     def passing(self) -> bool:  # type: ignore[override]
-        """Whether it may go well when tried again."""
+        """Whether a retry may succeed."""
         if self.code in PASSING_CODES:
             return True
         return self.status in PASSING_STATUSES and self.cause is None
 
     @property
     def is_missing(self) -> bool:
-        """Whether S3 says that there is no such object. The mere status 404 may be that of a proxy."""
+        """Whether S3 reported that the object does not exist. A bare 404 status could come from a proxy."""
         return self.code == "NoSuchKey"
 
 
 def advice(fault: S3Fault, settings: S3Settings) -> str:
-    """The message for the operator: where, what is wrong, what to do, and S3's own words."""
+    """Return a message for the operator with the location, the problem, the fix and S3's own error text."""
     where = f"The S3 tier ({settings.place}) can't be used."
     if isinstance(fault, S3NoCredentials):
         return f"{where} {fault}"
@@ -264,4 +269,6 @@ def advice(fault: S3Fault, settings: S3Settings) -> str:
             skew=f" ({fault.skew_seconds:+.0f} s)" if fault.skew_seconds else "",
         )
         return f"{where} {text} [{fault}]"
-    return f"{where} {'It refused' if isinstance(fault, S3Refusal) else 'It does not answer'} [{fault}]"
+    return (
+        f"{where} {'It rejected the request' if isinstance(fault, S3Refusal) else 'It is not responding'} [{fault}]"
+    )

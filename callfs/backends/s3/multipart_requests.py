@@ -1,4 +1,4 @@
-"""Multipart uploads, also those that were left unfinished, and copies on the server."""
+"""Multipart uploads, the cleanup of abandoned ones, and server-side copies."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _CopyPart = Callable[[str, str, str, int, tuple[int, int]], Deferred[UploadedPar
 
 
 class S3Multipart:
-    """Sends the requests of multipart uploads; each may raise what :meth:`S3Client.request` does."""
+    """Sends multipart upload requests. Each method may raise the same errors as :meth:`S3Client.request`."""
 
     _log = Logger()
 
@@ -47,9 +47,9 @@ class S3Multipart:
 
     async def create(self, key: str, *, checksums: bool = True) -> str:
         """
-        Begin an upload, and return its id.
+        Start a multipart upload, and return its ID.
 
-        :param checksums: whether each part comes with its SHA-256.
+        :param checksums: whether each part will be sent with its SHA-256.
         """
         headers = self._settings.write_headers()
         if checksums:
@@ -60,7 +60,7 @@ class S3Multipart:
         return await self._client.request(request, self._client.write_policy, parsed_by(parse_upload_id))
 
     async def send(self, key: str, upload_id: str, number: int, content: Content) -> UploadedPart:
-        """Upload a part; S3 verifies the checksum."""
+        """Upload a part. S3 verifies its checksum."""
         request = S3Request(
             operation="UploadPart",
             method="PUT",
@@ -75,7 +75,7 @@ class S3Multipart:
         return UploadedPart(number, etag, content.checksum if self._client.sends_checksums else "")
 
     async def complete(self, key: str, upload_id: str, parts: list[UploadedPart], size: int) -> None:
-        """Make the parts an object."""
+        """Assemble the parts into an object."""
         request = S3Request(
             operation="CompleteMultipartUpload",
             method="POST",
@@ -89,12 +89,13 @@ class S3Multipart:
         except S3Fault as fault:
             if not fault.passing and not _is_gone(fault):
                 raise
-            # The answer may have been lost. Then the object itself tells: no other upload writes this key.
+            # The response may have been lost. No other upload writes this key, so the object's existence shows
+            # whether the request succeeded.
             if not await self._is_there(key, size):
                 raise
 
     async def abort(self, key: str, upload_id: str) -> None:
-        """Abort an upload; never fails."""
+        """Abort an upload. Never fails."""
         request = S3Request(
             operation="AbortMultipartUpload", method="DELETE", key=key, query=[("uploadId", upload_id)]
         )
@@ -104,14 +105,14 @@ class S3Multipart:
             if _is_gone(fault):
                 return
             self._log.warn(
-                "the parts of {object} stay until they are old enough to be swept: {fault}",
+                "could not abort the upload of {object}; its parts stay until the sweep removes them: {fault}",
                 event="s3_parts_left",
                 object=key,
                 fault=str(fault),
             )
 
     async def copy(self, source: str, target: str, size: int, limits: CopyLimits) -> None:
-        """Copy an object of any size in parts: on the server, or through this node where the server can't."""
+        """Copy an object of any size in parts: server-side if supported, and through this node otherwise."""
         if self._can_copy_parts:
             try:
                 await self._copy(source, target, size, copy_ranges(size, limits), self._copy_part)
@@ -140,14 +141,14 @@ class S3Multipart:
             for copy in copies:
                 copy.cancel()
             try:
-                # A part that is still on its way would outlive the abort.
+                # A part that is still in flight would survive the abort.
                 await DeferredList(copies, consumeErrors=True)
             finally:
                 await self.abort(target, upload_id)
             raise
 
     async def stale(self, prefix: str, before_at: int) -> list[ListedUpload]:
-        """List the uploads below a prefix that were begun before a time, and not written to since."""
+        """List the uploads under a prefix that were started and last written before ``before_at``."""
         old: list[ListedUpload] = []
         async for upload in self._uploads(prefix):
             if upload.initiated_at is None or upload.initiated_at < before_at:
@@ -161,14 +162,14 @@ class S3Multipart:
         while markers not in seen:
             seen.add(markers)
             query: list[tuple[str, str | None]] = [("uploads", None), ("prefix", prefix), ("encoding-type", "url")]
-            # SeaweedFS gives the second alone.
+            # SeaweedFS returns only the second marker.
             query += [(name, marker) for name, marker in zip(_MARKERS, markers, strict=True) if marker]
             request = S3Request(operation="ListMultipartUploads", method="GET", query=query)
             try:
                 page = await self._client.request(request, self._client.read_policy, parsed_by(parse_uploads))
             except S3Refusal as refusal:
                 if _is_gone(refusal):
-                    # rclone says so when there is none at all.
+                    # rclone returns this error if there are no uploads at all.
                     return
                 raise
             for upload in page.uploads:
@@ -176,7 +177,9 @@ class S3Multipart:
             markers = page.next_markers or markers
 
     async def _written_at(self, upload: ListedUpload) -> int | None:
-        """When an upload was begun or got its last part; ``None`` where the server says neither."""
+        """
+        Return when an upload was started or received its last part, or ``None`` if the server reports neither.
+        """
         times = [] if upload.initiated_at is None else [upload.initiated_at]
         marker, seen = "0", set[str]()
         while marker and marker not in seen:
@@ -227,12 +230,12 @@ class S3Multipart:
 
 
 def _is_unsupported(refusal: S3Refusal) -> bool:
-    """Whether a server can't do what was asked for at all; Google and Storj don't know UploadPartCopy."""
+    """Return whether the server does not implement the operation. Google and Storj lack UploadPartCopy."""
     return refusal.cause is Cause.UNSUPPORTED or (refusal.cause is None and refusal.status in (400, 405))
 
 
 def _is_gone(fault: S3Fault) -> bool:
-    """Whether the upload was completed or aborted before."""
+    """Return whether the upload has already been completed or aborted."""
     return isinstance(fault, S3Refusal) and fault.code == "NoSuchUpload"
 
 
@@ -240,7 +243,7 @@ class S3Copier:
     """
     Copies objects of any size on the server.
 
-    :param limits: of one request.
+    :param limits: the size limits for a single copy request.
     """
 
     def __init__(self, objects: S3Objects, multipart: S3Multipart, limits: CopyLimits) -> None:
@@ -250,9 +253,9 @@ class S3Copier:
 
     async def copy(self, source: str, target: str) -> ListedObject:
         """
-        Copy an object, and return the copy as the server lists it.
+        Copy an object, and return the server's metadata for the copy.
 
-        :raises callfs.backends.s3.errors.S3Fault: it wasn't made; among others, there is no source.
+        :raises callfs.backends.s3.errors.S3Error: the copy failed, for example because the source does not exist.
         """
         size = (await self._objects.head(source)).size
         if size > self._limits.most_bytes:

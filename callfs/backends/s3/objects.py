@@ -28,7 +28,7 @@ T = TypeVar("T")
 LIST_PAGE = 1000
 _SMALL_BYTES = 64 * 1024
 _CONTENT_TYPES = ("application/octet-stream", "binary/octet-stream")
-"""Of blobs, which are written with the first; S3 gives the second to objects that were written without any."""
+"""The content types of blobs. CallFS writes the first, and S3 assigns the second to objects written without one."""
 
 _CONTENT_RANGE = re.compile(r"bytes (\d+)-(\d+)/(\d+)")
 
@@ -36,11 +36,11 @@ _CONTENT_RANGE = re.compile(r"bytes (\d+)-(\d+)/(\d+)")
 @dataclass(frozen=True)
 class OpenObject:
     """
-    An object whose content is arriving.
+    An object whose content is being received.
 
-    :param start: the first byte of the body within the object.
-    :param end: the byte after its last.
-    :param size: of the whole object.
+    :param start: the offset of the body's first byte in the object.
+    :param end: the offset just past the body's last byte.
+    :param size: the size of the whole object.
     """
 
     body: ResponseBody
@@ -51,7 +51,7 @@ class OpenObject:
 
 
 class S3Objects:
-    """Sends requests about objects; each may raise what :meth:`S3Client.request` does."""
+    """Sends object requests. Each method may raise the same errors as :meth:`S3Client.request`."""
 
     def __init__(self, client: S3Client, settings: S3Settings) -> None:
         self.client = client
@@ -67,12 +67,12 @@ class S3Objects:
         policy: RetryPolicy | None = None,
     ) -> str:
         """
-        Write an object in one request; S3 verifies the checksum.
+        Write an object in one request. S3 verifies its checksum.
 
-        :param only_new: refuse (``PreconditionFailed``) when there is one.
-        :param encrypted: ask for the encryption of the settings.
-        :param policy: how long to try; as for other writes unless given.
-        :return: how S3 says to have encrypted it; empty if it says nothing.
+        :param only_new: whether to fail with ``PreconditionFailed`` if the object exists.
+        :param encrypted: whether to request the configured encryption.
+        :param policy: the retry policy. Defaults to the write policy.
+        :return: the encryption that S3 reports having applied, or an empty string if it reports none.
         """
         headers = {
             **self._settings.write_headers(encrypted=encrypted),
@@ -89,7 +89,7 @@ class S3Objects:
         return await self.client.request(request, policy or self.client.write_policy, encryption)
 
     async def read(self, key: str) -> bytes:
-        """Read all of a small object."""
+        """Read a small object completely."""
         try:
             opened = await self.open(key, 0, _SMALL_BYTES)
         except S3Refusal as refusal:
@@ -102,12 +102,12 @@ class S3Objects:
         self, key: str, start: int, end: int, etag: str = "", policy: RetryPolicy | None = None
     ) -> OpenObject:
         """
-        Begin to read an object.
+        Start reading an object.
 
-        :param end: the byte after the last one wanted; the object may end before.
-        :param etag: the content that it has to have; whatever it has when empty.
-        :param policy: how long to try; as for other reads unless given.
-        :raises S3Refusal: among others ``InvalidRange``: there is no byte at ``start``.
+        :param end: the offset just past the last requested byte. The object may end earlier.
+        :param etag: the ETag that the object must have, or an empty string to accept any.
+        :param policy: the retry policy. Defaults to the read policy.
+        :raises S3ServiceError: for example ``InvalidRange``, if ``start`` is at or beyond the end of the object.
         """
         headers = {"range": f"bytes={start}-{end - 1}"}
         if etag:
@@ -117,9 +117,9 @@ class S3Objects:
 
     async def head(self, key: str) -> ListedObject:
         """
-        The size and the time of an object.
+        Return the size and modification time of an object.
 
-        :raises S3Refusal: among others ``NoSuchKey``: S3's list doesn't have it either.
+        :raises S3ServiceError: for example ``NoSuchKey``, if a listing confirms that the object is missing.
         """
         request = S3Request(operation="HeadObject", method="HEAD", key=key)
         try:
@@ -132,7 +132,7 @@ class S3Objects:
             found = None
         if found is not None:
             return found
-        # The reply to HEAD has no body, so it may as well be a proxy's. A list can only be S3's.
+        # A HEAD response has no body, so it could come from a proxy. A listing can only come from S3.
         for listed in (await self.list(key, limit=1)).objects:
             if listed.key == key:
                 return listed
@@ -140,9 +140,9 @@ class S3Objects:
 
     async def delete(self, key: str, policy: RetryPolicy | None = None) -> None:
         """
-        Delete an object; one that isn't there is no error.
+        Delete an object. A missing object is not an error.
 
-        :param policy: how long to try; as for reads unless given.
+        :param policy: the retry policy. Defaults to the read policy.
         """
         request = S3Request(operation="DeleteObject", method="DELETE", key=key)
         try:
@@ -152,7 +152,7 @@ class S3Objects:
                 raise
 
     async def copy(self, source: str, target: str) -> None:
-        """Copy an object of at most 5 GiB on the server, with the settings that new objects have."""
+        """Copy an object of at most 5 GiB on the server, applying the settings for new objects."""
         headers = {
             **self._settings.write_headers(),
             "x-amz-copy-source": self.client.address.copy_source(source),
@@ -171,11 +171,11 @@ class S3Objects:
         self, prefix: str, start_after: str = "", limit: int = LIST_PAGE, policy: RetryPolicy | None = None
     ) -> ObjectPage:
         """
-        List a page of the objects below a prefix, in the order of their keys as bytes.
+        List a page of the objects under a prefix, in the bytewise order of their keys.
 
-        :param start_after: the key before the first; empty: none.
-        :param limit: at most 1,000.
-        :param policy: how long to try; as for other reads unless given.
+        :param start_after: the key after which to start, or an empty string for the first page.
+        :param limit: the page size, at most 1,000.
+        :param policy: the retry policy. Defaults to the read policy.
         """
         query = [
             ("list-type", "2"),
@@ -188,7 +188,7 @@ class S3Objects:
         policy = policy or self.client.read_policy
         page, tokens = await self._page(query, policy), set[str]()
         while page.truncated and not page.objects and page.next_token and page.next_token not in tokens:
-            # Nowhere does S3 promise that a page has an entry.
+            # S3 does not guarantee that a truncated page contains any entries.
             tokens.add(page.next_token)
             page = await self._page([*query, ("continuation-token", page.next_token)], policy)
         if start_after and page.objects and page.objects[0].key <= start_after:
@@ -202,35 +202,31 @@ class S3Objects:
 
 def stored_etag(reply: S3Reply, content: Content) -> str:
     """
-    The ETag of what was stored, after a check that S3 stored what was sent.
+    Verify that S3 stored what was sent, and return the ETag.
 
-    :raises S3Unreachable: it didn't, or the reply isn't S3's.
+    :raises S3Unreachable: the checksum differs, or the response is not from S3.
     """
     check_empty(reply)
     if "etag" not in reply.headers:
-        raise ForeignReply(reply.operation, reply.status, "a reply without ETag")
+        raise ForeignReply(reply.operation, reply.status, "the response has no ETag")
     stored = reply.headers.get("x-amz-checksum-sha256", content.checksum)
     if stored != content.checksum:
-        raise S3Unreachable(f"stored was {stored} instead of {content.checksum}")
+        raise S3Unreachable(f"the stored checksum is {stored} instead of {content.checksum}")
     return reply.headers["etag"]
 
 
 def check_empty(reply: S3Reply) -> None:
     """
-    Check that a success is S3's, which has no body here, and not the friendly page of a proxy.
+    Verify that a success response is from S3, which sends no body here, and is not a page from a proxy.
 
-    :raises ForeignReply: it isn't.
+    :raises NonS3Response: the response is not from S3.
     """
     if reply.body and not is_signed_by_s3(reply.headers):
         raise ForeignReply(reply.operation, reply.status, text_of(reply.body))
 
 
 def parsed_by(parse: Callable[[bytes], T]) -> Callable[[S3Reply], T]:
-    """
-    Make a parser of bodies one of replies.
-
-    It raises ``ForeignReply`` for what can't be understood.
-    """
+    """Turn a body parser into a response parser, which raises ``NonS3Response`` if the body cannot be parsed."""
 
     def parse_reply(reply: S3Reply) -> T:
         try:
@@ -242,7 +238,7 @@ def parsed_by(parse: Callable[[bytes], T]) -> Callable[[S3Reply], T]:
 
 
 def _described(key: str, reply: S3Reply) -> ListedObject | None:
-    """The object that the headers of a reply describe; ``None`` if they may be another server's."""
+    """Return the object described by a HEAD response, or ``None`` if the response may be from another server."""
     kind = reply.headers.get("content-type", "")
     if not is_signed_by_s3(reply.headers) and kind not in _CONTENT_TYPES:
         return None
@@ -254,14 +250,14 @@ def _described(key: str, reply: S3Reply) -> ListedObject | None:
 
 
 def _opened(answer: Answer, start: int) -> OpenObject:
-    """Find out which bytes of the object a reply has; refuse other ones than were asked for."""
+    """Determine which range of the object a response contains, and reject a range that was not requested."""
     etag = answer.headers.get("etag", "")
     found = _CONTENT_RANGE.fullmatch(answer.headers.get("content-range", ""))
-    # The status doesn't matter: some servers (rclone) send a range with 200.
+    # Ignore the status, because some servers (rclone) send a range with 200.
     if found is not None and int(found[1]) == start:
         return OpenObject(answer.body, start, int(found[2]) + 1, int(found[3]), etag)
     length, kind = answer.headers.get("content-length", ""), answer.headers.get("content-type", "")
     is_whole = found is None and answer.status == 200 and length.isdecimal()
     if is_whole and start == 0 and (is_signed_by_s3(answer.headers) or kind in _CONTENT_TYPES):
         return OpenObject(answer.body, 0, int(length), int(length), etag)
-    raise ForeignReply("GetObject", answer.status, "another range than was asked for, or a page of a proxy")
+    raise ForeignReply("GetObject", answer.status, "the response has the wrong range, or is a page from a proxy")

@@ -1,4 +1,4 @@
-"""Sends the parts of an upload, several at a time."""
+"""Uploads the parts of a multipart upload concurrently."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from callfs.runtime.threads import ThreadRunner
 
 class HashQueue:
     """
-    Feeds hashers in threads, in the order in which content is given.
+    Updates hashers in threads, in the order in which the content is submitted.
 
-    :param hashers: belong to the threads until the last piece is in.
+    :param hashers: the hash objects. They must not be used elsewhere until the last chunk has been hashed.
     """
 
     def __init__(self, hashers: Sequence[Hasher], jobs: ThreadRunner) -> None:
@@ -28,7 +28,7 @@ class HashQueue:
 
     @returns_deferred
     async def feed(self, chunks: Chunks) -> None:
-        """Hash more content. The caller needn't wait for one call before the next."""
+        """Hash more content. The caller need not wait for one call to finish before making the next."""
         if not self._hashers:
             return
         await self._order.acquire()
@@ -38,18 +38,18 @@ class HashQueue:
             self._order.release()
 
     async def finish(self) -> None:
-        """Wait until all that was given is hashed."""
+        """Wait until all submitted content has been hashed."""
         await self._order.acquire()
         self._order.release()
 
 
 class PartUploader:
     """
-    Sends each part as soon as it is given, and counts the memory that the parts take.
+    Uploads each part as soon as it is submitted, and tracks the memory that in-flight parts use.
 
-    :param hashing: of the whole.
-    :ivar bytes_under_way: in parts that aren't done.
-    :ivar failure: the first; nothing more will come of this upload.
+    :param hashing: the hash queue for the whole blob.
+    :ivar bytes_in_flight: the total size of the unfinished parts.
+    :ivar failure: the first error. Once it is set, the upload cannot succeed.
     """
 
     def __init__(self, key: str, *, multipart: S3Multipart, hashing: HashQueue, jobs: ThreadRunner) -> None:
@@ -68,9 +68,9 @@ class PartUploader:
 
     def send(self, number: int, chunks: Chunks) -> None:
         """
-        Send a part.
+        Start uploading a part.
 
-        :param number: from 1.
+        :param number: the part number, starting at 1.
         """
         size = sum(len(chunk) for chunk in chunks)
         self.bytes_under_way += size
@@ -86,9 +86,9 @@ class PartUploader:
 
     async def wait_for_room(self, most_bytes: int) -> None:
         """
-        Wait until no more than so many bytes are under way.
+        Wait until at most ``max_bytes`` are in flight.
 
-        :raises Exception: :attr:`failure`.
+        :raises Exception: :attr:`failure`, if it is set.
         """
         while self.failure is None and self.bytes_under_way > most_bytes:
             await self._part_done.wait()
@@ -97,24 +97,24 @@ class PartUploader:
 
     async def finish(self, size: int) -> None:
         """
-        Wait for all parts, and make them an object.
+        Wait for all parts, and assemble them into an object.
 
-        :param size: of all parts together.
-        :raises Exception: :attr:`failure`, or that of the last step.
+        :param size: the total size of all parts.
+        :raises Exception: :attr:`failure`, or the error of the completion request.
         """
         await self.wait_for_room(0)
         assert self._upload_id is not None
         await self._multipart.complete(self._key, self._upload_id, self._done, size)
 
     async def abort(self) -> None:
-        """Cancel what is under way, and abort the upload."""
+        """Cancel the in-flight parts, and abort the upload."""
         for sending in list(self._under_way):
             sending.cancel()
         while self._under_way:
             await self._part_done.wait()
-        # What was cancelled was waiting for S3; the threads go on with its content.
+        # Cancelling stopped only the wait for S3. Threads may still be hashing the content of those parts.
         await self._hashing.finish()
-        # An upload whose creation is under way would be left behind without its id.
+        # Wait for an in-flight creation. Without its ID, the upload could not be aborted.
         await self._creating.acquire()
         try:
             if self._upload_id is not None:
@@ -126,7 +126,8 @@ class PartUploader:
     @returns_deferred
     async def _send_part(self, number: int, chunks: Chunks) -> None:
         try:
-            # Twice: with the other parts, in order, and by itself for the checksum that S3 verifies.
+            # Each part is hashed twice: in order for the whole blob, and on its own for the checksum that S3
+            # verifies.
             hashed = self._hashing.feed(chunks)
             content = await self._jobs.run(content_of, chunks)
             upload_id = await shielded(self._create_once())
@@ -140,11 +141,11 @@ class PartUploader:
 
     @returns_deferred
     async def _create_once(self) -> str:
-        """The upload's id; the first part that needs it creates the upload."""
+        """Return the upload ID. The first part that needs it creates the upload."""
         await self._creating.acquire()
         try:
             if self._creation_failure is not None:
-                # Each part would wait as long again for a server that doesn't answer.
+                # Fail fast. Otherwise every part would wait just as long for an unresponsive server.
                 raise self._creation_failure
             if self._upload_id is None:
                 self._upload_id = await self._multipart.create(self._key)

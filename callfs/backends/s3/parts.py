@@ -1,4 +1,4 @@
-"""The sizes of parts, within the limits of S3 (at most 10,000, of at least 5 MiB), and the buffer of a part."""
+"""Part sizes within S3's limits (at most 10,000 parts of at least 5 MiB each), and the buffer for a part."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ GIB = 1 << 30
 FIRST_PART_BYTES = 8 * MIB
 MOST_PARTS = 10_000
 MEMORY_BYTES = 4 * FIRST_PART_BYTES
-"""The memory of an upload, as long as two parts fit into it."""
+"""The memory budget of an upload, as long as two parts fit into it."""
 
 
 _UNKNOWN_PART_BYTES = 32 * MIB
@@ -23,10 +23,10 @@ _LARGEST_PART_BYTES = 4 * GIB
 @dataclass(frozen=True)
 class CopyLimits:
     """
-    The largest copies in one request.
+    Size limits for server-side copy requests.
 
-    :param most_bytes: what CopyObject takes; what is larger is copied in parts.
-    :param part_bytes: of those, as long as 10,000 of them suffice.
+    :param max_bytes: the largest object that CopyObject accepts. Larger objects are copied in parts.
+    :param part_bytes: the size of those parts, as long as 10,000 of them are enough.
     """
 
     most_bytes: int = 5 * GIB
@@ -35,13 +35,14 @@ class CopyLimits:
 
 def part_bytes(number: int, before_bytes: int, declared_size: int | None) -> int:
     """
-    The size of a part.
+    Return the size of a part.
 
-    All parts have one size, which Cloudflare R2 demands: the smallest that suffices for what was declared, else
-    32 MiB. Only what is larger than 6,000 such parts, 187 GiB, and wasn't declared gets growing ones, up to 5 TiB.
+    All parts have the same size, as Cloudflare R2 requires. It is the smallest size that fits the declared size, or
+    32 MiB if none was declared. Parts grow only for undeclared content larger than 6,000 such parts (187 GiB),
+    which allows up to 5 TiB.
 
-    :param number: of the part, from 1.
-    :param before_bytes: in the parts before it.
+    :param number: the part number, starting at 1.
+    :param before_bytes: the total size of the preceding parts.
     """
     size = _UNKNOWN_PART_BYTES
     if declared_size is not None:
@@ -53,18 +54,18 @@ def part_bytes(number: int, before_bytes: int, declared_size: int | None) -> int
 
 
 def memory_bytes(next_part_bytes: int) -> int:
-    """The memory that an upload may take: four parts, or two where they are large."""
+    """Return the memory budget of an upload: four parts, or two if the parts are large."""
     return max(MEMORY_BYTES, 2 * next_part_bytes)
 
 
 def copy_ranges(size: int, limits: CopyLimits) -> list[tuple[int, int]]:
-    """The parts of a copy, each as its first byte and the byte after its last."""
+    """Return the parts of a copy as half-open ``(start, end)`` byte ranges."""
     step = max(limits.part_bytes, _in_whole_mib(size, MOST_PARTS))
     return [(start, min(start + step, size)) for start in range(0, size, step)]
 
 
 def _in_whole_mib(size: int, parts: int) -> int:
-    """The size of each of so many parts, rounded up."""
+    """Return ``size`` divided by ``parts``, rounded up to a whole MiB."""
     return -(-size // (parts * MIB)) * MIB
 
 
@@ -74,9 +75,9 @@ _PIECE_BYTES = 64 * 1024
 
 class PartBuffer:
     """
-    Gathers written content until it is a part. Tiny pieces are joined, because each takes memory of its own.
+    Buffers written content until it forms a part. Tiny chunks are merged, because each has a memory overhead.
 
-    :ivar size: bytes so far.
+    :ivar size: the number of buffered bytes.
     """
 
     def __init__(self) -> None:
@@ -96,7 +97,7 @@ class PartBuffer:
             self._chunks.append(data)
 
     def take(self) -> Chunks:
-        """Empty the buffer, and return what was in it."""
+        """Empty the buffer, and return its content."""
         self._keep_tail()
         chunks, self._chunks, self.size = tuple(self._chunks), [], 0
         return chunks

@@ -1,4 +1,4 @@
-"""Keeps orphan blobs under other keys for a while before they are deleted."""
+"""Keeps orphaned blobs under other keys for a while before they are deleted."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from callfs.backends.s3.objects import LIST_PAGE, S3Objects
 from callfs.backends.s3.settings import S3Keys
 
 _LAST = "~"
-"""Sorts after every instant."""
+"""Sorts after every timestamp in a key."""
 
 
 class S3Quarantine:
     """
-    Moves blobs out of sight, and back.
+    Moves blobs into and out of quarantine.
 
-    S3 can't rename: a blob is copied, then deleted. A crash in between leaves both, until the next :meth:`add` or
-    :meth:`restore`. So a blob may be here more than once; the latest copy counts.
+    S3 cannot rename, so a blob is copied and then deleted. A crash in between leaves both objects until the next
+    :meth:`add` or :meth:`restore`. A blob can therefore be in quarantine more than once, and the latest copy is
+    authoritative.
     """
 
     def __init__(self, objects: S3Objects, copier: S3Copier, keys: S3Keys) -> None:
@@ -28,7 +29,7 @@ class S3Quarantine:
         self._keys = keys
 
     async def add(self, blob_id: str, at: int) -> None:
-        """Set a blob aside; one that isn't there is no error."""
+        """Move a blob into quarantine. A missing blob is not an error."""
         try:
             await self._copier.copy(self._keys.blob(blob_id), self._keys.set_aside(blob_id, at))
         except S3Refusal as refusal:
@@ -38,7 +39,7 @@ class S3Quarantine:
         await self._objects.delete(self._keys.blob(blob_id))
 
     async def restore(self, blob_id: str) -> None:
-        """Undo :meth:`add`; a blob that isn't set aside is no error."""
+        """Undo :meth:`add`. It is not an error if the blob is not quarantined."""
         page = await self._objects.list(f"{self._keys.aside}{blob_id}/")
         keys = [found.key for found in page.objects if self._keys.set_aside_blob(found.key) is not None]
         if not keys:
@@ -48,7 +49,7 @@ class S3Quarantine:
             await self._objects.delete(key)
 
     async def page(self, after: str, limit: int) -> list[BlobStat]:
-        """List a page, by id; the time is since when a blob is set aside."""
+        """List a page of quarantined blobs, by ID. ``modified_at`` is the time of quarantine."""
         found: list[BlobStat] = []
         async for blob, _ in self._walk(f"{self._keys.aside}{after}/{_LAST}" if after else ""):
             if found and found[-1].id == blob.id:
@@ -59,7 +60,7 @@ class S3Quarantine:
         return found
 
     async def purge(self, before_at: int) -> int:
-        """Delete the blobs that were set aside before a time, and not again since; return how many."""
+        """Delete the blobs whose latest quarantine time is before ``before_at``, and return their number."""
         count = 0
         seen: list[tuple[BlobStat, str]] = []
         async for blob, key in self._walk(""):
@@ -70,7 +71,7 @@ class S3Quarantine:
         return count + await self._purge(seen, before_at)
 
     async def _purge(self, copies: list[tuple[BlobStat, str]], before_at: int) -> int:
-        """Delete all copies of one blob, the oldest first, if the latest is old enough."""
+        """Delete all copies of one blob, oldest first, if the latest is old enough."""
         if not copies or copies[-1][0].modified_at >= before_at:
             return 0
         for _, key in copies:
@@ -78,7 +79,7 @@ class S3Quarantine:
         return 1
 
     async def _walk(self, start_after: str) -> AsyncIterator[tuple[BlobStat, str]]:
-        """Every copy with its key, by id and then by time."""
+        """Yield every copy with its key, ordered by ID and then by time."""
         while True:
             page = await self._objects.list(self._keys.aside, start_after, LIST_PAGE)
             for item in page.objects:

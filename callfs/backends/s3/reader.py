@@ -1,4 +1,4 @@
-"""Reads an open blob: reads that follow each other share one reply."""
+"""Reads an open blob. Sequential reads share one response."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from callfs.runtime.http.response_body import BodyFailed
 
 FIRST_BYTES = 1 << 20
 """
-What the first request at a place asks for. All of a small blob comes with it; of a large one little is wanted in
-vain, should only a range of it be read.
+The size of the first request at any offset.
+
+It covers a small blob completely, and wastes little if only a range of a large blob is read.
 """
 
 _RESUMPTIONS = 4
@@ -26,12 +27,12 @@ _PARALLEL_READS = 4
 
 class SequentialRead:
     """
-    Serves reads that follow each other from one reply. A reply that is cut is resumed at the next byte.
+    Serves sequential reads from one response. An interrupted response is resumed at the next byte.
 
-    :param start: of the first byte.
-    :param end: of the byte after the last that will be wanted.
-    :param opened: the first reply, if there is one already.
-    :ivar next_offset: where the next read begins.
+    :param start: the offset of the first byte.
+    :param end: the offset just past the last byte that will be read.
+    :param opened: the first response, if it is already open.
+    :ivar next_offset: the offset at which the next read starts.
     """
 
     def __init__(
@@ -50,20 +51,20 @@ class SequentialRead:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no read is under way."""
+        """Whether no read is in flight."""
         return self._position == self.next_offset
 
     @property
     def buffered_bytes(self) -> int:
-        """Received and not yet read."""
+        """The number of bytes received but not yet read."""
         return 0 if self._opened is None else self._opened.body.buffered_bytes
 
     @returns_deferred
     async def read(self, length: int) -> bytes:
         """
-        Read the next bytes; the blob must have so many.
+        Read the next ``length`` bytes, which must lie within the blob.
 
-        :raises S3Fault: they can't be read; neither can anything after them.
+        :raises S3Error: the read failed. All later reads fail too.
         """
         start = self.next_offset
         self.next_offset += length
@@ -74,19 +75,19 @@ class SequentialRead:
             finally:
                 self._order.release()
         except BaseException:
-            # After an unfinished read, the next one would get bytes of another place.
+            # After an incomplete read, the next one would return data from the wrong offset.
             self.close()
             raise
 
     def close(self) -> None:
-        """Cut the reply."""
+        """Abort the response."""
         self._closed = True
         if self._opened is not None:
             self._opened.body.abort()
 
     async def _take(self, start: int, length: int) -> bytes:
         if self._position != start:
-            raise S3Unreachable("the read before wasn't finished")
+            raise S3Unreachable("the previous read did not finish")
         pieces: list[bytes] = []
         got = fruitless = 0
         while got < length:
@@ -101,31 +102,31 @@ class SequentialRead:
                 self._position += len(piece)
                 fruitless = 0
                 continue
-            # Cut, or ended too early.
+            # The response was interrupted or ended early.
             fruitless += 1
             opened.body.abort()
             self._opened = None
             if self._closed or fruitless > _RESUMPTIONS:
-                raise S3Unreachable("the replies are cut again and again")
+                raise S3Unreachable("the response was interrupted repeatedly")
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     async def _current(self, most: int) -> OpenObject:
-        """The reply that has the next byte. After the first one was read to its end, ask for all the rest."""
+        """Return the response that holds the next byte. Once the first one is exhausted, request all the rest."""
         if self._closed:
             raise S3Unreachable("the reader is closed")
         if self._opened is not None and self._position < self._opened.end:
             return self._opened
         if self._opened is not None:
-            # A server that sends more than it announced would be kept waiting.
+            # A server that sends more than it announced would otherwise be left blocked.
             self._opened.body.abort()
         end = self._end if self._requests else min(self._position + max(most, FIRST_BYTES), self._end)
         self._requests += 1
-        # The blob is open, so a client may have the beginning of it, and can't be told of a fault any more.
+        # The blob is open, so a client may already have received part of it and can no longer be sent an error.
         policy = self._objects.client.resume_policy
         opened = await self._objects.open(self._key, self._position, end, self._etag, policy)
         if self._closed or opened.end <= self._position:
             opened.body.abort()
-            raise S3Unreachable("the reader is closed" if self._closed else "the blob is shorter than it was")
+            raise S3Unreachable("the reader is closed" if self._closed else "the blob is shorter than expected")
         self._opened = opened
         return opened
 
@@ -133,11 +134,13 @@ class SequentialRead:
 @implementer(IBlobReader)
 class S3BlobReader:
     """
-    Reads a blob. Reads in order, as of a download, share one reply; a read elsewhere begins another, and one beside
-    others that are under way has a request of its own.
+    A reader for a blob in S3.
 
-    :param opened: the reply to the first request, from the blob's first byte; ``None`` for an empty blob.
-    :param translate: makes the caller's error of a fault, and reports it.
+    Sequential reads, as in a download, share one response, and a seek starts a new one. A read at another offset
+    while reads are in flight gets its own request.
+
+    :param opened: the response to the first request, starting at offset 0, or ``None`` for an empty blob.
+    :param translate: logs an S3 error and returns the error to raise to the caller.
     """
 
     def __init__(
@@ -162,7 +165,7 @@ class S3BlobReader:
 
     @property
     def buffered_bytes(self) -> int:
-        """Received and not yet read."""
+        """The number of bytes received but not yet read."""
         return sum(run.buffered_bytes for run in {self._run, *self._parallel_runs} if run is not None)
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
@@ -177,7 +180,7 @@ class S3BlobReader:
         return None
 
     def close(self) -> None:
-        """See :meth:`IBlobReader.close`; reads under way fail."""
+        """See :meth:`IBlobReader.close`. In-flight reads fail."""
         if self._closed:
             return
         self._closed = True
@@ -200,7 +203,7 @@ class S3BlobReader:
             return await self._parallel.run(self._read_parallel, offset, length)
         except S3Fault as fault:
             if self._closed:
-                raise PeerUnavailable("The content isn't read any more.") from fault
+                raise PeerUnavailable("The read was aborted.") from fault
             raise self._translate(fault) from fault
 
     async def _read_on(self, run: SequentialRead, length: int) -> bytes:

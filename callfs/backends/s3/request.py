@@ -1,4 +1,4 @@
-"""Requests to S3, their replies, and the URLs of a bucket, as values."""
+"""Value types for S3 requests, their responses, and the URLs of a bucket."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ _PLAIN_BUCKET = re.compile(r"[a-z0-9][a-z0-9-]{1,61}[a-z0-9]")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
 
-# Signature V4 signs the URL as it is sent. Everything but unreserved characters (RFC 3986, section 2.3) is
-# percent-encoded, so that no proxy has a reason to spell it differently.
+# Signature V4 signs the URL exactly as it is sent. Everything except unreserved characters (RFC 3986, section 2.3)
+# is percent-encoded, so that no proxy has a reason to re-encode it.
 
 
 def encoded_path(text: str) -> str:
@@ -27,7 +27,7 @@ def encoded_path(text: str) -> str:
 
 
 def encoded_query(query: Query) -> str:
-    """Encode a query, sorted; a parameter without value is its name alone."""
+    """Encode a query in sorted order. A parameter without a value is encoded as its bare name."""
     pairs = [(quote(name, safe="-_.~"), value) for name, value in query]
     return "&".join(
         name if value is None else f"{name}={quote(value, safe='-_.~')}" for name, value in sorted(pairs)
@@ -35,27 +35,25 @@ def encoded_query(query: Query) -> str:
 
 
 def default_endpoint(region: str) -> str:
-    """The endpoint of AWS in a region."""
+    """Return the AWS endpoint for a region."""
     return f"https://s3.{region}.amazonaws.com" + (".cn" if region.startswith("cn-") else "")
 
 
 def is_virtual(settings: S3Settings) -> bool:
-    """
-    Whether the bucket's name is part of the host (virtual-host addressing) instead of the path.
-    """
+    """Return whether the bucket name is part of the host (virtual-host addressing) instead of the path."""
     if settings.addressing != "auto":
         return settings.addressing == "virtual"
     host = urlsplit(settings.endpoint or default_endpoint(settings.region)).hostname or ""
-    # AWS deprecates path-style addressing; its certificates cover no bucket names with dots.
+    # AWS has deprecated path-style addressing, but its certificates do not cover bucket names with dots.
     at_aws = host.endswith((".amazonaws.com", ".amazonaws.com.cn"))
     return at_aws and _PLAIN_BUCKET.fullmatch(settings.bucket) is not None
 
 
 class S3Address:
     """
-    Makes the URLs of a bucket and its objects.
+    Builds the URLs of a bucket and its objects.
 
-    :ivar host: what the ``Host`` header says.
+    :ivar host: the value of the ``Host`` header.
     """
 
     def __init__(self, settings: S3Settings) -> None:
@@ -69,15 +67,15 @@ class S3Address:
 
     def url(self, key: str, query: Query = ()) -> str:
         """
-        The URL of an object.
+        Return the URL of an object.
 
-        :param key: empty for the bucket itself.
+        :param key: the object's key, or an empty string for the bucket itself.
         """
         path = f"/{encoded_path(key)}" if key or self._base.count("/") == 2 else ""
         return f"{self._base}{path}" + (f"?{encoded_query(query)}" if query else "")
 
     def copy_source(self, key: str) -> str:
-        """An object, as ``x-amz-copy-source`` names it."""
+        """Return the ``x-amz-copy-source`` value for an object."""
         return encoded_path(f"{self._bucket}/{key}")
 
 
@@ -87,9 +85,9 @@ Chunks = tuple[bytes | memoryview, ...]
 @dataclass(frozen=True)
 class Content:
     """
-    The body of a request, with its digest; it can be sent any number of times.
+    A request body and its digest. It can be sent any number of times.
 
-    :param sha256: of all chunks, one after the other.
+    :param sha256: the digest of the concatenated chunks.
     """
 
     chunks: Chunks
@@ -98,12 +96,12 @@ class Content:
 
     @property
     def checksum(self) -> str:
-        """The SHA-256 as ``x-amz-checksum-sha256`` has it."""
+        """The SHA-256 digest in the format of ``x-amz-checksum-sha256``."""
         return base64.b64encode(self.sha256).decode()
 
 
 def content_of(chunks: Iterable[bytes | memoryview]) -> Content:
-    """Compute the digest of content; takes a while for many bytes."""
+    """Hash ``chunks`` and return them as a :class:`Content`. This is slow for large content."""
     kept = tuple(chunks)
     digest = hashlib.sha256()
     for chunk in kept:
@@ -117,12 +115,12 @@ EMPTY = content_of(())
 @dataclass(frozen=True, kw_only=True)
 class RetryPolicy:
     """
-    How long and how often a request is tried.
+    The timeouts and retry limits for a request.
 
-    :param silence_seconds: an attempt in which nothing moves for so long has failed.
-    :param total_seconds: then the last attempt ends.
-    :param retry_seconds: no attempt begins later than this after the first has failed.
-    :param attempts: at most; ``None``: only the time decides.
+    :param inactivity_seconds: an attempt fails if it makes no progress for this long.
+    :param total_seconds: the overall deadline, at which the last attempt ends.
+    :param retry_seconds: no attempt starts later than this after the first failure.
+    :param attempts: the maximum number of attempts, or ``None`` to limit only the time.
     """
 
     silence_seconds: float
@@ -134,11 +132,11 @@ class RetryPolicy:
 @dataclass(frozen=True, kw_only=True)
 class S3Request:
     """
-    A request; it can be sent any number of times.
+    An S3 request. It can be sent any number of times.
 
-    :param operation: what S3's documentation calls it, for messages.
-    :param key: empty: to the bucket.
-    :param headers: by lower-case name; what signing needs is added.
+    :param operation: the name of the S3 API operation, for messages.
+    :param key: the object's key, or an empty string for a request to the bucket.
+    :param headers: the headers, keyed by lowercase name. The client adds those needed for signing.
     """
 
     operation: str
@@ -152,10 +150,10 @@ class S3Request:
 @dataclass(frozen=True)
 class S3Reply:
     """
-    A reply whose body was read.
+    A response whose body has been read.
 
-    :param operation: of the request.
-    :param headers: by lower-case name.
+    :param operation: the operation of the request.
+    :param headers: the headers, keyed by lowercase name.
     """
 
     operation: str
@@ -165,5 +163,5 @@ class S3Reply:
 
 
 def is_signed_by_s3(headers: Mapping[str, str]) -> bool:
-    """Whether the headers of a reply can only be S3's: a proxy's own pages have none of these."""
+    """Return whether a response has ``x-amz-`` headers, which a proxy's own pages never have."""
     return any(name.startswith("x-amz-") for name in headers)

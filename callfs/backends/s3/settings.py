@@ -1,4 +1,4 @@
-"""The settings of the S3 backend, and the keys of all its objects."""
+"""The settings of the S3 backend, and the layout of its object keys."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from callfs.ids import is_blob_id
 @dataclass(frozen=True, kw_only=True)
 class S3Settings:
     """
-    The settings ``backend.s3_*``, by the same names.
+    The ``backend.s3_*`` settings, without the prefix in their names.
 
-    :param access_key: with ``secret_key``, or neither: then the credentials come from the AWS chain.
-    :param endpoint: ``None``: AWS, in the region.
-    :param timeout_seconds: ``server.file_op_timeout``: silence for so long is taken for a fault.
+    :param access_key: set together with ``secret_key``. If neither is set, the AWS credential chain is used.
+    :param endpoint: the server's URL, or ``None`` for the AWS endpoint of the region.
+    :param timeout_seconds: the inactivity timeout, from ``server.file_op_timeout``.
     """
 
     bucket: str
@@ -34,10 +34,10 @@ class S3Settings:
     @classmethod
     def configured(cls, backend: BackendConfig, timeout_seconds: float) -> S3Settings:
         """
-        Take them from a configuration.
+        Create the settings from the configuration.
 
-        :param backend: with a bucket.
-        :param timeout_seconds: ``server.file_op_timeout``.
+        :param backend: the backend configuration, which must specify a bucket.
+        :param timeout_seconds: the value of ``server.file_op_timeout``.
         """
         assert backend.s3_bucket_name is not None
         return cls(
@@ -56,15 +56,15 @@ class S3Settings:
 
     @property
     def place(self) -> str:
-        """Bucket, prefix and endpoint, for messages."""
+        """The bucket, prefix and endpoint, for use in messages."""
         prefix = f", prefix {self.key_prefix}" if self.key_prefix else ""
         return f"{self.bucket}{prefix}, at {self.endpoint or 'AWS'}"
 
     def write_headers(self, *, encrypted: bool = True) -> dict[str, str]:
         """
-        The headers of a request that makes an object.
+        Return the headers for a request that creates an object.
 
-        :param encrypted: as the settings say; otherwise as the bucket does it by itself.
+        :param encrypted: whether to request the configured encryption. Otherwise the bucket's default applies.
         """
         headers = {"content-type": "application/octet-stream"}
         if self.acl:
@@ -80,9 +80,9 @@ class S3Settings:
 
 class S3Keys:
     """
-    Converts between blob ids and the keys of objects.
+    Converts between blob IDs and object keys.
 
-    :param prefix: what all keys begin with.
+    :param prefix: the common prefix of all keys.
     """
 
     def __init__(self, prefix: str) -> None:
@@ -92,22 +92,22 @@ class S3Keys:
         self.aside = f"{prefix}aside/"
 
     def blob(self, blob_id: str) -> str:
-        """The key of a blob."""
-        # Folders by the end of the id, which is random, spread the load over a bucket.
+        """Return the key of a blob."""
+        # The end of the ID is random, so using it as a prefix spreads the load over the bucket.
         return f"{self.blobs}{blob_id[-2:]}/{blob_id}"
 
     def blob_id(self, key: str) -> str | None:
-        """The blob that has this key; ``None`` if it is no blob's."""
+        """Return the ID of the blob with this key, or ``None`` if it is not a blob key."""
         blob_id = key.rpartition("/")[2]
         return blob_id if is_blob_id(blob_id) and key == self.blob(blob_id) else None
 
     def set_aside(self, blob_id: str, at: int) -> str:
-        """The key of a blob that was set aside at a time."""
-        # The time is in the key, so that a list tells it, by the clock of CallFS and to the microsecond.
+        """Return the key of a blob that was quarantined at the timestamp ``at``."""
+        # The timestamp is part of the key, so that a listing reports it by CallFS's clock and to the microsecond.
         return f"{self.aside}{blob_id}/{at:020}"
 
     def set_aside_blob(self, key: str) -> tuple[str, int] | None:
-        """The blob that was set aside under this key, and when; ``None`` if none was."""
+        """Return the blob ID and timestamp in a quarantine key, or ``None`` if it is not a quarantine key."""
         blob_id, _, at = key.removeprefix(self.aside).partition("/")
         if is_blob_id(blob_id) and at.isdecimal() and key == self.set_aside(blob_id, int(at)):
             return blob_id, int(at)

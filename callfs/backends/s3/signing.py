@@ -1,4 +1,4 @@
-"""Finds the credentials for S3, and signs requests with them (Signature V4), both with botocore."""
+"""Resolves S3 credentials and signs requests with Signature V4, both using botocore."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.threads import ThreadRunner
 
 _ASK_AGAIN_SECONDS = 60.0
-"""How long what the chain gave is used without asking it: it renews temporary ones a quarter of an hour before."""
+"""How long credentials from the chain are cached. The chain renews temporary ones 15 minutes before they expire."""
 
 
 _log = Logger()
@@ -28,10 +28,12 @@ _log = Logger()
 
 class S3Credentials:
     """
-    Gives the current credentials: the configured keys, or those of the AWS chain (environment, profile, web
-    identity, container, instance role). The chain reads files and asks servers, in a thread.
+    Provides the current credentials: the configured keys, or those from the AWS credential chain.
 
-    :param new_session: begins with the chain anew.
+    The chain covers the environment, profiles, web identity, containers and instance roles. It reads files and
+    queries servers, so it runs in a thread.
+
+    :param new_session: creates a botocore session, which resolves the chain from the start.
     """
 
     def __init__(
@@ -55,15 +57,15 @@ class S3Credentials:
 
     async def current(self) -> ReadOnlyCredentials:
         """
-        The credentials to sign with now.
+        Return the credentials to sign with now.
 
-        :raises S3NoCredentials: there are none.
+        :raises S3NoCredentials: no credentials are available.
         """
         if self._fixed is not None:
             return self._fixed
         while self._current is None or self._clock.seconds() - self._asked_at_seconds >= _ASK_AGAIN_SECONDS:
             if self._waiters is None:
-                # The first caller may be cancelled; the answer is for the others, too.
+                # The refresh runs independently of the first caller, which may be cancelled while others wait.
                 self._waiters = []
                 self._ask()
             waiter: Deferred[None] = Deferred()
@@ -73,9 +75,10 @@ class S3Credentials:
 
     def refused(self, credentials: ReadOnlyCredentials) -> bool:
         """
-        Forget credentials that the server refused: they may have been replaced, so the whole chain is asked again.
+        Discard credentials that the server rejected. They may have been rotated, so the whole chain is resolved
+        again.
 
-        :return: whether there may be other ones.
+        :return: whether different credentials may be available.
         """
         if self._fixed is not None:
             return False
@@ -93,8 +96,12 @@ class S3Credentials:
             if self._current is None:
                 outcome = error
             else:
-                # They are renewed long before they expire, and S3 says when they have.
-                _log.warn("{reason}; the old ones go on being used", event="s3_credentials_kept", reason=str(error))
+                # Credentials are renewed long before they expire, and S3 reports it if they have expired.
+                _log.warn(
+                    "{reason}; continuing with the previous credentials",
+                    event="s3_credentials_kept",
+                    reason=str(error),
+                )
         self._asked_at_seconds = self._clock.seconds()
         waiters, self._waiters = self._waiters or [], None
         for waiter in waiters:
@@ -106,17 +113,17 @@ class S3Credentials:
                 waiter.errback(outcome)
 
     def _look(self, chain: Any) -> tuple[Any, ReadOnlyCredentials]:
-        """Ask the chain, which renews what expires soon; runs in a thread."""
+        """Query the chain, which renews credentials that are about to expire. Runs in a thread."""
         try:
             chain = self._new_session().get_credentials() if chain is None else chain
             if chain is not None:
                 return chain, chain.get_frozen_credentials()
         except Exception as error:
-            # The providers raise what they like: BotoCoreError, ClientError from STS, RuntimeError when expired.
-            raise S3NoCredentials(f"The AWS chain gives no credentials: {error}") from error
+            # The providers raise various errors: BotoCoreError, ClientError from STS, and RuntimeError on expiry.
+            raise S3NoCredentials(f"The AWS credential chain returned no credentials: {error}") from error
         raise S3NoCredentials(
-            "There are no credentials. Set backend.s3_access_key and backend.s3_secret_key, or give the daemon "
-            "some through the environment, a profile, or an instance role."
+            "There are no credentials. Set backend.s3_access_key and backend.s3_secret_key, or provide "
+            "credentials to the daemon through the environment, a profile, or an instance role."
         )
 
 
@@ -134,14 +141,14 @@ def signed_headers(
     at: int,
 ) -> dict[str, str]:
     """
-    Add the signature to the headers of a request; it covers all of them.
+    Return the headers of a request with the signature added. The signature covers all of them.
 
-    :param url: spelled as it will be sent.
-    :param headers: ``host`` among them.
-    :param sha256: of the body.
-    :param at: the time, in microseconds.
+    :param url: the URL, encoded exactly as it will be sent.
+    :param headers: the request headers, including ``host``.
+    :param sha256: the digest of the body.
+    :param at: the signing timestamp in microseconds.
     """
-    # botocore's steps one by one: its add_auth takes the time from the system's clock.
+    # Run botocore's signing steps individually, because its add_auth uses the system clock.
     signer = S3SigV4Auth(credentials, "s3", region)
     request = AWSRequest(method=method, url=url, headers=dict(headers))
     timestamp = datetime.fromtimestamp(at // 1_000_000, UTC).strftime(_TIMESTAMP)

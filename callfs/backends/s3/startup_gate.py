@@ -1,8 +1,8 @@
 """
 Rejects S3 operations until the bucket's identity has been verified.
 
-A bucket that doesn't answer when a node starts must not keep it from serving what is elsewhere; but a bucket that
-hasn't been recognised must be neither judged nor written to.
+A bucket that is unavailable at startup must not stop the node from serving content that is stored elsewhere.
+However, an unverified bucket must be neither swept for orphans nor written to.
 """
 
 from __future__ import annotations
@@ -21,11 +21,12 @@ T = TypeVar("T")
 
 class StartupGate:
     """
-    Closed at first, then open for good.
+    A gate in front of a backend. It starts closed, and stays open once it has been opened.
 
-    :ivar is_open: whether operations pass.
-    :ivar on_opened: called when they do.
-    :ivar blobs: the backend behind the gate; while that is closed everything fails with ``PeerUnavailable``.
+    :ivar is_open: whether operations are allowed.
+    :ivar on_opened: called when the gate opens.
+    :ivar blobs: the gated backend. While the gate is closed, every operation except ``close`` fails with
+        ``PeerUnavailable``.
     """
 
     def __init__(self, backend: IBlobBackend) -> None:
@@ -34,7 +35,7 @@ class StartupGate:
         self.blobs = make_proxy(backend, self._call, IBlobBackend, ICopyingBackend)
 
     def open_gate(self) -> None:
-        """Let operations pass from now on: the backend was recognised."""
+        """Allow operations from now on. Call this when the bucket's identity has been verified."""
         if not self.is_open:
             self.is_open = True
             self.on_opened()
@@ -42,4 +43,4 @@ class StartupGate:
     def _call(self, name: str, method: Callable[..., Deferred[T]], *args: Any, **kwargs: Any) -> Deferred[T]:
         if self.is_open or name == "close":
             return method(*args, **kwargs)
-        return fail(PeerUnavailable("The storage for this content hasn't answered since this node started."))
+        return fail(PeerUnavailable("The storage for this content has been unavailable since this node started."))

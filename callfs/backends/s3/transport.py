@@ -1,4 +1,4 @@
-"""Sends one attempt of a request to S3."""
+"""Sends a single attempt of an S3 request."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.http.response_body import ResponseBody
 
 BUFFER_BYTES = 512 * 1024
-"""A reply's connection isn't read any further while so much waits."""
+"""The buffer limit of a response. Its connection is paused while the buffer is full."""
 
 _SLICE_BYTES = 256 * 1024
 _KEPT_CONNECTIONS = 32
@@ -28,9 +28,9 @@ _KEPT_CONNECTIONS = 32
 @dataclass(frozen=True)
 class Answer:
     """
-    A reply whose headers are there.
+    A response whose headers have arrived and whose body is still unread.
 
-    :param headers: by lower-case name.
+    :param headers: the headers, keyed by lowercase name.
     """
 
     status: int
@@ -40,15 +40,15 @@ class Answer:
 
 class S3Transport:
     """
-    Sends requests as they are. TLS is verified against the system's trusted roots.
+    Sends requests unmodified. TLS certificates are verified against the system's trust store.
 
-    :param clock: measures silence.
-    :param timeout_seconds: for making a connection.
+    :param clock: the clock used for inactivity timeouts.
+    :param timeout_seconds: the connection timeout.
     """
 
     def __init__(self, reactor: Any, clock: IReactorTime, timeout_seconds: float) -> None:
         self._clock = clock
-        # The caller repeats requests itself.
+        # The caller handles retries.
         self._client = HttpClient(
             reactor,
             clock,
@@ -64,12 +64,12 @@ class S3Transport:
         self, method: str, url: str, headers: Mapping[str, str], content: Content, silence_seconds: float
     ) -> Answer:
         """
-        One attempt, until the headers of the reply are there; its body then has to be read or aborted.
+        Send a request once and return when the headers arrive. The caller must read or abort the body.
 
-        :param silence_seconds: when nothing moves for so long, it has failed; of the body, too.
-        :raises S3Unreachable: it has failed.
-        :raises S3Closed: the connections were cut meanwhile.
-        :raises S3Untrusted: the server's certificate isn't good.
+        :param inactivity_seconds: the time without progress after which the request or its response body fails.
+        :raises S3Unreachable: the request failed.
+        :raises S3Closed: the connections were aborted during the request.
+        :raises S3Untrusted: the server's certificate could not be verified.
         """
         body = None
         if content.size or method in ("PUT", "POST"):
@@ -79,7 +79,7 @@ class S3Transport:
             response = await self._client.request(method, url, headers, body, silence_seconds)
         except BaseException as error:
             if body is not None:
-                # One that never got a connection would keep the content in memory.
+                # A body that never got a connection would otherwise keep the content in memory.
                 body.stop()
             if isinstance(error, ClientClosed):
                 raise S3Closed from error
@@ -96,7 +96,7 @@ def _headers(response: IResponse) -> dict[str, str]:
         for name, values in response.headers.getAllRawHeaders()
     }
     if response.length is not UNKNOWN_LENGTH:
-        # Twisted keeps this header to itself.
+        # Twisted removes this header from the response.
         headers.setdefault("content-length", str(response.length))
     return headers
 

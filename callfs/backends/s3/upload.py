@@ -1,4 +1,4 @@
-"""Uploads a blob: in one request if it is small, else in parts, several at a time."""
+"""Uploads a blob in one request if it is small, and in concurrent parts otherwise."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ from callfs.runtime.threads import ThreadRunner
 @implementer(IStagedBlob)
 class S3StagedBlob:
     """
-    Gathers a part while the ones before are sent. Content that fits into one part is sent in one request, at the
-    commit.
+    A staged blob that buffers one part while the previous parts are being uploaded.
 
-    :param translate: makes the caller's error of a fault, and reports it.
-    :param ended: called once, when the blob is committed or gone.
+    Content that fits into one part is sent in a single request at the commit.
+
+    :param translate: logs an S3 error and returns the error to raise to the caller.
+    :param on_done: called once, when the blob has been committed or discarded.
     """
 
     def __init__(
@@ -65,22 +66,22 @@ class S3StagedBlob:
 
     @property
     def buffered_bytes(self) -> int:
-        """The bytes in memory, gathered or being sent."""
+        """The number of bytes in memory, either buffered or being uploaded."""
         return self._buffer.size + self._uploader.bytes_under_way
 
     def write(self, data: bytes) -> Deferred[None]:
-        """See :meth:`IStagedBlob.write`. A fault shows at the next call."""
+        """See :meth:`IStagedBlob.write`. An upload error is reported by the next call."""
         if self._buffer.size + len(data) <= self._part_bytes and not self._spent and self._uploader.failure is None:
             self._buffer.add(data)
             return succeed(None)
         return self._write(data)
 
     def commit(self) -> Deferred[CommittedBlob]:
-        """See :meth:`IStagedBlob.commit`; shields itself."""
+        """See :meth:`IStagedBlob.commit`. This implementation shields itself from cancellation."""
         return shielded(self._commit())
 
     def abort(self) -> Deferred[None]:
-        """See :meth:`IStagedBlob.abort`; gives up the parts that are on their way, but waits for a commit."""
+        """See :meth:`IStagedBlob.abort`. Cancels in-flight parts, but waits for an in-flight commit."""
         return shielded(self._abort())
 
     @returns_deferred
@@ -95,7 +96,7 @@ class S3StagedBlob:
             rest = rest[room:]
 
     async def _send_part(self) -> None:
-        """Send what has gathered, and wait until there is room to gather as much again."""
+        """Upload the buffered part, and wait until the memory budget allows buffering another."""
         self._send_buffer()
         try:
             await self._uploader.wait_for_room(memory_bytes(self._part_bytes) - self._part_bytes)
@@ -105,7 +106,7 @@ class S3StagedBlob:
 
     def _send_buffer(self) -> None:
         if self._parts == MOST_PARTS:
-            raise PayloadTooLarge("The content is larger than an object on S3 can be.")
+            raise PayloadTooLarge("The content exceeds the maximum size of an S3 object.")
         self._parts += 1
         self._bytes_in_parts += self._buffer.size
         self._uploader.send(self._parts, self._buffer.take())
@@ -132,7 +133,7 @@ class S3StagedBlob:
         return committed
 
     async def _put(self) -> CommittedBlob:
-        """Send everything in one request."""
+        """Upload the whole blob in one request."""
         chunks = self._buffer.take()
         hashed = HashQueue(self._more_hashers, self._jobs).feed(chunks)
         content = await self._jobs.run(content_of, chunks)
@@ -147,8 +148,8 @@ class S3StagedBlob:
         return CommittedBlob(size=self._bytes_in_parts, sha256=self._sha256.digest())
 
     async def _delete_unconfirmed(self) -> None:
-        """Delete the object: the last request may have made it although its answer was lost."""
-        # If this fails as well, the sweep finds the object.
+        """Delete the object, which the last request may have created even though its response was lost."""
+        # If this fails too, the orphan sweep removes the object.
         with suppress(S3Fault):
             await self._objects.delete(self._key, self._objects.client.cleanup_policy)
 
@@ -165,7 +166,7 @@ class S3StagedBlob:
         try:
             await self._uploader.abort()
         finally:
-            # Only now, so that closing the backend meanwhile waits until the parts are deleted.
+            # Finish only now, so that a concurrent close of the backend waits until the parts are deleted.
             self._end()
 
     def _end(self) -> None:
@@ -186,7 +187,7 @@ class S3StagedBlob:
             raise ValueError("this blob was committed or aborted")
 
     def _failed(self, fault: S3Fault) -> Exception:
-        """The caller's error; reported once."""
+        """Return the error to raise to the caller. Only the first error is logged."""
         if self._failure is None:
             self._failure = self._translate(fault)
         return self._failure

@@ -1,4 +1,4 @@
-"""Reads and writes the XML of S3."""
+"""Parses and generates the XML documents of the S3 API."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element, ParseError, SubElement, fromstring, tostring  # nosec B405
 
 _SHOWN_CHARACTERS = 500
-"""Of what an error says; it goes to the log."""
+"""Maximum length of error text that is logged."""
 
 _PAGE_BYTES = 4096
 _MARKUP = re.compile(r"<(style|script)\b.*?</\1>|<[^>]*>", re.DOTALL | re.IGNORECASE)
@@ -18,12 +18,12 @@ _NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 
 
 class NotUnderstood(Exception):
-    """A reply isn't the XML that S3 sends."""
+    """A response is not the XML that S3 sends."""
 
 
 @dataclass(frozen=True)
 class ErrorReply:
-    """The body of an error."""
+    """The body of an error response."""
 
     code: str
     message: str
@@ -33,9 +33,9 @@ class ErrorReply:
 @dataclass(frozen=True)
 class ListedObject:
     """
-    An object in a list.
+    An object in a listing.
 
-    :param modified_at: in microseconds.
+    :param modified_at: the modification timestamp in microseconds.
     """
 
     key: str
@@ -45,7 +45,7 @@ class ListedObject:
 
 @dataclass(frozen=True)
 class ObjectPage:
-    """A page of objects, whether there are more, and how to ask for them if the page has none."""
+    """A page of objects, whether more follow, and the continuation token that is needed if the page is empty."""
 
     objects: Sequence[ListedObject]
     truncated: bool
@@ -55,9 +55,9 @@ class ObjectPage:
 @dataclass(frozen=True)
 class ListedUpload:
     """
-    A multipart upload under way.
+    An unfinished multipart upload.
 
-    :param initiated_at: in microseconds; ``None`` where the server doesn't say it, as SeaweedFS.
+    :param initiated_at: the start timestamp in microseconds, or ``None`` if the server omits it, as SeaweedFS does.
     """
 
     key: str
@@ -67,7 +67,7 @@ class ListedUpload:
 
 @dataclass(frozen=True)
 class UploadPage:
-    """A page of uploads, and the markers of the next; ``None``: there is none."""
+    """A page of uploads and the markers for the next page, which are ``None`` on the last page."""
 
     uploads: Sequence[ListedUpload]
     next_markers: tuple[str, str] | None
@@ -75,7 +75,7 @@ class UploadPage:
 
 @dataclass(frozen=True)
 class PartPage:
-    """When the parts of a page were written, and the marker of the next page; ``None``: there is none."""
+    """The timestamps of a page of parts and the marker for the next page, which is ``None`` on the last page."""
 
     modified_at: Sequence[int]
     next_marker: str | None
@@ -84,9 +84,9 @@ class PartPage:
 @dataclass(frozen=True)
 class UploadedPart:
     """
-    A part as the completion names it.
+    A part as it is listed in the completion request.
 
-    :param checksum: of its content, as ``x-amz-checksum-sha256``; empty when S3 copied it.
+    :param checksum: the part's ``x-amz-checksum-sha256`` value, or an empty string if S3 copied the part.
     """
 
     number: int
@@ -95,29 +95,31 @@ class UploadedPart:
 
 
 def timestamp_of(text: str) -> int:
-    """Parse an ISO 8601 time, as S3 writes it, to microseconds."""
+    """Parse an ISO 8601 time in S3's format into a timestamp in microseconds."""
     return int(datetime.fromisoformat(text).astimezone(UTC).timestamp() * 1_000_000)
 
 
 def parsed(body: bytes) -> Element:
     """
-    Parse XML to its root element, without namespaces. S3 may send blanks before it to keep a connection alive.
+    Parse XML and return its root element, with namespaces removed.
 
-    :raises NotUnderstood: it is no XML.
+    Leading whitespace is ignored, because S3 may send it to keep the connection alive.
+
+    :raises InvalidS3XML: the body is not XML.
     """
     try:
-        # The server is the one that holds the files, and expat limits what entities may grow to.
+        # The server is already trusted with the files, and expat limits entity expansion.
         root = fromstring(body.strip())  # noqa: S314 # nosec B314
     except (ParseError, ValueError) as error:
-        raise NotUnderstood(f"not the XML that S3 speaks: {error}") from error
+        raise NotUnderstood(f"invalid S3 XML: {error}") from error
     for element in root.iter():
         element.tag = str(element.tag).rpartition("}")[2]
     return root
 
 
 def parse_error(body: bytes) -> ErrorReply | None:
-    """Parse an error; ``None`` when the body is none."""
-    # Most bodies are none, and a long list takes a while to parse.
+    """Parse an error response, or return ``None`` if the body is not one."""
+    # Most bodies are not errors, and parsing a long listing is slow.
     if b"<Error" not in body.lstrip()[:_PAGE_BYTES]:
         return None
     try:
@@ -130,16 +132,16 @@ def parse_error(body: bytes) -> ErrorReply | None:
 
 
 def text_of(page: bytes) -> str:
-    """What a page that isn't S3's says, for the log: the beginning of its text, without markup."""
+    """Return the beginning of a non-S3 page's text, without markup, for the log."""
     text = _MARKUP.sub(" ", page[:_PAGE_BYTES].decode("utf-8", "replace"))
     return " ".join(text.split())[:_SHOWN_CHARACTERS]
 
 
 def parse_objects(body: bytes) -> ObjectPage:
     """
-    Parse the reply to ListObjectsV2.
+    Parse a ListObjectsV2 response.
 
-    :raises NotUnderstood: it isn't one.
+    :raises InvalidS3XML: the body is not such a response.
     """
     root = _parse_root(body, "ListBucketResult")
     decode = _decoder(root)
@@ -155,9 +157,9 @@ def parse_objects(body: bytes) -> ObjectPage:
 
 def parse_uploads(body: bytes) -> UploadPage:
     """
-    Parse the reply to ListMultipartUploads; an entry that can't be understood is left out.
+    Parse a ListMultipartUploads response, skipping invalid entries.
 
-    :raises NotUnderstood: it isn't one.
+    :raises InvalidS3XML: the body is not such a response.
     """
     root = _parse_root(body, "ListMultipartUploadsResult")
     decode = _decoder(root)
@@ -173,9 +175,9 @@ def parse_uploads(body: bytes) -> UploadPage:
 
 def parse_parts(body: bytes) -> PartPage:
     """
-    Parse the reply to ListParts.
+    Parse a ListParts response.
 
-    :raises NotUnderstood: it isn't one.
+    :raises InvalidS3XML: the body is not such a response.
     """
     root = _parse_root(body, "ListPartsResult", "ListPartsResponse")
     times = [_time_or_none(item, "LastModified") for item in root.iter("Part")]
@@ -187,28 +189,28 @@ def parse_parts(body: bytes) -> PartPage:
 
 def parse_upload_id(body: bytes) -> str:
     """
-    Parse the reply to CreateMultipartUpload.
+    Parse a CreateMultipartUpload response.
 
-    :raises NotUnderstood: it isn't one.
+    :raises InvalidS3XML: the body is not such a response.
     """
-    # By what is in it: the root has other names on some servers (rclone).
+    # Do not check the root tag, because some servers (rclone) name it differently.
     return _required_text(parsed(body), "UploadId")
 
 
 def parse_copied_etag(body: bytes) -> str:
     """
-    Parse the reply to CopyObject or UploadPartCopy.
+    Parse a CopyObject or UploadPartCopy response.
 
-    :raises NotUnderstood: it isn't one.
+    :raises InvalidS3XML: the body is not such a response.
     """
     return _required_text(parsed(body), "ETag")
 
 
 def check_completed(body: bytes) -> None:
     """
-    Check that a reply is a success of CompleteMultipartUpload.
+    Verify that a body is a successful CompleteMultipartUpload response.
 
-    :raises NotUnderstood: it isn't.
+    :raises InvalidS3XML: the body is not such a response.
     """
     root = parsed(body)
     if root.tag != "CompleteMultipartUploadResult":
@@ -216,7 +218,7 @@ def check_completed(body: bytes) -> None:
 
 
 def format_completion(parts: Sequence[UploadedPart]) -> bytes:
-    """Write the body of CompleteMultipartUpload."""
+    """Return the body of a CompleteMultipartUpload request."""
     root = Element("CompleteMultipartUpload", xmlns=_NAMESPACE)
     for part in sorted(parts, key=lambda part: part.number):
         element = SubElement(root, "Part")
@@ -250,14 +252,14 @@ def _number(element: Element, tag: str) -> int:
     try:
         return int(_required_text(element, tag))
     except ValueError as error:
-        raise NotUnderstood(f"{tag} is no number") from error
+        raise NotUnderstood(f"{tag} is not a number") from error
 
 
 def _time(element: Element, tag: str) -> int:
     try:
         return timestamp_of(_required_text(element, tag))
     except (ValueError, OverflowError) as error:
-        raise NotUnderstood(f"{tag} is no time") from error
+        raise NotUnderstood(f"{tag} is not a timestamp") from error
 
 
 def _time_or_none(element: Element, tag: str) -> int | None:
