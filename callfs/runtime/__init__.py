@@ -1,24 +1,25 @@
 """
-What everything runs on.
+Low-level building blocks that the rest of CallFS runs on.
 
 ========================  ====================================================================
-``deferreds.py``          Coroutines and Deferreds
-``threads.py``            Blocking functions in threads
-``other_processes.py``    How one process of a node asks another one
-``imports.py``            Keeps the garbage collector away from imported modules
-``gathering.py``          Lets work gather that is done at once
-``cores.py``              Counts the cores that this process may use
+``deferreds.py``          Helpers for coroutines and Deferreds
+``threads.py``            Runs blocking functions in threads
+``ipc.py``                Types for calls between the processes of a node
+``imports.py``            Excludes imported modules from garbage collection
+``batching.py``           Collects work into batches
+``cores.py``              Counts the CPU cores that this process may use
 ``http/``                 The HTTP client
-``periodic_job.py``       Background jobs, and a warning when one is overdue
-``tcp.py``                Sends at once, and tells what has arrived
-``interface_proxies.py``  Builds objects that stand in front of others with the same interface
-``durable_files.py``      Folders and small files that survive a power failure
-``disk_space.py``         Full disks, and room kept for them
-``sqlite_space.py``       Tells why SQLite can't write, if that passes
-``written_file.py``       Tells which file the running code writes
-``mounts.py``             Disks that should be mounted and aren't
-``file_owner.py``         Root among the files of another user
-``sqlite_wal.py``         Finds lost commits in SQLite's write-ahead log
-``failpoints.py``         Named steps at which a test can fail
+``periodic_job.py``       Background jobs, with a watchdog for overdue runs
+``failure_log.py``        Logs failures of background work
+``tcp.py``                Flushes TCP transports and tracks acknowledged data
+``interface_proxies.py``  Proxies for objects that provide zope interfaces
+``durable_files.py``      Directories and small files that survive a power failure
+``disk_space.py``         Detects full disks and keeps an emergency reserve
+``sqlite_space.py``       Diagnoses transient SQLite write failures
+``written_file.py``       Tracks which file the current request is writing
+``mounts.py``             Detects disks that should be mounted but are not
+``file_owner.py``         Preserves file ownership when running as root
+``sqlite_wal.py``         Detects lost commits in SQLite's write-ahead log
+``failpoints.py``         Named steps at which tests can inject failures
 ========================  ====================================================================
 """

@@ -1,4 +1,4 @@
-"""Counts the cores that this process may use: by its affinity, and by the limits of its control groups."""
+"""Counts the CPU cores that this process may use, based on its affinity mask and its cgroup limits."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ _OWN = Path("/proc/self")
 
 def usable_cores(process: Path = _OWN) -> int:
     """
-    Return how many whole cores there are for this process, at least 1.
+    Return the number of whole cores available to this process, at least 1.
 
-    :param process: its folder in ``/proc``, which names its groups and where they are mounted.
+    :param process: the process's directory in ``/proc``, which lists its cgroups and their mount points.
     """
     limits = [_limit_of(group) for group in _groups(process)]
     return max(1, int(min([len(os.sched_getaffinity(0)), *limits])))
 
 
 def _groups(process: Path) -> Iterator[Path]:
-    """The folders of the groups that limit the time of a process: its own ones, and those that these are in."""
+    """Yield the directories of the cgroups that limit a process's CPU time: its own and their ancestors."""
     try:
         groups, mounts = ((process / name).read_text().splitlines() for name in ("cgroup", "mountinfo"))
     except OSError:
@@ -37,13 +37,13 @@ def _groups(process: Path) -> Iterator[Path]:
         root, place = mount.split(" ")[3:5]
         kind, _, options = rest.split(" ", 2)
         if kind in paths and (kind == "cgroup2" or "cpu" in options.split(",")):
-            # In a container the path may be that outside, of which only the innermost group is mounted.
+            # In a container, the path may be the host's, with only the innermost cgroup mounted.
             inside = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else PurePosixPath()
             yield from (Path(place, folder) for folder in (inside, *inside.parents) if ".." not in folder.parts)
 
 
 def _limit_of(group: Path) -> float:
-    """How many cores a group may use: in version 2 of control groups, or in version 1."""
+    """Return a cgroup's CPU limit in cores. Supports cgroup v1 and v2."""
     for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
         with suppress(OSError, ValueError):
             quota, period = " ".join((group / name).read_text() for name in names).split()

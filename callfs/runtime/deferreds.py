@@ -1,5 +1,7 @@
 """
-Helps with coroutines and Deferreds: await in a straight line, return a Deferred at a boundary, shield a commit.
+Helpers for coroutines and Deferreds.
+
+CallFS uses coroutines internally, returns Deferreds at boundaries, and shields commits from cancellation.
 """
 
 from __future__ import annotations
@@ -33,11 +35,12 @@ def returns_deferred(function: Callable[P, Coroutine[Deferred[Any], Any, T]]) ->
 
 class Task(Generic[T]):
     """
-    Runs a coroutine in a context of its own, as :meth:`Deferred.fromCoroutine` does, but has no Deferred for it.
+    A coroutine that runs in its own context, as with :meth:`Deferred.fromCoroutine`, but without a Deferred.
 
-    It is for what every request passes: those Deferreds would be a tenth of a small write.
+    This is for the hot path of every request, where those Deferreds would cost a tenth of the time of a small
+    write.
 
-    :param ended: takes what the coroutine returns, or a Failure.
+    :param on_done: called with the coroutine's return value or a Failure.
     """
 
     __slots__ = ("_awaited", "_context", "_ended", "_work")
@@ -50,7 +53,10 @@ class Task(Generic[T]):
         self._resume(None)
 
     def cancel(self) -> None:
-        """Cancel what the coroutine waits for; nothing happens while it runs, or after its end."""
+        """
+        Cancel the Deferred that the coroutine is awaiting. Does nothing while it is running or after it has
+        finished.
+        """
         if self._awaited is not None:
             self._awaited.cancel()
 
@@ -66,27 +72,29 @@ class Task(Generic[T]):
         except BaseException:
             outcome = Failure()
         else:
-            # Only a Deferred without a result is waited for, so this doesn't call back at once.
+            # A coroutine yields only Deferreds that have no result yet, so this callback does not run
+            # synchronously.
             self._awaited = awaited
             awaited.addBoth(self._resume)
             return
-        # Whatever keeps this task is often what ``ended`` belongs to: a circle that only the collector would free.
+        # The owner of this task often owns the callback too. Break that reference cycle, which only the garbage
+        # collector could free.
         ended, self._ended = self._ended, _dropped
         ended(outcome)
 
 
 def is_settled(deferred: Deferred[Any]) -> bool:
     """
-    Say whether there is a result already, so that nothing can be cancelled and nothing has to be waited for.
+    Return whether ``deferred`` already has a result, so that there is nothing to cancel or wait for.
 
-    What is in the page cache or takes microseconds is answered at once; a callback more, or a Deferred around it,
-    would cost as much as the answer.
+    Page cache hits and other very fast operations complete synchronously. An extra callback or a wrapping Deferred
+    would cost as much as the operation itself.
     """
     return deferred.called and not deferred.paused
 
 
 def _dropped(_outcome: object) -> None:
-    """Drop an outcome that came after the cancellation."""
+    """Ignore an outcome that arrived after cancellation."""
 
 
 def shielded(
@@ -95,13 +103,14 @@ def shielded(
     failed_late: Callable[[Failure], object] = _dropped,
 ) -> Deferred[T]:
     """
-    Return a Deferred with the same result, whose cancellation doesn't reach ``deferred``.
+    Return a Deferred with the same result, whose cancellation does not propagate to ``deferred``.
 
-    The work goes on to its end. A failure that comes after the cancellation is dropped, so callers that
-    can be cancelled put their clean-up and logging inside the shielded part, or into the last two parameters.
+    The work runs to completion. By default, a failure that occurs after cancellation is dropped. Cancellable
+    callers must therefore clean up and log inside the shielded work, or in the two callbacks.
 
-    :param late: takes a result that came after the cancellation; ``deferred`` has what it returns.
-    :param failed_late: takes a failure that did.
+    :param on_late_result: called with a result that arrives after cancellation. Its return value becomes the result
+        of ``deferred``.
+    :param on_late_failure: called with a failure that arrives after cancellation.
     """
     outer: Deferred[T] = Deferred()
 
@@ -122,7 +131,7 @@ def shielded(
 
 
 class Signal:
-    """Wakes everything that waits for it, each time that it is fired."""
+    """A reusable event that wakes all current waiters each time it fires."""
 
     __slots__ = ("_waiters",)
 
@@ -130,13 +139,13 @@ class Signal:
         self._waiters: list[Deferred[None]] = []
 
     def wait(self) -> Deferred[None]:
-        """Return a Deferred that fires the next time."""
+        """Return a Deferred that fires on the next call to :meth:`fire`."""
         waiter: Deferred[None] = Deferred(self._forget)
         self._waiters.append(waiter)
         return waiter
 
     def fire(self) -> None:
-        """Wake those that wait now; one of them that waits again is woken by the next call."""
+        """Wake the current waiters. A waiter that waits again is woken by the next call."""
         if self._waiters:
             waiters, self._waiters = self._waiters, []
             for waiter in waiters:
@@ -152,9 +161,9 @@ def with_timeout(
     deferred: Deferred[T], seconds: float, clock: IReactorTime, error: Callable[[], Exception]
 ) -> Deferred[T]:
     """
-    Cancel ``deferred`` when it has no result after ``seconds``.
+    Cancel ``deferred`` if it has no result after ``seconds``.
 
-    :param error: makes the exception that the returned Deferred then fails with.
+    :param error: creates the exception that the returned Deferred fails with on timeout.
     """
 
     def translate(result: T | Failure, _seconds: float) -> T | Failure:
@@ -170,19 +179,20 @@ _log = Logger()
 
 def release_if_cancelled(deferred: Deferred[T], give_back: Callable[[T], Deferred[None] | None]) -> Deferred[T]:
     """
-    Return a Deferred with the same result, whose cancellation neither interrupts the work nor loses the result.
+    Return a Deferred with the same result, whose cancellation neither interrupts the work nor leaks the result.
 
-    A thread that opens a file can't be called back; when the caller is gone by the time it is done, what it
-    brings is given back instead: a reader closed, a staged blob aborted, a lease released.
+    Some work cannot be interrupted, such as a thread that is opening a file. If the caller has cancelled by the
+    time the work completes, the result is released: for example, a reader is closed, a staged blob is aborted, or a
+    lease is released.
 
-    :param deferred: the work, on its way.
-    :param give_back: takes a result that came too late.
+    :param deferred: the work in flight.
+    :param release: called with a result that arrives after cancellation.
     """
     if is_settled(deferred):
         return deferred
 
     def not_given_back(failure: Failure) -> None:
-        log_failed(_log, "what nobody waited for could not be given back", failure, event="late_result")
+        log_failed(_log, "could not release the result of a cancelled operation", failure, event="late_result")
 
     claim = shielded(deferred, late=give_back)
     deferred.addErrback(not_given_back)
@@ -191,11 +201,13 @@ def release_if_cancelled(deferred: Deferred[T], give_back: Callable[[T], Deferre
 
 def _log_unattended(failure: Failure) -> None:
     if not failure.check(CallFSError):
-        _log.failure("a change failed after its client had gone", failure, event="unattended_failed")
+        _log.failure("a change failed after its client had disconnected", failure, event="unattended_failed")
 
 
 class BackgroundTasks:
-    """Shields work from cancellation, knows what is under way, and logs failures after a cancellation."""
+    """
+    Shields work from cancellation, tracks the work in flight, and logs failures that occur after cancellation.
+    """
 
     def __init__(self) -> None:
         self._under_way = 0
@@ -203,9 +215,9 @@ class BackgroundTasks:
 
     def shield(self, work: Deferred[T]) -> Deferred[T]:
         """
-        Return a Deferred with the same result, whose cancellation doesn't reach ``work``.
+        Return a Deferred with the same result, whose cancellation does not propagate to ``work``.
 
-        :param work: on its way; it clears up behind itself when it fails.
+        :param work: the work in flight. It must clean up after itself if it fails.
         """
         self._under_way += 1
         outer: Deferred[T] = Deferred()
@@ -220,13 +232,13 @@ class BackgroundTasks:
         return outer
 
     def ended(self) -> Deferred[None]:
-        """Return a Deferred that fires when nothing is under way."""
+        """Return a Deferred that fires when no work is in flight."""
         return self._idle.wait() if self._under_way else succeed(None)
 
     def _over(self, outer: Deferred[T], result: T | Failure) -> None:
-        """Hand a result on: one callback for all, because each write comes this way."""
+        """Deliver a result. One callback handles both success and failure, because every write takes this path."""
         if not outer.called:
-            outer.callback(result)  # a Failure becomes one
+            outer.callback(result)  # a Failure runs the errbacks
         elif isinstance(result, Failure):
             _log_unattended(result)
         self._under_way -= 1
@@ -235,14 +247,14 @@ class BackgroundTasks:
 
 
 class TaskGroup:
-    """Runs coroutines, which all can be cancelled wherever they wait, and ends them together."""
+    """A group of coroutines that are cancelled together. Each must tolerate cancellation at any ``await``."""
 
     def __init__(self) -> None:
         self._all: set[Deferred[Any]] = set()
         self._stopped = False
 
     def run(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
-        """Begin; after :meth:`stop` it is cancelled as soon as it waits."""
+        """Start a coroutine. After :meth:`stop`, it is cancelled as soon as it first waits."""
         running = Deferred.fromCoroutine(work)
         if running.called:
             return running
@@ -258,22 +270,22 @@ class TaskGroup:
         return running
 
     def stop(self) -> None:
-        """Cancel everything."""
+        """Cancel all running coroutines."""
         self._stopped = True
         for running in list(self._all):
             running.cancel()
 
 
 MAX_CONCURRENT = 4
-"""How many at a time: background work must leave threads for requests."""
+"""Maximum concurrency of background work, which must leave threads free for requests."""
 
 
 async def succeeded(things: Sequence[T], act: Callable[[T], Deferred[bool]]) -> list[T]:
     """
-    Act on each of ``things``, :data:`MAX_CONCURRENT` at a time.
+    Call ``action`` on each item, :data:`MAX_CONCURRENT` at a time.
 
-    :param act: never fails; says whether it succeeded.
-    :return: those with which it succeeded.
+    :param action: returns whether it succeeded. It must never fail.
+    :return: the items for which the action succeeded.
     """
     done: list[T] = []
     for start in range(0, len(things), MAX_CONCURRENT):

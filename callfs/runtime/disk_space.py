@@ -1,4 +1,4 @@
-"""Tells a full disk from a broken one, and keeps some room for the time when it is full. Everything here blocks."""
+"""Distinguishes a full disk from a broken one, and keeps an emergency reserve. Everything in this module blocks."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from pathlib import Path
 
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 _PROBE_BYTES = 64 * 1024
-"""More than the largest piece in which SQLite lengthens a file, which is 32 KiB."""
+"""Size of a probe write. It exceeds the largest step by which SQLite extends a file, which is 32 KiB."""
 
 _ROOMY_BYTES = 64 << 20
-"""With more than this free, what is full is a quota."""
+"""If a write fails for lack of space while more than this is free, the cause is a quota."""
 
 _GAUGE_SECONDS = 1.0
 _KIBIBYTE = 1024
@@ -22,7 +22,7 @@ _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 
 class DiskState(Enum):
-    """What a disk does with a small new file."""
+    """The outcome of writing a small new file to a disk."""
 
     WRITABLE = "writable"
     FULL = "full"
@@ -31,15 +31,15 @@ class DiskState(Enum):
 
 
 def means_full(error: OSError) -> bool:
-    """Whether the error says that the disk, or a quota on it, is full."""
+    """Return whether the error means that the disk is full or a quota is exhausted."""
     return error.errno in _FULL
 
 
 def disk_state(folder: Path) -> DiskState:
     """
-    Write a small file and remove it, to learn what an error that names no cause was about.
+    Probe a disk by writing and removing a small file, to diagnose an error that does not state its cause.
 
-    SQLite, for one, reports a full quota and a read-only file system as it reports a broken disk.
+    SQLite, for example, reports an exhausted quota and a read-only file system the same way as a broken disk.
     """
     try:
         with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
@@ -55,13 +55,15 @@ def disk_state(folder: Path) -> DiskState:
 
 
 def free_bytes(folder: Path) -> int:
-    """What users other than root can still write on the disk of ``folder``, quotas aside."""
+    """Return the bytes available to non-root users on the disk of ``directory``, ignoring quotas."""
     status = os.statvfs(folder)
     return status.f_bavail * status.f_frsize
 
 
 def free_space(folder: Path) -> str:
-    """The free space in words for people: ``12.5 MiB free``; a full quota is named when there is other room."""
+    """
+    Describe the free space for a disk-full message, such as ``12.5 MiB free``. Mention a quota if plenty is free.
+    """
     size: float = free_bytes(folder)
     is_quota = size > _ROOMY_BYTES
     unit = 0
@@ -74,13 +76,13 @@ def free_space(folder: Path) -> str:
 
 class RoomGauge:
     """
-    Tells whether a disk has room, as it was a second ago at most.
+    Reports whether a disk has free space, based on a measurement that is at most one second old.
 
-    A system call for each question would let other threads have the interpreter, from which the caller then waits.
+    A system call on every check would release the GIL, and the caller would then have to wait to reacquire it.
 
-    :param path: a file or folder on the disk.
-    :param min_free_bytes: there is room while more than this is free.
-    :param now_seconds: a clock that never goes back.
+    :param path: any file or directory on the disk.
+    :param min_free_bytes: the disk counts as having space while more than this is free.
+    :param now_seconds: a monotonic clock.
     """
 
     def __init__(self, path: Path, min_free_bytes: int, now_seconds: Callable[[], float]) -> None:
@@ -91,7 +93,7 @@ class RoomGauge:
         self._has_room = False
 
     def has_room(self) -> bool:
-        """Whether there is room; a disk that can't be asked has none."""
+        """Return whether the disk has free space. Return false if the disk cannot be queried."""
         now = self._now_seconds()
         if self._asked_at is None or now - self._asked_at >= _GAUGE_SECONDS:
             self._asked_at = now
@@ -104,13 +106,13 @@ class RoomGauge:
 
 class SpaceReserve:
     """
-    Keeps room on a disk in a file of its own, and gives it back in steps when the disk is full.
+    An emergency reserve of disk space, held in a ballast file and released in steps when the disk is full.
 
-    What frees the disk needs a little room itself: a removal is a change of the metadata, which is logged.
+    Freeing space needs a little space itself, because a removal is a metadata change that must be logged.
 
-    :param path: of the file; it is made by :meth:`hold`.
-    :param size_bytes: how much is kept.
-    :param step_bytes: how much :meth:`release` gives back at a time: other programs may be faster to take it.
+    :param path: the ballast file, which :meth:`refill` creates.
+    :param size_bytes: the size of the full reserve.
+    :param step_bytes: the amount that :meth:`release` frees per call. Other programs may consume freed space first.
     """
 
     def __init__(self, path: Path, size_bytes: int = 4 << 20, step_bytes: int = 512 << 10) -> None:
@@ -120,7 +122,7 @@ class SpaceReserve:
 
     @property
     def held_bytes(self) -> int:
-        """How much is kept now."""
+        """The current size of the reserve."""
         try:
             return self._path.stat().st_size
         except OSError:
@@ -128,15 +130,15 @@ class SpaceReserve:
 
     @property
     def is_whole(self) -> bool:
-        """Whether all that should be kept is kept."""
+        """Whether the reserve has its full size."""
         return self.held_bytes >= self._size_bytes
 
     def hold(self, leave_bytes: int | None = None) -> bool:
         """
-        Take what is missing, as far as there is room.
+        Grow the reserve toward its full size, as far as free space allows.
 
-        :param leave_bytes: how much stays free on the disk; as much as the reserve itself when ``None``.
-        :return: whether the reserve is whole.
+        :param leave_bytes: the space to leave free on the disk. Defaults to the size of the full reserve.
+        :return: whether the reserve has its full size.
         """
         leave_bytes = self._size_bytes if leave_bytes is None else leave_bytes
         held = self.held_bytes
@@ -159,7 +161,7 @@ class SpaceReserve:
         return True
 
     def release(self) -> bool:
-        """Give a step back to the disk; false when nothing is left."""
+        """Release one step of the reserve. Return false if there is nothing left to release."""
         held = self.held_bytes
         if held == 0:
             return False
@@ -171,11 +173,11 @@ class SpaceReserve:
 
 
 def _allocate(descriptor: int, start: int, length: int) -> bool:
-    """Lengthen a file by blocks that are really its own; on failure it is as long as before."""
+    """Extend a file with physically allocated blocks. On failure, restore its previous length."""
     try:
         os.posix_fallocate(descriptor, start, length)
         if os.fstat(descriptor).st_blocks * 512 < start + length:
-            # ZFS promises room without keeping it; random bytes can't be compressed away either.
+            # ZFS reports success without reserving the space. Write random bytes, which cannot be compressed away.
             os.pwrite(descriptor, os.urandom(length), start)
             os.fsync(descriptor)
     except OSError:

@@ -1,4 +1,4 @@
-"""Makes folders and small files durable. Everything here blocks."""
+"""Creates directories and small files durably. Everything in this module blocks."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 def sync_folder(path: str) -> None:
     """
-    Bring a folder's entries to stable storage.
+    Sync a directory's entries to stable storage.
 
-    :raises OSError: it can't be opened, is a symlink, or the disk fails; the message names a file system that can't
-        do it at all.
+    :raises OSError: the directory cannot be opened, it is a symlink, or the disk failed. If the file system does
+        not support directory fsync, the message names the file system.
     """
     fd = os.open(path, _FOLDER_FLAGS)
     try:
@@ -23,22 +23,24 @@ def sync_folder(path: str) -> None:
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
-        text = f"the file system, {file_system_type(path)}, can't make names durable (fsync of a folder)"
+        text = f"the file system ({file_system_type(path)}) does not support fsync on directories"
         raise OSError(error.errno, text, path) from error
     finally:
         os.close(fd)
 
 
 def file_system_type(path: str) -> str:
-    """Return what Linux calls the file system of a folder, such as ``ext4``; ``unknown`` where it can't be told."""
+    """
+    Return the Linux file system type of a directory, such as ``ext4``, or ``unknown`` if it cannot be determined.
+    """
     found, longest = "unknown", 0
     path = os.path.realpath(path)
     with contextlib.suppress(OSError):
         for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
             mount, _, source = line.partition(" - ")
-            # Blanks in names are written as \040.
+            # Spaces in names are escaped as \040.
             place = mount.split()[4].encode("latin-1", "replace").decode("unicode_escape")
-            # Of several at one place the last one is on top.
+            # If several mounts share a mount point, the last one is visible.
             if len(place) >= longest and (path + "/").startswith(place.rstrip("/") + "/"):
                 found, longest = source.split()[0], len(place)
     return found
@@ -46,9 +48,9 @@ def file_system_type(path: str) -> str:
 
 def make_folder(path: str) -> bool:
     """
-    Make a folder that only its owner may enter, whatever the umask; an existing one is kept as it is.
+    Create a directory with mode 0700, regardless of the umask. An existing directory is left unchanged.
 
-    :return: whether it is new; then its parent wants a :func:`sync_folder`.
+    :return: whether the directory was created. If so, the caller must call :func:`sync_directory` on its parent.
     """
     try:
         os.mkdir(path, 0o700)
@@ -60,9 +62,11 @@ def make_folder(path: str) -> bool:
 
 def make_folders(folder: Path) -> None:
     """
-    Make a folder and its parents durably, also one that a killed process has just made.
+    Create a directory and its parents durably.
 
-    :raises OSError: as the disk says.
+    An existing directory is synced too, because a process may have been killed just after creating it.
+
+    :raises OSError: the file system reported an error.
     """
     folder = folder.absolute()
     missing = [path for path in folder.parents if not path.exists()]
@@ -72,7 +76,7 @@ def make_folders(folder: Path) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Bring a file, or the names in a folder, to stable storage."""
+    """Sync a file, or a directory's entries, to stable storage."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -82,9 +86,9 @@ def sync_path(path: Path) -> None:
 
 def replace_durably(path: Path, data: bytes) -> None:
     """
-    Write a small file so that a crash leaves the old or the new content, and the new one when this returns.
+    Replace a small file atomically. A crash leaves the old or the new content; on return the new one is durable.
 
-    :raises OSError: as the disk says.
+    :raises OSError: the file system reported an error.
     """
     temporary = path.with_name(path.name + ".new")
     with contextlib.suppress(FileNotFoundError):

@@ -1,7 +1,7 @@
 """
-Names the steps of an operation, so that a test can fail, hold or end the process there.
+Named steps of an operation at which a test can inject a failure, pause, or kill the process.
 
-They are parameters and not a global, because tests run several nodes in one process.
+Failpoints are passed as parameters instead of being global, because tests run several nodes in one process.
 """
 
 from __future__ import annotations
@@ -12,4 +12,4 @@ Failpoint = Callable[[str], None]
 
 
 def no_failpoint(_step: str) -> None:
-    """Go on: the failpoint of a process that isn't under test."""
+    """Do nothing. This is the failpoint used outside of tests."""

@@ -1,4 +1,4 @@
-"""Logs what failed in the background: in one line where the reason is known, else with a traceback."""
+"""Logs background failures: in one line if the cause is expected, and with a traceback otherwise."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from callfs.errors import CallFSError, InternalError
 
 def log_failed(log: Logger, text: str, failed: Exception | Failure, **fields: Any) -> None:
     """
-    Log a failure that was handled.
+    Log a failure that has been handled.
 
-    A node, a bucket or a store that is away is part of a cluster's life: a warning with the reason says it all.
-    Anything else is a fault of the daemon, which its traceback helps to find.
+    An unavailable node, bucket or store is normal in a cluster, so it is logged as a warning with the reason. Any
+    other error indicates a bug in the daemon and is logged with its traceback.
 
-    :param text: what failed, without a full stop; the reason follows it.
+    :param text: a description of what failed, without a trailing period. The reason is appended to it.
     """
     error = failed.value if isinstance(failed, Failure) else failed
     if isinstance(error, CallFSError) and not isinstance(error, InternalError):

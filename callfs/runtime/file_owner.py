@@ -1,4 +1,4 @@
-"""Notices root among the files of another user, and gives that user what root has made."""
+"""Detects when root writes among another user's files, and transfers the files it creates to that user."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from pathlib import Path
 
 def foreign_owner_warning(paths: Iterable[Path], user_id: int | None = None) -> str | None:
     """
-    Warn where root is about to make files among those of another user, who then couldn't use them.
+    Return a warning if root is about to create files among those of another user, who could not use them.
 
-    :param paths: files and folders that the process is going to write to; they may be missing.
-    :param user_id: who writes; by default the user of this process.
-    :return: what to tell the operator; ``None`` where all is well.
+    :param paths: the files and directories that the process will write to. They need not exist.
+    :param user_id: the writing user. Defaults to the effective user of this process.
+    :return: the warning for the operator, or ``None`` if there is no problem.
     """
     if (os.geteuid() if user_id is None else user_id) != 0:
         return None
@@ -28,15 +28,15 @@ def foreign_owner_warning(paths: Iterable[Path], user_id: int | None = None) -> 
         if owner != 0:
             user = _user_name(owner)
             return (
-                f"this process runs as root, but {path} belongs to {user}, who can't use what root makes there. If "
-                f"the daemon usually runs as {user}: stop this process, run 'chown -R {user}: {path}', and do it "
-                f"again as {user}"
+                f"this process runs as root, but {path} belongs to {user}, who can't use the files that root "
+                f"creates there. If the daemon usually runs as {user}, stop this process, run 'chown -R {user}: "
+                f"{path}', and try again as {user}"
             )
     return None
 
 
 def give_owner(path: Path, like: Path) -> None:
-    """Give what root has just made to the user and the group that another file or folder belongs to."""
+    """If running as root, give ``path`` the same owner and group as ``like``."""
     if os.geteuid() == 0:
         owner = like.stat()
         os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
@@ -45,10 +45,10 @@ def give_owner(path: Path, like: Path) -> None:
 @contextmanager
 def owner_kept(paths: Iterable[Path]) -> Iterator[None]:
     """
-    Have what root makes within the block belong to the user whose files are there.
+    Transfer the files that root creates in the ``with`` block to the owner of the existing files.
 
-    :param paths: files, each with those whose names begin with its own, and folders. They may be missing, as may be
-        folders above them, or be links to where the data are.
+    :param paths: files and directories. A file also covers the files whose names start with its name. A path or its
+        ancestors may be missing, and a path may be a symlink to the actual location.
     """
     with ExitStack() as stack:
         for path in paths if os.geteuid() == 0 else ():
@@ -58,15 +58,20 @@ def owner_kept(paths: Iterable[Path]) -> Iterator[None]:
 
 @contextmanager
 def _handed_over(path: Path) -> Iterator[None]:
-    """Give a folder's owner all that is in it; of a file, or a missing path, only what is new and named like it."""
+    """
+    On exit, transfer root's files under ``path`` to the owner of the nearest existing directory.
+
+    For a directory, this covers everything in it. For a file or a missing path, it covers only the entry itself and
+    new entries whose names start with its name.
+    """
     nearest = next(each for each in (path, *path.parents) if each.is_dir())
     is_roots = path.exists() and path.stat().st_uid == 0
-    # Owner and content come from this one descriptor: the user could put links in the way meanwhile.
+    # Read both the owner and the entries through this descriptor, because the user could swap in symlinks.
     folder = os.open(nearest, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         owner = os.fstat(folder)
         prefix = "" if nearest == path else path.relative_to(nearest).parts[0]
-        # The file itself is the user's now, but may be replaced.
+        # The file itself belongs to the user now, but root may replace it.
         before = set(os.listdir(folder) if prefix else ()) - {prefix}
         try:
             yield
@@ -89,7 +94,7 @@ def _give_trees(folder: int, names: list[str], owner: os.stat_result) -> None:
 
 def _give(folder: int, names: Iterable[str], owner: os.stat_result) -> None:
     for name in names:
-        # A daemon may run, and remove files.
+        # A running daemon may remove files concurrently.
         with suppress(FileNotFoundError):
             if os.stat(name, dir_fd=folder, follow_symlinks=False).st_uid == 0:
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=folder, follow_symlinks=False)

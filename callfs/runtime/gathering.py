@@ -1,4 +1,4 @@
-"""Lets work gather before it is begun, so that what belongs to many requests is done at once."""
+"""Delays work briefly, so that the work of many requests can be done in one batch."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from collections.abc import Callable, Sized
 from twisted.internet.interfaces import IReactorFromThreads
 
 _MOST_TURNS = 8
-"""So many turns of the reactor may work wait for more: a trickle of it must not hold anything up for long."""
+"""Maximum number of reactor iterations to wait for more work, so that a steady trickle cannot stall a batch."""
 
 
 class Gathering:
     """
-    Waits for as long as each turn of the reactor brings more work, up to a bound.
+    Delays a batch for as long as each reactor iteration adds more work, up to a limit.
 
-    Clients that were answered together ask again together, within a few turns. All methods are called on the
-    reactor's thread.
+    Clients that receive their responses together send their next requests within a few iterations of each other.
+    All methods must be called on the reactor thread.
 
-    :param waiting: the work that has come.
-    :param gathered: called when no more comes.
+    :param pending: the queue of pending work.
+    :param on_ready: called when no more work arrives, or the limit is reached.
     """
 
     def __init__(self, reactor: IReactorFromThreads, waiting: Sized, gathered: Callable[[], None]) -> None:
@@ -28,13 +28,13 @@ class Gathering:
         self._is_under_way = False
 
     def begin(self) -> None:
-        """Look for more from the next turn on, unless that is under way."""
+        """Start watching for more work from the next reactor iteration, unless already watching."""
         if not self._is_under_way:
             self._is_under_way = True
             self._reactor.callFromThread(self._look, len(self._waiting), _MOST_TURNS)
 
     def _look(self, seen: int, turns: int) -> None:
-        """See whether more has come since there was ``seen``, a turn ago."""
+        """Check whether the queue has grown beyond ``seen``, its length one iteration ago."""
         count = len(self._waiting)
         if count > seen and turns:
             self._reactor.callFromThread(self._look, count, turns - 1)

@@ -1,4 +1,4 @@
-"""Keeps the garbage collector away from imported modules."""
+"""Excludes imported modules from garbage collection."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from contextlib import contextmanager
 @contextmanager
 def kept_for_good() -> Iterator[None]:
     """
-    Keep the garbage collector away from what is imported, meanwhile and ever after: it stays for good.
+    Disable the garbage collector during the ``with`` block, then freeze all objects so that it ignores them.
 
-    That is a tenth of the start, and most of the pause that each full collection would be later. Nor does a
-    collection write to the memory of it, which a process shares with those that it forks.
+    Wrapping the imports in this saves a tenth of the startup time and most of the pause of each later full
+    collection. It also stops collections from writing to memory that is shared with forked processes.
     """
     gc.disable()
     try:

@@ -1,4 +1,4 @@
-"""Builds objects that stand in front of others with the same zope interface."""
+"""Creates proxies for objects that provide zope interfaces."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ class _Proxy:
 
 def make_proxy(target: T, call: Callable[..., Any], *interfaces: Any) -> T:
     """
-    Make a proxy, which provides those of the interfaces that its target provides, and has nothing else of it.
+    Return a proxy that provides those of ``interfaces`` that ``target`` provides, and exposes nothing else.
 
-    :param call: called instead of each method, with its name, the target's method, and the arguments.
-    :param interfaces: zope interfaces.
+    :param call: called in place of each method, with the method's name, the target's bound method and the
+        arguments.
+    :param interfaces: the candidate zope interfaces.
     """
     proxy_class = _proxy_class(*[interface for interface in interfaces if interface.providedBy(target)])
     return cast(T, proxy_class(target, call))

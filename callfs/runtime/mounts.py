@@ -1,4 +1,4 @@
-"""Finds disks that should be mounted and aren't."""
+"""Detects disks that should be mounted but are not."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ from pathlib import Path
 FSTAB = Path("/etc/fstab")
 MOUNTED = Path("/proc/self/mountinfo")
 
-_MOUNT_POINT_FIELD = 4  # of a line of mountinfo, see proc(5)
+_MOUNT_POINT_FIELD = 4  # index in a mountinfo line; see proc(5)
 _ESCAPED = re.compile(rb"\\([0-7]{3})")
 
 
 def missing_mount(paths: Iterable[Path], fstab: Path = FSTAB, mounted: Path = MOUNTED) -> Path | None:
     """
-    Return the mount point that one of the paths lies in, and that ``/etc/fstab`` names although nothing is mounted
-    there; ``None`` where there is none, or nothing can be told.
+    Return a mount point that contains one of ``paths`` and is listed in ``/etc/fstab`` but is not mounted.
+
+    Return ``None`` if there is no such mount point, or if this cannot be determined.
     """
     there = {fields[_MOUNT_POINT_FIELD] for fields in _lines(mounted) if len(fields) > _MOUNT_POINT_FIELD}
     wanted = {fields[1] for fields in _lines(fstab) if len(fields) > 1 and fields[1].is_absolute()}
     if Path("/") not in there:
-        return None  # in a chroot, whose fstab may be that of another system, or without /proc
+        return None  # /proc is missing, or this is a chroot, whose fstab may belong to another system
     for path in paths:
         whole = Path(os.path.realpath(path))
         for point in (whole, *whole.parents):

@@ -1,4 +1,4 @@
-"""How one process of a node has another one do something, whatever lies between them."""
+"""Transport-independent types for calls between the processes of a node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 Ask = Callable[[str, bytes], Deferred[bytes]]
-"""Has the other process do something of that name; fails with ``MetadataUnavailable`` when it doesn't answer."""
+"""Call a named operation in the other process. Fails with ``MetadataUnavailable`` if it does not respond."""
 
 Answers = Mapping[str, Callable[[bytes], Any]]
-"""What answers each kind of question: gets its bytes, and returns those of the answer, or a Deferred of them."""
+"""
+Handlers by operation name. Each takes the request bytes and returns the response bytes, or a Deferred of them.
+"""

@@ -1,4 +1,4 @@
-"""A background job that runs at an interval, reports when it last finished, and says so when it is overdue."""
+"""Background jobs that run at an interval, record when they last finished, and log when they are overdue."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.telemetry.metrics import Metrics
 
 KICK_SECONDS = 0.1
-"""How long a kick waits for others: many changes then cost one run."""
+"""Delay between a trigger and the run, so that a burst of changes causes only one run."""
 
 _OVERDUE_AT_LEAST_SECONDS = 3600.0
 
@@ -22,22 +22,23 @@ _log = Logger()
 
 
 class LeftToAnotherNode(Exception):
-    """A run had nothing to do because another node is doing the same work on shared storage."""
+    """A run was skipped because another node is doing the same work on shared storage."""
 
 
 class PeriodicJob:
     """
-    Runs work at an interval and when it is kicked, one run at a time.
+    A job that runs at an interval and on demand, one run at a time.
 
-    A run that fails is reported, and tried again at the next turn. The metrics have when the last run finished.
-    Without a finished run, or progress within a long one, the job is overdue: that is logged, and logged again for
-    as long as it lasts.
+    A failed run is reported and retried at the next interval. The metrics record when the last run finished. The
+    job becomes overdue if no run finishes and no long run reports progress. This is logged repeatedly for as long
+    as it lasts.
 
-    :param name: as the log and the metrics call it.
-    :param work: one run.
-    :param interval_seconds: from the beginning of one run to that of the next.
-    :param overdue_seconds: so long without progress is too long; ``None``: two intervals, at least an hour.
-    :param failed: logs and counts what a run has failed with.
+    :param name: the name of the job in logs and metrics.
+    :param work: performs one run.
+    :param interval_seconds: the time between the starts of two runs.
+    :param overdue_seconds: the time without progress after which the job is overdue. Defaults to two intervals, but
+        at least an hour.
+    :param on_failure: logs and counts the exception of a failed run.
     """
 
     def __init__(
@@ -71,9 +72,9 @@ class PeriodicJob:
 
     def start(self, at_once: bool = False) -> None:
         """
-        Begin.
+        Start the job.
 
-        :param at_once: with a run; otherwise the first one comes an interval later.
+        :param immediately: whether to run now. Otherwise the first run starts after one interval.
         """
         self.is_running = True
         self._metrics.job_overdue(self.name, False)
@@ -83,7 +84,7 @@ class PeriodicJob:
 
     @returns_deferred
     async def stop(self) -> None:
-        """End; fires when the run under way, whatever began it, has left off."""
+        """Stop the job. The Deferred fires when the current run has ended, regardless of what started it."""
         if not self.is_running:
             return
         self.is_running = False
@@ -96,7 +97,7 @@ class PeriodicJob:
         await self._runs.run(lambda: None)
 
     def kick(self) -> None:
-        """Run soon: there may be something to do. Many kicks are one."""
+        """Schedule a run soon, because there may be work to do. Repeated triggers are coalesced."""
         if self.is_running and self._kicked is None:
             self._kicked = self._clock.callLater(KICK_SECONDS, self._kick_due)
 
@@ -105,13 +106,13 @@ class PeriodicJob:
         self.run()
 
     def run(self) -> Deferred[None]:
-        """Run now, or after the run under way; a run that waits for that already is enough for all."""
+        """Run now, or after the current run. If a run is already queued, do not queue another."""
         if self._runs.waiting:
             return succeed(None)
         return self._runs.run(self._run)
 
     def should_stop(self) -> bool:
-        """Whether long work shall leave off. It asks between its steps, and each question counts as progress."""
+        """Return whether a long run should stop. Runs call this between steps, and each call counts as progress."""
         self._progressed()
         return not self.is_running
 
@@ -125,10 +126,10 @@ class PeriodicJob:
             self._progressed()
         except Exception as error:
             self._last_error = repr(error)
-            if self.is_running:  # what is closed under a run that is being stopped is no fault
+            if self.is_running:  # errors are expected if resources are closed while the job is stopping
                 self._failed(error)
         else:
-            if self.is_running:  # what leaves off early hasn't finished
+            if self.is_running:  # a run that stopped early does not count as finished
                 self._finish()
 
     def _finish(self) -> None:
@@ -149,7 +150,9 @@ class PeriodicJob:
         self._watchdog = self._clock.callLater(self._overdue_seconds, self._say_overdue)
         self._is_overdue = True
         self._metrics.job_overdue(self.name, True)
-        reason = "a run under way makes no progress" if self._runs.locked else f"it failed with {self._last_error}"
+        reason = (
+            "the current run is making no progress" if self._runs.locked else f"it failed with {self._last_error}"
+        )
         _log.error(
             "the background job {job} is overdue: it has not finished for {seconds} s; {reason}",
             event="job_overdue",
@@ -160,17 +163,17 @@ class PeriodicJob:
 
 
 class PeriodicService(Service):
-    """Runs one job, the first time at once, from its start to its end."""
+    """A service that runs one periodic job, with the first run at startup."""
 
     def __init__(self, job: PeriodicJob) -> None:
         self.job = job
 
     def startService(self) -> None:
-        """Begin."""
+        """Start the job."""
         Service.startService(self)
         self.job.start(at_once=True)
 
     def stopService(self) -> Deferred[None]:
-        """End; fires when the run under way has left off."""
+        """Stop the job. The Deferred fires when the current run has ended."""
         Service.stopService(self)
         return self.job.stop()

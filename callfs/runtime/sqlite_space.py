@@ -1,8 +1,8 @@
 """
-Tells why SQLite can't write just now. Everything here blocks.
+Diagnoses transient SQLite write failures. Everything in this module blocks.
 
-A full disk, a quota that is used up and a read-only file system pass, and nothing is lost by them. SQLite names
-only the first of them; the others are an I/O error, like a broken disk.
+A full disk, an exhausted quota and a read-only file system are temporary conditions that lose no data. SQLite
+identifies only the first. It reports the others as I/O errors, like a broken disk.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _UNWRITABLE = frozenset([sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN])
 
 def write_obstacle(folder: Path) -> str | None:
     """
-    Try to write to a folder.
+    Probe whether a directory is writable.
 
-    :return: what is in the way and how much is free, for the operator; ``None`` when nothing is, or a fault that
-        doesn't pass.
+    :return: a message for the operator that states the cause and the free space, or ``None`` if the directory is
+        writable or the failure is permanent.
     """
     state = disk_state(folder)
     if state is DiskState.FULL:
@@ -30,15 +30,15 @@ def write_obstacle(folder: Path) -> str | None:
 
 
 def full_disk(folder: Path) -> str:
-    """Say that the disk of a folder is full, and how much is free."""
+    """Return a message stating that a directory's disk is full, including the free space."""
     return f"the disk of {folder} is full ({free_space(folder)})"
 
 
 def sqlite_obstacle(error: sqlite3.Error, folder: Path) -> str | None:
     """
-    Find out whether SQLite failed because its folder can't be written to just now.
+    Determine whether SQLite failed because its directory is temporarily unwritable.
 
-    :return: as :func:`write_obstacle`; ``None`` for an error of another kind.
+    :return: a message as from :func:`diagnose_directory`, or ``None`` for any other kind of error.
     """
     code: int = getattr(error, "sqlite_errorcode", -1)
     if code < 0:
@@ -49,16 +49,16 @@ def sqlite_obstacle(error: sqlite3.Error, folder: Path) -> str | None:
 
 
 def is_failed_write(error: sqlite3.Error) -> bool:
-    """Whether SQLite couldn't write, and nothing was committed: it may be tried again, unlike a failed fsync."""
+    """Return whether a write failed without committing anything. Unlike a failed fsync, it is safe to retry."""
     return getattr(error, "sqlite_errorcode", -1) in _FAILED_WRITES
 
 
 def checkpoint_if_possible(connection: sqlite3.Connection, folder: Path, mode: str = "PASSIVE") -> int:
     """
-    Move SQLite's write-ahead log into the database; where there is no room for that, it stays as durable as it is.
+    Checkpoint SQLite's write-ahead log. If there is no space for that, the data stays durable in the log.
 
-    :param mode: as SQLite calls it.
-    :return: the frames that are in the log.
+    :param mode: the SQLite checkpoint mode.
+    :return: the number of frames in the log.
     :raises sqlite3.Error: the disk failed.
     """
     for is_last in (False, True):
@@ -67,7 +67,7 @@ def checkpoint_if_possible(connection: sqlite3.Connection, folder: Path, mode: s
         except sqlite3.Error as error:
             if sqlite_obstacle(error, folder) is not None:
                 break
-            # What was in the way may be gone by now.
+            # The cause may have cleared since the failure, so retry once.
             if is_last or not is_failed_write(error):
                 raise
     return 0

@@ -1,11 +1,14 @@
 """
-Finds out whether a write-ahead log of SQLite has lost commits that were durable.
+Detects whether SQLite's write-ahead log has lost durable commits.
 
-SQLite takes the first frame whose checksum is wrong for the end of its log. After a power failure that is right:
-each commit was synchronised before the next one began, so only the last one is torn, which was never acknowledged.
-But when a frame has gone bad since, everything behind it vanishes without a word: entries that were acknowledged,
-terms and votes. Both can be told apart. Each frame's checksum continues the one before it, so frames that follow on
-a finished commit prove that it once was whole. (The format: https://sqlite.org/fileformat2.html, section 4.)
+SQLite treats the first frame with a bad checksum as the end of the log. That is correct after a power failure: each
+commit is synced before the next one starts, so only the last commit can be torn, and it was never acknowledged. But
+if a frame is corrupted later, SQLite silently discards everything after it, including acknowledged entries, terms
+and votes.
+
+The two cases can be distinguished. Each frame's checksum is chained to the previous one, so a valid frame after the
+end of a commit proves that the commit was once intact. The format is described in section 4 of
+https://sqlite.org/fileformat2.html.
 """
 
 from __future__ import annotations
@@ -29,8 +32,11 @@ Sums = tuple[int, int]
 
 class _Frame(NamedTuple):
     """
-    :ivar fits: its checksum is right, and continues that which the frame before it has, right or not.
-    :ivar ends_commit: it says that it is the last one of a commit.
+    The result of checking one frame.
+
+    :ivar is_valid: whether the checksum is correct when chained to the previous frame's stored checksum, even if
+        that one is wrong.
+    :ivar ends_commit: whether the frame is marked as the last one of a commit.
     """
 
     fits: bool
@@ -39,13 +45,13 @@ class _Frame(NamedTuple):
 
 def first_lost_frame(database: Path) -> int | None:
     """
-    Look for a bad frame with the proof of a finished commit behind it; it blocks, and changes nothing.
+    Find a corrupt frame that is followed by proof of a completed commit. This call blocks and modifies nothing.
 
-    To be asked before anybody opens the database: SQLite removes the evidence. What somebody is writing to
-    meanwhile isn't judged.
+    Call this before the database is opened, because SQLite destroys the evidence. A log that changes during the
+    check is not reported.
 
-    :param database: one that was written with ``synchronous=FULL``; its log is in the file beside it.
-    :return: the number of the frame, from 1 (0 is the header); ``None`` when nothing is lost.
+    :param database: a database that was written with ``synchronous=FULL``. Its log is the ``-wal`` file next to it.
+    :return: the 1-based frame number (0 for the header), or ``None`` if nothing was lost.
     :raises OSError: the disk failed.
     """
     try:
@@ -60,7 +66,7 @@ def first_lost_frame(database: Path) -> int | None:
 
 def commits_in_log(database: Path) -> int:
     """
-    Count the commits in the write-ahead log beside a database, one that was cut off at its end perhaps included.
+    Count the commits in a database's write-ahead log. The count may include a torn final commit.
 
     :raises OSError: the disk failed.
     """
@@ -77,7 +83,7 @@ def commits_in_log(database: Path) -> int:
         while len(data := file.read(_FRAME.size)) == _FRAME.size:
             _, pages_after, *own, _, _ = _FRAME.unpack(data)
             if own != salts:
-                # What follows is of before the log was begun anew.
+                # The remaining frames predate the last reset of the log.
                 break
             commits += pages_after != 0
             file.seek(page_size, os.SEEK_CUR)
@@ -97,7 +103,7 @@ def _first_lost(file: BinaryIO) -> int | None:
     order = ">" if magic & 1 else "<"
     is_whole = _summed(header[:_HEADER_SUMMED], (0, 0), order) == (first, second)
     if magic & ~1 != _MAGIC or page_size not in _PAGE_SIZES or not is_whole:
-        # It is synchronised before the first frame is written.
+        # The header is synced before the first frame is written.
         return 0 if any(file.read(_FRAME.size)) else None
     bad: int | None = None
     before = _Frame(fits=False, ends_commit=False)
@@ -114,14 +120,14 @@ def _frames(file: BinaryIO, page_size: int, salts: tuple[int, ...], sums: Sums, 
     while len(data := file.read(_FRAME.size + page_size)) == _FRAME.size + page_size:
         _, pages_after, first_salt, second_salt, first, second = _FRAME.unpack_from(data)
         content = _page_summed(data[_FRAME.size :], _summed(data[:_FRAME_SUMMED], sums, order), order)
-        # Older frames, of before the log was begun anew, have other salts.
+        # Frames that predate the last reset of the log have different salts.
         own = (first_salt, second_salt) == salts
         yield _Frame(own and content == (first, second), own and pages_after != 0)
         sums = (first, second)
 
 
 def _summed(data: bytes, sums: Sums, order: str) -> Sums:
-    """A few words; SQLite's "s0 += x[i] + s1; s1 += x[i+1] + s0"."""
+    """Checksum a few words with SQLite's algorithm: ``s0 += x[i] + s1; s1 += x[i+1] + s0``."""
     one, two = sums
     for even, odd in struct.iter_unpack(f"{order}2I", data):
         one = (one + even + two) & _WORD
@@ -130,7 +136,9 @@ def _summed(data: bytes, sums: Sums, order: str) -> Sums:
 
 
 def _page_summed(data: bytes, sums: Sums, order: str) -> Sums:
-    """The same in larger steps: after a crash under load there are millions of words."""
+    """
+    Checksum a page like :func:`_checksum`, but unrolled. A crash under load leaves millions of words to check.
+    """
     one, two = sums
     for a, b, c, d, e, f, g, h in struct.iter_unpack(f"{order}8I", data):
         one += a + two

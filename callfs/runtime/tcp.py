@@ -1,4 +1,4 @@
-"""Sends bytes over TCP at once, and tells how many of them the other end has taken."""
+"""TCP helpers: flush a transport immediately, and track how much data the peer has acknowledged."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from twisted.internet.tcp import Connection
 
 def send_now(transport: object) -> None:
     """
-    Send what was written to a transport now, and not when the reactor has been through its sockets.
+    Flush a transport's write buffer now, instead of on the reactor's next poll.
 
-    What doesn't get away, or fails, is left to the reactor as ever; so is everything where the transport isn't a
-    plain socket.
+    The reactor handles any unsent data and any errors as usual. Does nothing if the transport is not a plain
+    socket.
     """
     if isinstance(transport, Connection) and transport.connected and not transport.disconnecting:
         transport.doWrite()
 
 
 def transport_below(transport: Any) -> Any:
-    """The transport that has the socket: below TLS, if there is any."""
+    """Return the innermost transport, which owns the socket, by unwrapping any TLS layer."""
     while (lower := getattr(transport, "transport", None)) is not None:
         transport = lower
     return transport
@@ -33,9 +33,9 @@ def transport_below(transport: Any) -> Any:
 
 def socket_below(transport: Any) -> socket.socket | None:
     """
-    The TCP socket that carries a connection, with TLS or without; ``None`` where there is none.
+    Return the TCP socket of a plain or TLS connection, or ``None`` if there is none.
 
-    It is for looking at what the other end has taken. Writing to it would break TLS.
+    Use it only to inspect what the peer has acknowledged. Writing to it would corrupt a TLS stream.
     """
     lowest = transport_below(transport)
     return lowest.socket if _is_tcp(lowest) else None
@@ -47,9 +47,9 @@ def _is_tcp(transport: object) -> TypeGuard[Connection]:
 
 def untaken(transport: Any) -> int | None:
     """
-    Return how many bytes the other end hasn't acknowledged, those included that wait in this process.
+    Return the number of bytes that the peer has not acknowledged, including those buffered in this process.
 
-    :return: ``None`` when the connection is closed, or has no socket.
+    :return: ``None`` if the connection is closed or has no socket.
     """
     lowest = transport_below(transport)
     if not isinstance(lowest, Connection) or not lowest.connected:
@@ -64,10 +64,10 @@ _LONGEST_PAUSE_SECONDS = 0.25
 
 
 async def all_taken(transport: Any, clock: IReactorTime) -> bool:
-    """Wait until the other end has acknowledged all that was written; false when the connection ends before."""
+    """Wait until the peer has acknowledged all written data. Return false if the connection ends first."""
     pause_seconds = _FIRST_LOOK_SECONDS
     while True:
-        # What TLS has to say goes to its transport in the next turn of the reactor.
+        # The TLS layer passes its output to the transport in the next reactor iteration.
         await deferLater(clock, pause_seconds)
         waiting = untaken(transport)
         if not waiting:
@@ -80,11 +80,11 @@ _KEEPALIVE_SECONDS = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.
 
 def keep_alive(transport: Any) -> None:
     """
-    Have the kernel probe a connection that is quiet for 30 seconds, and end it when nothing comes back.
+    Enable TCP keepalive. The kernel probes a connection after 30 idle seconds and closes it if there is no reply.
 
-    NATs and load balancers forget a quiet connection after 4 to 15 minutes, without a word to either end.
+    NATs and load balancers drop an idle connection after 4 to 15 minutes without notifying either end.
 
-    :param transport: over TCP, with TLS or without; others are left as they are.
+    :param transport: a plain or TLS transport over TCP. Other transports are left unchanged.
     """
     plain = transport_below(transport)
     if _is_tcp(plain):
@@ -100,13 +100,13 @@ _UNSENT_UNITS = struct.Struct("i")
 
 def bytes_acked(connection: socket.socket) -> int | None:
     """
-    Return a number that changes whenever the peer takes data: what tells a slow peer from a stalled one.
+    Return a counter that changes whenever the peer accepts data, to distinguish a slow peer from a stalled one.
 
-    A socket's buffer of several MiB may stay too full for another write for minutes while a slow peer makes good
-    progress on it, so neither writability nor the size of a buffer in this process says whether data moves.
+    A socket buffer of several MiB can stay too full for another write for minutes while a slow peer steadily drains
+    it. Neither writability nor the size of this process's buffers therefore shows whether data is moving.
 
-    :return: bytes acknowledged so far (``tcpi_bytes_acked``, Linux 4.1); on a socket that isn't TCP what still
-        waits in the kernel; ``None`` when the socket is closed.
+    :return: the bytes acknowledged so far (``tcpi_bytes_acked``, Linux 4.1). For a non-TCP socket, the bytes still
+        queued in the kernel. ``None`` if the socket is closed.
     """
     try:
         information = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES)

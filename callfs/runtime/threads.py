@@ -1,4 +1,4 @@
-"""Runs blocking functions: in a thread pool, or one after the other in a thread of their own."""
+"""Runs blocking functions, either in a thread pool or sequentially in a dedicated thread."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 LINGER_SECONDS = 0.2
-"""How long a thread waits for the next job before it goes back to the pool; a pool's end waits for that."""
+"""How long a thread waits for another job before it returns to the pool. Stopping the pool waits this long too."""
 
 _Job = tuple[Deferred[Any], Callable[[], Any]]
 
 
 class CallingThread:
-    """Runs functions at once, for tools that have nothing else to do meanwhile."""
+    """A runner that calls functions synchronously, for tools that have nothing else to do in the meantime."""
 
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function, and return its result."""
@@ -33,13 +33,14 @@ class CallingThread:
 
 class ThreadRunner:
     """
-    Runs functions in the pool's threads.
+    Runs functions in the threads of a pool.
 
-    Handing a job through the pool and its result back costs more than a short job itself, and most of that is
-    waiting for the interpreter's lock. So a thread stays for the next job as long as they come quickly, and results
-    that are ready together reach the reactor together.
+    Passing a job through the pool and its result back costs more than a short job itself, mostly in waiting for the
+    GIL. A thread therefore lingers for the next job as long as jobs arrive quickly, and results that are ready at
+    the same time are delivered to the reactor as a batch.
 
-    :param pool: all of its threads may be kept busy: what shares it waits behind these jobs.
+    :param pool: the thread pool. The runner may occupy all of its threads, so other users of the pool may have to
+        wait.
     """
 
     def __init__(
@@ -70,15 +71,17 @@ class ThreadRunner:
         return result
 
     def _wake(self) -> None:
-        """Wake threads for what this turn of the reactor has brought; in the middle of it they would stop it."""
+        """
+        Wake threads for the jobs queued in this reactor iteration. Woken earlier, they would stall it for the GIL.
+        """
         self._is_wake_due = False
         with suppress(IndexError):
             for _ in range(len(self._waiting)):
-                # The one that waits for the shortest time is the quickest, and the others get to leave.
+                # Wake the most recently idle thread. It responds fastest, and the others can time out.
                 self._idle.pop().release()
 
     def _work(self) -> None:
-        """In a thread: job after job, until none has come for a while."""
+        """Run jobs until none arrives within the linger time. Runs in a pool thread."""
         wake = threading.Lock()
         wake.acquire()
         while (job := self._next(wake)) is not None:
@@ -91,18 +94,18 @@ class ThreadRunner:
             if not self._delivery_due:
                 self._delivery_due = True
                 self._reactor.callFromThread(self._deliver)
-            # Nothing of a job may live on while its thread waits for the next.
+            # Drop all references to the job before waiting for the next one.
             del job, deferred, function, outcome
         self._reactor.callFromThread(self._thread_left)
 
     def _next(self, wake: threading.Lock) -> _Job | None:
         """
-        In a thread: the next job; ``None`` when none has come for a while.
+        Return the next job, or ``None`` if none arrives within the linger time. Runs in a pool thread.
 
-        Not a ``SimpleQueue``: when another thread takes what one was woken for just as the time is over, its
-        ``get(timeout=...)`` waits for ever (CPython 3.11), and so does the end of the pool.
+        This does not use a ``SimpleQueue`` because of a bug in CPython 3.11. If another thread takes the item just
+        as the timeout expires, ``get(timeout=...)`` blocks forever, and the pool can never stop.
 
-        :param wake: held; released, once, by what takes it off the idle ones.
+        :param wake: a held lock. The code that removes it from the idle list releases it exactly once.
         """
         while True:
             try:
@@ -110,13 +113,14 @@ class ThreadRunner:
             except IndexError:
                 self._idle.append(wake)
             if self._waiting:
-                # It came between the look and the line above, and woke no thread.
+                # A job arrived after the queue was checked but before this thread was listed as idle, so it woke no
+                # thread.
                 self._rise(wake)
             elif not wake.acquire(timeout=self._linger_seconds) and self._rise(wake):
                 return None
 
     def _rise(self, wake: threading.Lock) -> bool:
-        """In a thread: be idle no longer; whether it still was."""
+        """Remove this thread from the idle list, and return whether it was still listed. Runs in a pool thread."""
         try:
             self._idle.remove(wake)
         except ValueError:
@@ -125,14 +129,18 @@ class ThreadRunner:
         return True
 
     def _thread_left(self) -> None:
-        """A job that came while the thread was leaving wants another one."""
+        """Account for a thread that has left, and start another if a job arrived while it was leaving."""
         self._threads -= 1
         if self._threads < min(self._under_way, self._pool.max):
             self._threads += 1
             self._pool.callInThread(self._work)
 
     def _deliver(self) -> None:
-        """On the reactor's thread. What ends after the first line is taken here, or asks for another delivery."""
+        """
+        Deliver results on the reactor thread.
+
+        A job that finishes after the flag is cleared is either handled by this call or schedules another one.
+        """
         self._delivery_due = False
         while self._ended:
             deferred, outcome = self._ended.popleft()
@@ -142,15 +150,16 @@ class ThreadRunner:
 
 
 _Call = tuple[Callable[[Any], None], Callable[[], Any]]
-"""What takes the result, on the thread, and what makes it."""
+"""A callback that receives the result on the worker thread, and the function that produces the result."""
 
 
 class PendingResult(Generic[T]):
     """
-    Keeps the result of work until it is wanted. That spares the reactor a turn for work that is done by then, or
-    that isn't wanted in the end.
+    Holds the result of threaded work until it is requested.
 
-    :param reactor: carries the result over where it is waited for.
+    This saves a reactor iteration if the work has finished by then, or if the result is never requested.
+
+    :param reactor: delivers the result if the caller is already waiting for it.
     """
 
     def __init__(self, reactor: IReactorFromThreads) -> None:
@@ -161,14 +170,14 @@ class PendingResult(Generic[T]):
         self._wanted: Deferred[T] | None = None
 
     def ended(self, outcome: Any) -> None:
-        """On the thread: take the result, or a Failure."""
+        """Store the result or Failure. Runs on the worker thread."""
         with self._lock:
             self._done, self._outcome, wanted = True, outcome, self._wanted
         if wanted is not None:
             self._reactor.callFromThread(_answer, wanted, outcome)
 
     def result(self) -> Deferred[T]:
-        """On the reactor's thread, once: fetch the result."""
+        """Return a Deferred for the result. Call this only once, on the reactor thread."""
         wanted: Deferred[T] = Deferred()
         with self._lock:
             self._wanted = wanted
@@ -180,13 +189,13 @@ class PendingResult(Generic[T]):
 
 class WorkerThread:
     """
-    Runs functions one after the other. All methods are called on the reactor's thread.
+    A dedicated thread that runs functions sequentially. All methods must be called on the reactor thread.
 
-    The way through a pool costs about as much as one small change of a database, and nearly twice the way to a
-    thread that waits for nothing else.
+    Dispatching through a pool costs about as much as a small database change, and almost twice as much as
+    dispatching to a dedicated thread.
 
-    :param name: of the thread.
-    :param reactor: carries results back.
+    :param name: the name of the thread.
+    :param reactor: delivers the results.
     """
 
     def __init__(self, name: str, reactor: IReactorFromThreads) -> None:
@@ -195,13 +204,13 @@ class WorkerThread:
         self._queue: SimpleQueue[_Call | None] | None = None
 
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
-        """Run a function after all before it, and return its result. The thread begins with the first."""
+        """Run a function after all earlier ones, and return its result. The first call starts the thread."""
         result: Deferred[T] = Deferred()
         self._put(lambda outcome: self._reactor.callFromThread(_answer, result, outcome), function, *args, **kwargs)
         return result
 
     def begin(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> PendingResult[T]:
-        """Run a function as :meth:`run` does, but bring the result only when it is asked for."""
+        """Run a function like :meth:`run`, but deliver the result only when it is requested."""
         begun: PendingResult[T] = PendingResult(self._reactor)
         self._put(begun.ended, function, *args, **kwargs)
         return begun
@@ -215,7 +224,7 @@ class WorkerThread:
         self._queue.put((ended, lambda: function(*args, **kwargs)))
 
     def end(self) -> None:
-        """Let the thread go when everything is done; what is asked for later begins another."""
+        """Let the thread exit once all queued work is done. A later call starts a new thread."""
         queue, self._queue = self._queue, None
         if queue is not None:
             queue.put(None)
@@ -228,7 +237,7 @@ class WorkerThread:
             except BaseException:
                 outcome = Failure()
             ended(outcome)
-            # Nothing of a job may live on while its thread waits for the next.
+            # Drop all references to the job before waiting for the next one.
             del job, ended, function, outcome
 
 

@@ -1,4 +1,6 @@
-"""Tells which file the running code writes, also across nodes: a local backend labels its blobs with that."""
+"""
+Tracks which file the current code is writing, even across nodes. The local backend labels blobs with the path.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +16,28 @@ _path: ContextVar[str | None] = ContextVar("callfs_written_file", default=None)
 
 def next_blob_is_for(path: str | None) -> None:
     """
-    From here on, in this coroutine and in what it starts, blobs are for this file.
+    Set the file that new blobs belong to, for this coroutine and the coroutines that it starts.
 
-    :param path: ``None`` for blobs that aren't the whole of a file.
+    :param path: the file's path, or ``None`` for blobs that do not hold a whole file.
     """
     _path.set(path)
 
 
 def written_path() -> str | None:
-    """The path of the file that a blob made here is for."""
+    """Return the path of the file that blobs created in the current context belong to."""
     return _path.get()
 
 
 def headers() -> dict[str, str]:
-    """The headers that tell another node of it; a path that is too long for one stays here."""
+    """Return the headers that pass the path to another node. A path that is too long for a header is omitted."""
     path = quote(_path.get() or "")
     return {HEADER: path} if 0 < len(path) <= _LONGEST_HEADER else {}
 
 
 def from_headers(given: Mapping[str, str]) -> str | None:
     """
-    What another node tells.
+    Return the path that another node sent, if any.
 
-    :param given: by lower-case name.
+    :param given: the request headers, keyed by lowercase name.
     """
     return unquote(given.get(HEADER.lower(), "")) or None
