@@ -1,11 +1,11 @@
 """
-The HTTP/1 client for S3 and for other nodes: Twisted's agent, with bodies that stream.
+The HTTP/1 client for S3 and for other nodes. It wraps Twisted's agent and streams bodies in both directions.
 
 ====================  ==========================================
-``client.py``         Makes requests over a pool of connections
-``connections.py``    Makes connections, and ends them at once
-``request_body.py``   A body that is sent piece by piece
-``response_body.py``  A body that is received with back-pressure
-``errors.py``         Why a request got no response
+``client.py``         Sends requests over a connection pool
+``connections.py``    Opens and aborts connections
+``request_body.py``   Streaming request bodies
+``response_body.py``  Response bodies with back-pressure
+``errors.py``         Errors for requests that got no response
 ====================  ==========================================
 """

@@ -1,4 +1,4 @@
-"""Makes requests over a pool of connections."""
+"""An HTTP client with a connection pool."""
 
 from __future__ import annotations
 
@@ -19,13 +19,15 @@ from callfs.runtime.http.request_body import RequestBody
 
 _IDLE_SECONDS = 15
 """
-Servers close idle connections earlier or later; using one at that moment costs an attempt. Nodes keep theirs for
-longer (``server.read_timeout``).
+How long an idle connection stays in the pool.
+
+Servers eventually close idle connections, and reusing one at that moment wastes an attempt. CallFS nodes keep
+theirs open for longer than this (``server.read_timeout``).
 """
 
 
 class _SilenceTimer:
-    """Cancels a request when nothing has moved for too long."""
+    """A timer that cancels a request if it makes no progress for too long."""
 
     def __init__(self, clock: IReactorTime, seconds: float, response: Deferred[Any]) -> None:
         self.has_expired = False
@@ -34,12 +36,12 @@ class _SilenceTimer:
         self._call = clock.callLater(seconds, self._expire)
 
     def reset(self) -> None:
-        """Begin anew: something has moved."""
+        """Restart the timer, because the request made progress."""
         if self._call.active():
             self._call.reset(self._seconds)
 
     def stop(self) -> None:
-        """Stop: the response is there, or won't come."""
+        """Stop the timer, because the response has arrived or the request has failed."""
         if self._call.active():
             self._call.cancel()
 
@@ -50,14 +52,13 @@ class _SilenceTimer:
 
 class HttpClient:
     """
-    Asks servers over HTTP/1.1. A redirection is a response as any other, cookies are forgotten, and bodies come as
-    they are stored, not compressed.
+    An HTTP/1.1 client. It does not follow redirects or store cookies, and it requests uncompressed bodies.
 
-    :param clock: measures silence.
-    :param policy: how certificates are verified.
-    :param connect_seconds: how long a connection may take to come about.
-    :param idle_connections: so many are kept for each server.
-    :param repeats: whether a request without a body is sent again when an idle connection turns out to be closed.
+    :param clock: the clock used for inactivity timeouts.
+    :param policy: the certificate verification policy.
+    :param connect_seconds: the connection timeout.
+    :param idle_connections: the maximum number of idle connections kept per server.
+    :param retry_stale: whether to resend a request without a body if a pooled connection turns out to be closed.
     """
 
     def __init__(
@@ -89,13 +90,14 @@ class HttpClient:
         silence_seconds: float | None = None,
     ) -> IResponse:
         """
-        Make a request.
+        Send a request.
 
-        :param url: absolute.
-        :param silence_seconds: when nothing moves for so long, it has failed; ``None``: the caller limits the time.
-        :return: as soon as the headers are there; its body has to be received.
-        :raises RequestFailed: no response came.
-        :raises ClientClosed: the client was closed meanwhile.
+        :param url: the absolute URL.
+        :param inactivity_seconds: the time without progress after which the request fails. If ``None``, the caller
+            must enforce a timeout.
+        :return: the response, as soon as its headers have arrived. The caller must consume the body.
+        :raises RequestFailed: no response arrived.
+        :raises ClientClosed: the client was closed during the request.
         """
         sent = Headers({name: [value] for name, value in headers.items()})
         sent.setRawHeaders("Accept-Encoding", ["identity"])
@@ -113,7 +115,7 @@ class HttpClient:
             if response not in self._pending:
                 raise ClientClosed from error
             if timer is not None and timer.has_expired:
-                raise RequestFailed("timeout", "no answer in time") from error
+                raise RequestFailed("timeout", "the request timed out") from error
             if was_cancelled(error):
                 raise CancelledError from error
             raise explain(error) from error
@@ -123,28 +125,28 @@ class HttpClient:
                 timer.stop()
 
     def replace_policy(self, policy: IPolicyForHTTPS) -> None:
-        """Verify certificates in another way from the next connection on."""
+        """Use a different certificate verification policy for new connections."""
         self._connections.replace_policy(policy)
 
     def socket_paused_by(self, pause: Callable[[], object]) -> int | None:
-        """Duplicate a socket; see :meth:`Connections.socket_paused_by`."""
+        """Duplicate a socket. See :meth:`Connections.socket_paused_by`."""
         return self._connections.socket_paused_by(pause)
 
     def cut(self) -> None:
-        """End all connections: requests and bodies under way fail at once."""
+        """Abort all connections. In-flight requests and bodies fail immediately."""
         for response in list(self._pending):
             self._pending.discard(response)
             response.cancel()
         self._connections.close()
 
     async def close(self) -> None:
-        """End all connections, and wait until they have ended."""
+        """Abort all connections, and wait until they are closed."""
         self.cut()
-        # A connection whose response has just ended comes back to the pool in this turn of the reactor.
+        # A connection whose response has just ended returns to the pool in this reactor iteration.
         await deferLater(self._reactor, 0)
         await self._pool.closeCachedConnections()
 
 
 def _encoded(url: str) -> bytes:
-    """A URL as it is sent: what an operator wrote as text is percent-encoded, what is encoded stays."""
+    """Encode a URL for sending. Non-ASCII text is percent-encoded, and existing escapes are preserved."""
     return (url if url.isascii() else quote(url, safe="%/:=&?~#+!$,;'@()*[]")).encode("ascii")

@@ -1,4 +1,4 @@
-"""Makes the connections of the HTTP client, and ends them at once."""
+"""Opens and aborts the connections of the HTTP client."""
 
 from __future__ import annotations
 
@@ -31,14 +31,17 @@ _NEXT_ADDRESS_SECONDS = 0.1
 
 class _Connection(ProtocolWrapper):
     """
-    Ends abruptly. A client ends a connection when it has all it wants, or wants no more: to wait for a server to
-    take what is left, or for its farewell in TLS, would keep the connection for as long as the server is silent.
+    A connection that always closes by aborting.
+
+    The client closes a connection only when it needs nothing more from it. A graceful close would wait for the
+    server to accept the remaining data or to finish the TLS shutdown, so an unresponsive server could keep the
+    connection open indefinitely.
     """
 
     def makeConnection(self, transport: Any) -> None:
         if ITCPTransport.providedBy(transport):
             transport.setTcpKeepAlive(True)
-        # Fewer, larger pieces: half the time of a large download goes by the piece.
+        # Read fewer, larger chunks. Per-chunk overhead accounts for half the time of a large download.
         getattr(transport, "transport", transport).bufferSize = _READ_BYTES
         super().makeConnection(transport)  # type: ignore[no-untyped-call]
 
@@ -57,7 +60,7 @@ class _Connection(ProtocolWrapper):
         self.transport.pauseProducing()  # type: ignore[union-attr]
 
     def duplicate(self) -> int | None:
-        """Duplicate the socket; ``None`` where what comes from it isn't what the server meant, but TLS."""
+        """Duplicate the socket. Return ``None`` if it carries TLS records instead of the plain response."""
         transport: Any = self.transport
         is_plain_tcp = ITCPTransport.providedBy(transport) and not ISSLTransport.providedBy(transport)
         if not is_plain_tcp:
@@ -76,7 +79,7 @@ class _Connection(ProtocolWrapper):
         self.loseConnection()
 
     def cut(self) -> None:
-        """End the connection; what uses it knows that at once, not in the next turn of the reactor."""
+        """Abort the connection, and notify its protocol immediately instead of in the next reactor iteration."""
         self.loseConnection()
         self.connectionLost(Failure(ConnectionAborted()))
 
@@ -103,12 +106,12 @@ class _Endpoint:
 @implementer(IAgentEndpointFactory)
 class Connections:
     """
-    Makes the endpoints of URLs, each once, and knows the connections that they made.
+    An endpoint factory that caches one endpoint per origin and tracks the open connections.
 
-    :param policy: how certificates are verified.
-    :param connect_seconds: how long a connection may take to come about.
-    :ivar open: all connections.
-    :ivar paused: the one that was paused last.
+    :param policy: the certificate verification policy.
+    :param connect_seconds: the connection timeout.
+    :ivar open: all open connections.
+    :ivar paused: the most recently paused connection.
     """
 
     def __init__(self, reactor: Any, policy: IPolicyForHTTPS, connect_seconds: float) -> None:
@@ -121,19 +124,20 @@ class Connections:
         self._attempts: set[Deferred[Any]] = set()
 
     def replace_policy(self, policy: IPolicyForHTTPS) -> None:
-        """Verify certificates in another way from the next connection on."""
+        """Use a different certificate verification policy for new connections."""
         self._policy = policy
         self._endpoints.clear()
 
     def socket_paused_by(self, pause: Callable[[], object]) -> int | None:
         """
-        Duplicate the socket of a connection whose body is being read.
+        Duplicate the socket of the connection from which a response body is being read.
 
-        A response doesn't tell on which connection it comes, but pauses and resumes that one.
+        A response does not expose its connection, but it can pause it. The connection is identified by observing
+        which one is paused.
 
-        :param pause: pauses it, at once.
-        :return: a duplicate, which is the caller's; ``None`` where it is no plain TCP, or there are no descriptors
-            left.
+        :param pause: pauses the response synchronously.
+        :return: a duplicate descriptor that the caller owns, or ``None`` if the connection is not plain TCP or the
+            process is out of descriptors.
         """
         self.paused = None
         pause()
@@ -141,7 +145,7 @@ class Connections:
         return None if connection is None else connection.duplicate()
 
     def close(self) -> None:
-        """End all connections, and all attempts to make one."""
+        """Abort all connections and all connection attempts."""
         for attempt in list(self._attempts):
             attempt.cancel()
         for connection in list(self.open):
@@ -154,7 +158,7 @@ class Connections:
         return self._endpoints[key]
 
     def connect(self, endpoint: IStreamClientEndpoint, factory: IProtocolFactory) -> Deferred[IProtocol]:
-        """Make a connection for an endpoint."""
+        """Connect to an endpoint."""
         connected: Deferred[Any] = endpoint.connect(_WrappingFactory(factory, self))
         self._attempts.add(connected)
 
@@ -174,7 +178,7 @@ class Connections:
         return secured
 
     def _plain(self, host: str, port: int) -> IStreamClientEndpoint:
-        """An address is spared the search for the fastest of several, which takes its time to say that none is."""
+        """Return a TCP endpoint. IP addresses bypass ``HostnameEndpoint``, which is slow to report a failure."""
         if isIPAddress(host):
             return TCP4ClientEndpoint(self._reactor, host, port, timeout=self._connect_seconds)
         if isIPv6Address(host):

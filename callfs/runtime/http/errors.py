@@ -1,4 +1,4 @@
-"""Explains why a request got no response, in words that an operator can use."""
+"""Translates the errors of requests that got no response into messages for operators."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from twisted.python.failure import Failure
 
 class RequestFailed(Exception):
     """
-    A request that got no response.
+    A request got no response.
 
-    :ivar reason: what metrics call it: ``connection``, ``timeout``, ``tls`` or ``cut``.
-    :ivar text: for the operator.
+    :ivar reason: the metric label: ``connection``, ``timeout``, ``tls`` or ``cut``.
+    :ivar text: the explanation for the operator.
     """
 
     def __init__(self, reason: str, text: str) -> None:
@@ -33,28 +33,28 @@ class RequestFailed(Exception):
 
 
 class ClientClosed(RequestFailed):
-    """The client was closed before there was a response."""
+    """The client was closed before the response arrived."""
 
     def __init__(self) -> None:
-        super().__init__("cut", "the connections were closed here")
+        super().__init__("cut", "the connections were closed locally")
 
 
 _UNVERIFIED = "certificate verify failed"
 
 
 def explain(error: BaseException) -> RequestFailed:
-    """Find the reason behind an error of Twisted's agent, which wraps it in others."""
+    """Translate an error from Twisted's agent by finding the underlying cause that it wraps."""
     causes = _causes(error)
     for cause in causes:
         if isinstance(cause, VerificationError):
-            return RequestFailed("tls", "its TLS certificate is for another name than the one in its endpoint")
+            return RequestFailed("tls", "its TLS certificate does not match the host name in its endpoint")
         if isinstance(cause, SSL.Error):
             return RequestFailed("tls", _tls_text(cause))
     cause = causes[-1]
     if isinstance(cause, ConnectionRefusedError):
         return RequestFailed("connection", "the connection was refused")
     if isinstance(cause, TimeoutError):
-        return RequestFailed("timeout", "the connection took too long")
+        return RequestFailed("timeout", "the connection attempt timed out")
     if isinstance(cause, DNSLookupError):
         return RequestFailed("connection", "its name can't be resolved")
     if isinstance(cause, ConnectionDone | ConnectionLost):
@@ -65,7 +65,7 @@ def explain(error: BaseException) -> RequestFailed:
 
 
 def was_cancelled(error: BaseException) -> bool:
-    """Say whether it is what became of a request that its caller cancelled."""
+    """Return whether the error resulted from the caller cancelling the request."""
     return any(isinstance(cause, CancelledError | ConnectingCancelledError) for cause in _causes(error))
 
 
@@ -81,5 +81,5 @@ def _tls_text(error: SSL.Error) -> str:
     details = error.args[0] if error.args and isinstance(error.args[0], list) else []
     text = "; ".join(str(entry[-1]) for entry in details if entry)
     if _UNVERIFIED in text:
-        return "its TLS certificate isn't signed by an authority that is trusted here"
+        return "its TLS certificate isn't signed by a trusted CA"
     return f"TLS failed ({text[:200]})" if text else "TLS failed"

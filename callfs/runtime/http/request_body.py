@@ -1,4 +1,4 @@
-"""Sends a request's body piece by piece, as fast as the connection takes it."""
+"""Streams a request body as fast as the connection accepts it."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from callfs.runtime.deferreds import Signal
 @implementer(IBodyProducer)
 class RequestBody:
     """
-    Passes on what its sender writes to the connection that Twisted finds for it.
+    A body producer that forwards written data to the connection that Twisted assigns to the request.
 
-    :param length: in bytes; without it the body is sent in chunks, the last of which says that it is complete.
-    :ivar begun: fires when there is a connection, or when there won't be one.
-    :ivar on_progress: called when the connection gets or takes bytes.
+    :param length: the length in bytes. If ``None``, chunked encoding is used, and the final chunk marks the body as
+        complete.
+    :ivar started: fires when a connection is available, or when it is clear that there will be none.
+    :ivar on_progress: called when data is written to the connection or accepted by it.
     """
 
     def __init__(self, length: int | None = None) -> None:
@@ -35,7 +36,7 @@ class RequestBody:
         self._consumer = consumer
         if not self.begun.called:
             self.begun.callback(None)
-        # What waited for it may have given up just now, when there was nothing to be cancelled yet.
+        # A callback of ``started`` may have just aborted the request, before there was anything to cancel.
         return self._ended if self._consumer is not None else fail(CancelledError())
 
     def pauseProducing(self) -> None:
@@ -49,14 +50,17 @@ class RequestBody:
         self.stop()
 
     def stop(self) -> None:
-        """Drop what is written from now on."""
+        """Discard all further writes."""
         self._consumer = None
         if not self.begun.called:
             self.begun.callback(None)
         self._room.fire()
 
     def write(self, data: bytes) -> Deferred[None] | None:
-        """Send bytes, at least one; fires when there is room for more, ``None`` when there is."""
+        """
+        Send non-empty ``data``. Return ``None`` if more can be written now, or else a Deferred that fires when it
+        can.
+        """
         if self._consumer is None:
             return None
         if self.on_progress is not None:
@@ -65,7 +69,7 @@ class RequestBody:
         return self._room.wait() if self._paused else None
 
     async def write_all(self, pieces: Iterable[bytes]) -> None:
-        """Send the whole body as soon as there is a connection; ends early when the connection does."""
+        """Send the whole body once a connection is available. Return early if the connection ends."""
         await self.begun
         for piece in pieces:
             if self._consumer is None:
@@ -76,6 +80,6 @@ class RequestBody:
         self.end()
 
     def end(self) -> None:
-        """Say that the body is complete."""
+        """Mark the body as complete."""
         if not self._ended.called:
             self._ended.callback(None)

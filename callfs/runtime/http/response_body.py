@@ -1,4 +1,4 @@
-"""Receives a response's body with back-pressure."""
+"""Receives a response body with back-pressure."""
 
 from __future__ import annotations
 
@@ -18,27 +18,28 @@ _LONG_PAUSE_SECONDS = 5.0
 
 
 class BodyFailed(Exception):
-    """The rest of a body doesn't come; the message says why."""
+    """The rest of the body cannot be received. The message gives the reason."""
 
 
 class BodySilent(BodyFailed):
-    """Nothing arrived for too long."""
+    """No data arrived within the inactivity timeout."""
 
     def __init__(self) -> None:
-        super().__init__("nothing came for too long")
+        super().__init__("timed out waiting for data")
 
 
 class ResponseBody(Protocol):
     """
-    Keeps what has arrived until its one reader takes it, and lets the server wait while that is much.
+    A buffer between a response and its single reader. It pauses the connection while the buffer is full.
 
-    :param response: its body is received from now on.
-    :param silence_seconds: how long the server may send nothing while it is waited for.
-    :param buffer_bytes: so much waits at most; what arrived with the piece that went over it comes on top.
-    :param first_bytes: the same before anything was read: the reader may want to begin elsewhere.
-    :param position: of the first byte, in what the body is a part of.
-    :ivar position: of the next byte to be read.
-    :ivar kept_waiting: whether the server had to wait for so long that it may have lost its patience.
+    :param response: the response. Delivery of its body starts immediately.
+    :param inactivity_seconds: how long the server may send nothing while the reader is waiting.
+    :param buffer_bytes: the buffer limit. The chunk that crosses the limit is still buffered in full.
+    :param first_bytes: the buffer limit before the first read, since the reader may want to start at another
+        offset.
+    :param position: the offset of the body's first byte in the full content.
+    :ivar position: the offset of the next byte to be read.
+    :ivar was_paused_long: whether the last pause was so long that the server may have timed out.
     """
 
     transport: Any
@@ -68,7 +69,7 @@ class ResponseBody(Protocol):
         self._news = Signal()
         response.deliverBody(self)
 
-    # What Twisted calls.
+    # Methods called by Twisted.
 
     def dataReceived(self, data: bytes) -> None:
         if self._failure:
@@ -82,30 +83,30 @@ class ResponseBody(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not self._failure:
-            # Without a length the end of the connection is the end of the body.
+            # If the response has no length, the end of the connection marks the end of the body.
             self._is_complete = reason.check(ResponseDone, PotentialDataLoss) is not None
             self._failure = "" if self._is_complete else "the connection ended"
         self._paused_at = None
         self._news.fire()
 
-    # What the reader calls.
+    # Methods called by the reader.
 
     @property
     def buffered_bytes(self) -> int:
-        """How much has arrived and wasn't read."""
+        """The number of bytes received but not yet read."""
         return self._buffered
 
     @property
     def is_arriving(self) -> bool:
-        """Whether more of the body is to come."""
+        """Whether more of the body is expected."""
         return self._missing > 0 and not self._is_complete and not self._failure
 
     async def read(self, most: int) -> bytes:
         """
-        Return the next bytes, as soon as there are any: at most so many; none at the end.
+        Return up to ``max_bytes`` as soon as any data is available, or ``b""`` at the end of the body.
 
-        :raises BodySilent: nothing came for too long.
-        :raises BodyFailed: the body was cut; what came before was given.
+        :raises BodyTimeout: no data arrived within the inactivity timeout.
+        :raises BodyFailed: the body was truncated. All data before that point has been returned.
         """
         while not self._pieces:
             if self._is_complete:
@@ -117,7 +118,7 @@ class ResponseBody(Protocol):
         return self.read_nowait(most)
 
     def read_nowait(self, most: int) -> bytes:
-        """Return as much of ``most`` as is there."""
+        """Return up to ``max_bytes`` of buffered data without waiting."""
         taken: list[bytes] = []
         size = 0
         while self._pieces and size < most:
@@ -135,9 +136,9 @@ class ResponseBody(Protocol):
 
     async def read_all(self, most: int) -> bytes:
         """
-        Read the whole of a short body; if that fails, its connection is ended.
+        Read a short body completely. If that fails, abort the connection.
 
-        :raises BodyFailed: it was cut, or is longer than ``most``.
+        :raises BodyFailed: the body was truncated or is longer than ``max_bytes``.
         """
         pieces: list[bytes] = []
         size = 0
@@ -146,30 +147,32 @@ class ResponseBody(Protocol):
                 pieces.append(piece)
                 size += len(piece)
                 if size > most:
-                    raise BodyFailed(f"it is longer than {most} bytes")
+                    raise BodyFailed(f"the body is longer than {most} bytes")
         except BaseException:
             self.abort()
             raise
         return b"".join(pieces)
 
     def pause(self) -> None:
-        """Take nothing more in until what is there has been read."""
+        """Stop receiving until the buffered data has been read."""
         if self._paused_at is None:
             self._paused_at = self._clock.seconds()
         self.transport.pauseProducing()
 
     def detach(self) -> bytes:
-        """Return what is there; the rest is read from the connection itself, and :meth:`abort` ends it."""
+        """
+        Return the buffered data. The caller reads the rest from the socket and calls :meth:`abort` to close it.
+        """
         pieces = list(self._pieces)
         self._pieces.clear()
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def abort(self) -> None:
-        """Give up the rest. The connection is only kept when the whole body has arrived."""
+        """Discard the rest of the body. The connection is reused only if the whole body has arrived."""
         self._pieces.clear()
         self._buffered = 0
         if self.is_arriving:
-            self._failure = "it was given up"
+            self._failure = "the transfer was aborted"
             self.transport.loseConnection()
         self._news.fire()
 
