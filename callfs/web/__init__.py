@@ -1,18 +1,8 @@
 """
-Serves the HTTP API.
+The HTTP API and the server that hosts it.
 
-==================  ====================================================================
-``http/``           The HTTP/1 server: connections, parsing, responses, the access log
-``resources/``      The REST API, one module for each group of routes
-``semantics/``      HTTP semantics as pure functions: conditions, ranges, digests, dates
-``websocket/``      File transfers over WebSockets
-``openapi/``        The OpenAPI description
-``application.py``  Finds the route that a request is for
-``routing.py``      Declares routes, and makes the table of them
-``query.py``        Query parameters, and the refusal of mistaken ones
-``messages.py``     Requests and responses as routes see them
-``auth.py``         Turns bearer tokens into principals
-``errors.py``       The HTTP status and the JSON answer of each error
-``rate_limit.py``   Limits how often each client may ask
-==================  ====================================================================
+This package contains the HTTP/1, HTTP/2 and HTTP/3 servers, the REST API and its OpenAPI description, resumable
+uploads, WebDAV, WebSocket transfers and the web UI. It also contains the code they share: routing,
+transport-independent requests and responses, authentication, error responses, rate limiting, and HTTP semantics
+implemented as pure functions.
 """

@@ -1,4 +1,4 @@
-"""Finds the route that a request target is for, among all resources."""
+"""Matching of request targets to routes across all resources."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _MAX_REMEMBERED_LENGTH = 256
 
 
 class _Mounted:
-    """One resource: its Klein app, bound to it, and its routes by endpoint."""
+    """A resource with its bound Klein app and its routes, keyed by endpoint name."""
 
     def __init__(self, resource: Any) -> None:
         self.klein: Klein = resource.router
@@ -39,11 +39,11 @@ class _Mounted:
 
 class Target(msgspec.Struct, frozen=True):
     """
-    What a route's pattern took out of the URL, decoded once.
+    The values that a route's pattern captured from the URL, percent-decoded exactly once.
 
-    :param path: canonical; ``/`` where the pattern takes none.
-    :param directory_expected: the client said "directory".
-    :param captured: all besides the path, by name.
+    :param path: the canonical path, or ``/`` if the pattern captures none.
+    :param directory_expected: whether the client indicated a directory (trailing slash or empty path).
+    :param captured: all other captures, by name.
     """
 
     path: str
@@ -53,11 +53,11 @@ class Target(msgspec.Struct, frozen=True):
 
 class Match:
     """
-    The route that a request target is for.
+    The route that matches a request target.
 
-    :param entry: the route.
+    :param entry: the matched route.
     :param call: the route's coroutine function, bound to its resource.
-    :param raw: what the pattern takes out of the URL, by name, as it stands in the request target.
+    :param raw: the pattern's captures by name, still percent-encoded.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Match:
 
     def target(self) -> Target:
         """
-        Decode what the pattern takes.
+        Decode the pattern's captures.
 
         :raises callfs.errors.InvalidPath: see :func:`callfs.paths.from_url`.
         """
@@ -88,17 +88,17 @@ def _besides_path(raw: Mapping[str, str]) -> Mapping[str, str]:
 
 
 def _decoded(raw: str) -> str:
-    """A segment that is no path: what isn't UTF-8 in it is for its route to refuse, as anything it doesn't know."""
+    """Decode a non-path segment. Invalid UTF-8 is replaced, so the route rejects it like any unknown value."""
     return unquote_to_bytes(raw.encode("latin-1")).decode("utf-8", "replace")
 
 
 class Application:
     """
-    Knows all resources, and finds the route that a request is for.
+    The set of all resources, which matches requests to their routes.
 
-    :param resources: objects with a Klein app in ``router``, whose routes :func:`route` declares; what they have in
-        ``options`` are headers for answers to OPTIONS.
-    :param others: what is served beside them, and by something else.
+    :param resources: objects with a Klein app in ``router`` and routes declared with :func:`route`. An optional
+        ``options`` attribute holds headers for OPTIONS responses.
+    :param extra_routes: routes that are served by something other than these resources.
     """
 
     def __init__(self, resources: Iterable[object], others: Iterable[RouteEntry] = ()) -> None:
@@ -124,18 +124,19 @@ class Application:
 
     def match(self, method: str, raw_path: str) -> Match:
         """
-        Find the route.
+        Return the route that matches a method and path.
 
-        :param method: compared with case, as RFC 9110, section 9.1, has it.
-        :param raw_path: the path of the request target, still percent-encoded, its bytes read as Latin-1. Nothing
-            in it is decoded, merged or redirected.
-        :raises callfs.errors.NotFound: no route has this path.
-        :raises callfs.errors.MethodNotAllowed: none of the path's routes has this method.
+        :param method: the request method, which is case-sensitive (RFC 9110, section 9.1).
+        :param raw_path: the path of the request target, still percent-encoded and read as Latin-1. It is matched as
+            is, without decoding, slash merging or redirects.
+        :raises callfs.errors.NotFound: no route matches the path.
+        :raises callfs.errors.MethodNotAllowed: no route for the path allows the method.
         """
         match = self._recent.get((method, raw_path))
         if match is None:
             match = self._match(method, raw_path)
-            # Clients come back to what they read, and seldom to what they write. A link's token isn't kept.
+            # Clients often reread a path but seldom rewrite it, so PUT is not cached. Public routes are not cached
+            # because their paths can contain link tokens.
             is_kept = method != "PUT" and match.entry.access is not Access.PUBLIC
             if is_kept and len(raw_path) <= _MAX_REMEMBERED_LENGTH:
                 if len(self._recent) >= _REMEMBERED:
@@ -144,7 +145,9 @@ class Application:
         return match
 
     def _only_paths(self, start: str) -> dict[str, tuple[RouteEntry, Any]]:
-        """The routes by method, where all that begin so take a path right behind it; else none."""
+        """
+        Return the routes under a prefix by method if they all have the form ``<prefix>/{path}``, else nothing.
+        """
         entries = [
             (entry, mounted.functions[name])
             for mounted in self._by_start[start]
@@ -156,13 +159,13 @@ class Application:
         return {method: (entry, function) for entry, function in entries for method in entry.methods}
 
     def _match(self, method: str, raw_path: str) -> Match:
-        # Most requests are for files, each for another one: there is nothing to choose but the method.
+        # Fast path: most requests are for distinct files, where only the method selects the route.
         start = _start(raw_path)
         if (found := self._alone.get(start, {}).get(method)) and raw_path.startswith(start + "/"):
             return Match(*found, {PATH: raw_path[len(start) + 1 :]})
         allowed: set[str] = set()
         hint = ""
-        # Werkzeug would take "get" for GET.
+        # Werkzeug would treat "get" as GET.
         wanted = method if method == method.upper() else _NO_METHOD
         for mounted in self._by_start.get(_start(raw_path), ()):
             try:
@@ -176,12 +179,14 @@ class Application:
                 continue
             return Match(mounted.entries[name], mounted.functions[name], raw)
         if allowed:
-            message = f"this URL doesn't know {_shown(method)}"
+            message = f"this URL does not support {_shown(method)}"
             raise MethodNotAllowed(f"{message}: {hint}" if hint else message, tuple(sorted(allowed)))
         raise NotFound(self._nothing_there)
 
     def options(self, raw_path: str) -> Mapping[str, str]:
-        """What an answer to OPTIONS says of the resource that has a URL; whether there is something isn't told."""
+        """
+        Return the OPTIONS headers of the resource that owns a URL, without revealing whether the target exists.
+        """
         return {
             name: value
             for mounted in self._by_start.get(_start(raw_path), ())
@@ -190,10 +195,10 @@ class Application:
 
     def check_parameters(self, entry: RouteEntry, method: str, given: Iterable[str], changes: bool = False) -> None:
         """
-        Refuse a mistaken query parameter of a request that changes something; a reading one passes it over.
+        Reject a mistaken query parameter in a mutating request. Read-only requests ignore such parameters.
 
-        :param given: the names of the parameters.
-        :param changes: that it changes something, though its method doesn't say so.
+        :param given: the names of the request's query parameters.
+        :param mutates: whether the request is mutating even though its method is safe.
         :raises callfs.errors.BadRequest: see :class:`callfs.web.query.ParameterCheck`.
         """
         if changes or method in CHANGING_METHODS:
@@ -201,8 +206,10 @@ class Application:
 
     def required_access(self, raw_path: str) -> Access:
         """
-        What is needed where no route was found, for the path or for its method: below ``/v1``, and where a route
-        needs credentials, nothing at all is told without. Where no route needs any there is nothing to keep.
+        Return the access level required for a request whose path or method matches no route.
+
+        Under ``/v1``, and on the path of any protected route, unauthenticated clients must learn nothing. If the
+        application has no protected routes, there is nothing to hide.
         """
         if not self._guarded:
             return Access.PUBLIC
@@ -212,15 +219,15 @@ class Application:
 
 
 def _nothing_there(table: Iterable[RouteEntry]) -> str:
-    """What a client is told that asks for something else."""
+    """Return the error message for a URL that matches no route."""
     patterns = {entry.pattern for entry in table}
     if len(patterns) == 1:
-        return f"there is nothing here but {patterns.pop()}; the API is at another port, that of server.listen_addr"
-    return "there is nothing at this URL; the paths of files begin with /v1/files/"
+        return f"this port serves only {patterns.pop()}; the API is on the port set by server.listen_addr"
+    return "no resource at this URL; file paths begin with /v1/files/"
 
 
 def _owners(table: Iterable[RouteEntry]) -> dict[str, list[str]]:
-    """The parameters' names, each with the requests that take it, the changing ones first."""
+    """Map each parameter name to the requests that accept it, with mutating requests first."""
     requests = [(method, entry) for entry in table for method in entry.methods if method != "HEAD"]
     requests.sort(key=lambda request: (request[0] not in CHANGING_METHODS, request[1].pattern))
     owners: dict[str, list[str]] = {}
@@ -232,9 +239,9 @@ def _owners(table: Iterable[RouteEntry]) -> dict[str, list[str]]:
 
 def open_before_ready(raw_path: str) -> bool:
     """
-    Whether the URL answers while the daemon is still starting.
+    Return whether the URL is served while the daemon is still starting.
 
-    A node has to be able to join a metadata cluster, and to say how that is, before it has any metadata.
+    A node must be able to join a metadata cluster and report its health before it has any metadata.
     """
     return _is_below(raw_path, "/health") or _is_below(raw_path, "/v1/internal/raft")
 
@@ -244,7 +251,11 @@ def _is_below(raw_path: str, place: str) -> bool:
 
 
 def _start(path: str) -> str:
-    """The first two segments, or one: what tells the resources apart. Werkzeug would skip a doubled first slash."""
+    """
+    Return the prefix that identifies a resource: the first segment, or the first two under ``/v1``.
+
+    A path that starts with two slashes is returned whole, because Werkzeug would ignore the extra slash.
+    """
     if path.startswith("//"):
         return path
     first, _, rest = path[1:].partition("/")
@@ -252,5 +263,5 @@ def _start(path: str) -> str:
 
 
 def _shown(method: str) -> str:
-    """A method as a message may repeat it."""
+    """Return a method name in a form that is safe to echo in an error message."""
     return method if len(method) <= 20 else "this method"

@@ -1,9 +1,10 @@
 """
-Turns bearer tokens into principals.
+Authentication: mapping bearer tokens and other credentials to principals.
 
-Keys are held as BLAKE2b keyed with a pepper that is random for each process, in one dictionary. A look-up costs the
-same whatever the number of keys, and its timing tells nothing: it depends on the digest of what was sent, which a
-client can neither choose nor compute without the pepper, so that a guess that is nearly right behaves as any other.
+Keys are stored in one dictionary as BLAKE2b digests, keyed with a random per-process pepper. A lookup takes
+constant time regardless of the number of keys, and its timing leaks nothing. The timing depends only on the digest
+of the submitted key, which a client can neither choose nor compute without the pepper, so a nearly correct guess
+behaves like any other.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ _BEARER = re.compile(r"bearer[ \t]+(.+)", re.IGNORECASE | re.ASCII | re.DOTALL)
 
 class ApiKeys:
     """
-    Holds the accepted keys, by digest.
+    The accepted API keys, stored by digest.
 
-    :param pepper: :data:`PEPPER_BYTES` random bytes of this process.
-    :param users: user id → the keys of this user, any of which is accepted.
-    :param legacy: keys without a name; the n-th belongs to ``api-user-<n>``, from 0.
-    :param admins: user ids that may do everything.
-    :param internal_secrets: what peers send; any of them is the user ``internal-proxy``.
-    :ivar sessions: of the browsers in which these keys were given.
+    :param pepper: :data:`PEPPER_BYTES` random bytes, unique to this process.
+    :param users: each user's keys, by user ID. Any of a user's keys is accepted.
+    :param legacy: unnamed keys. The n-th key, counting from 0, belongs to ``api-user-<n>``.
+    :param admins: the user IDs of administrators.
+    :param internal_secrets: the secrets that peers send. Each authenticates as the user ``internal-proxy``.
+    :ivar sessions: the browser sessions derived from these keys.
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class ApiKeys:
         session_secrets: Sequence[bytes] = (),
     ) -> None:
         """
-        Other keys from now on, after a reload of the configuration; parameters as for the class.
+        Replace the keys after a configuration reload. The parameters are those of the constructor.
 
         :param session_secrets: see :meth:`callfs.web.browser_session.BrowserSessions.replace`.
         """
@@ -82,36 +83,36 @@ class ApiKeys:
         )
 
     def principal(self, key: str) -> Principal | None:
-        """Whose key this is; the internal secret is one of ``internal-proxy``."""
+        """Return the owner of a key, or ``None``. An internal secret belongs to ``internal-proxy``."""
         return self._known.get(self._digest(key))
 
     def internal_principal(self, secret: str) -> Principal | None:
-        """``internal-proxy`` if it is an internal secret; an API key is none."""
+        """Return ``internal-proxy`` for an internal secret, and ``None`` for anything else, including API keys."""
         return self._internal.get(self._digest(secret))
 
     def _digest(self, key: str) -> bytes:
-        # Not HMAC: Python gives up its lock for that, and a busy server waits long to get it back.
+        # HMAC is avoided because it releases the GIL, which a busy server is slow to reacquire.
         hasher = self._keyed.copy()
         hasher.update(key.encode("utf-8", "surrogatepass"))
         return hasher.digest()
 
 
 class FailureMetrics(Protocol):
-    """Counts wrong keys."""
+    """The metrics for failed authentication."""
 
     def wrong_key(self) -> None:
-        """One came."""
+        """Count a request with an invalid key."""
 
 
 class Authenticator:
     """
-    Decides on the credentials of a request.
+    Verifier of request credentials.
 
-    :param keys: replaced in place when the configuration is reloaded.
-    :param now: the wall clock, an instant.
-    :param basic_over_http: take user and key as name and password from other machines without TLS, too.
-    :param limit: on wrong keys, by address.
-    :param seconds: a clock that never goes back, for the limit.
+    :param keys: the accepted keys, updated in place when the configuration is reloaded.
+    :param now: returns the current wall-clock timestamp.
+    :param basic_over_http: whether to accept Basic authentication from remote hosts without TLS.
+    :param limit: the rate limit on invalid keys, per client address.
+    :param seconds: a monotonic clock for the rate limit.
     """
 
     def __init__(
@@ -133,15 +134,16 @@ class Authenticator:
 
     def of_request(self, head: RequestHead, client_address: str, secure: bool, access: Access) -> Principal:
         """
-        Who sent a request.
+        Return the principal that sent a request.
 
-        Wrong keys are counted and slowed down, missing ones aren't: many clients begin without. The right key is
-        let in whatever its address sent before, because many people may share one.
+        Invalid keys are counted and rate-limited. Missing credentials are not, because many clients send their
+        first request without any. A valid key is accepted regardless of earlier failures from the same address,
+        because many users can share one address.
 
-        :param client_address: past the proxies that are trusted.
-        :param secure: whether it came over TLS.
+        :param client_address: the client's address, resolved through trusted proxies.
+        :param secure: whether the request arrived over TLS.
         :raises AuthenticationFailed: see :meth:`authenticate`.
-        :raises RateLimited: so many wrong keys came from this address that it isn't told any more what is wrong.
+        :raises RateLimited: this address sent too many invalid keys, so the reason for the failure is withheld.
         """
         if access is Access.USER and "cookie" in head.headers and may_read_by_cookie(head):
             name = cookie_name(head.host, secure)
@@ -160,10 +162,11 @@ class Authenticator:
 
     def _signed_in(self, authorization: str | None, is_safe: bool) -> Principal:
         """
-        Who asks, with a key, or with user and key as name and password.
+        Authenticate with a bearer token, or with Basic credentials that hold the user ID and API key.
 
-        :param is_safe: whether nobody on the way can read the key.
-        :raises PermissionDenied: before a client is asked for a password that it would send in the clear.
+        :param is_safe: whether the connection is protected from eavesdropping.
+        :raises PermissionDenied: the client would send its password in cleartext. This is raised before the client
+            is challenged for one.
         """
         named = None if authorization is None else basic_credentials(authorization)
         if authorization is not None and named is None:
@@ -173,34 +176,36 @@ class Authenticator:
                 raise NotSignedIn(error.message) from None
         if not (is_safe or self._basic_over_http):
             raise PermissionDenied(
-                "user and key aren't taken over plain HTTP from another machine, where anybody on the way could "
-                "read them: use https://, or have server.basic_over_http set"
+                "Basic authentication from another machine is not accepted over plain HTTP, which exposes the "
+                "key: use https://, or set server.basic_over_http"
             )
         if named is None:
-            raise NotSignedIn("sign in with your user and your key as name and password")
+            raise NotSignedIn("sign in with your user ID as the name and your API key as the password")
         principal = self._keys.principal(named[1])
         if principal is None or named[0] not in ("", principal.user):
-            raise NotSignedIn("the user or the key isn't right")
+            raise NotSignedIn("incorrect user ID or API key")
         return principal
 
     def _count_failure(self, client_address: str, access: Access) -> None:
         if self._metrics is not None:
             self._metrics.wrong_key()
-        # Other nodes have to be told that the secrets differ, however often they ask.
+        # Peers are never rate-limited: they must always learn that the internal secrets differ.
         if self._limit is None or access is Access.INTERNAL:
             return
         wait_seconds = self._limit.take(client_address, self._seconds())
         if wait_seconds:
-            raise RateLimited("too many wrong keys from this address; wait", retry_after_seconds=wait_seconds)
+            raise RateLimited(
+                "too many invalid API keys from this address; try again later", retry_after_seconds=wait_seconds
+            )
 
     def authenticate(self, authorization: str | None, access: Access) -> Principal:
         """
-        Who asks.
+        Return the principal identified by an ``Authorization`` header.
 
-        :param authorization: the header's value, ``None`` without one.
-        :param access: what the route wants; on a public one the header isn't looked at.
-        :raises AuthenticationFailed: missing, malformed, empty or unknown credentials. The message says what is
-            wrong with the header, but nothing of a key.
+        :param authorization: the header value, or ``None`` if the header is absent.
+        :param access: the route's access level. The header is ignored on public routes.
+        :raises AuthenticationFailed: the credentials are missing, malformed, empty or unknown. The message
+            describes the problem with the header but reveals nothing about any key.
         """
         if access is Access.PUBLIC:
             return NOBODY
@@ -217,17 +222,17 @@ class Authenticator:
 
 
 def _malformed(authorization: str) -> str:
-    """What is wrong with a header that isn't a bearer's; nothing of it is repeated."""
+    """Describe the problem with a header that holds no bearer token, without echoing any of it."""
     scheme = authorization.split(maxsplit=1)[0].lower() if authorization.strip() else ""
     if scheme == "basic":
-        return f"user name and password (Basic) aren't taken here: {_EXPECTED}"
+        return f"user name and password (Basic) are not accepted here: {_EXPECTED}"
     if scheme == "bearer":
         return f"there is no key after Bearer: {_EXPECTED}"
     return f"the word Bearer is missing before the key: {_EXPECTED}"
 
 
 def basic_credentials(authorization: str) -> tuple[str, str] | None:
-    """User and key of a Basic header (RFC 7617), the user without the domain that Windows may put before it."""
+    """Return the user and key of a Basic header (RFC 7617), stripping any Windows domain prefix from the user."""
     match = _BASIC.fullmatch(authorization.strip(" \t"))
     if match is None:
         return None
@@ -244,7 +249,7 @@ def basic_credentials(authorization: str) -> tuple[str, str] | None:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether an address, or none at all as a UNIX socket has it, is this machine's own."""
+    """Return whether an address is local. A non-IP address, as on a UNIX socket, counts as local."""
     try:
         return ip_address(address).is_loopback
     except ValueError:
@@ -252,6 +257,6 @@ def is_loopback(address: str) -> bool:
 
 
 def bearer_token(authorization: str) -> str | None:
-    """Return the token of a bearer header, whatever the case of the scheme (RFC 6750, section 2.1)."""
+    """Return the token of a Bearer header. The scheme is case-insensitive (RFC 6750, section 2.1)."""
     match = _BEARER.fullmatch(authorization.strip(" \t"))
     return match[1] if match else None

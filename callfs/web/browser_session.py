@@ -1,8 +1,9 @@
 """
-Makes and reads the cookie with which a browser loads files by itself: pictures, films, downloads.
+The session cookie that lets a browser load files directly, such as images, videos and downloads.
 
-It holds the user, its end, and a signature of which the user's API key is part. So every node knows it, and it ends
-with the key. It only lets a browser read files, and only for pages of the same site.
+The cookie holds the user ID, an expiry time, and a signature derived in part from the user's API key. Any node can
+therefore verify it, and revoking the key invalidates it. The cookie authorizes only file reads, and only from pages
+of the same site.
 """
 
 from __future__ import annotations
@@ -24,21 +25,21 @@ _OWN_SITES = (None, "same-origin", "none")
 
 def cookie_name(host: str, secure: bool) -> str:
     """
-    Name the cookie of a server: browsers don't keep the ports of a host apart.
+    Return the cookie name for a server. It includes the port, because cookies are not isolated by port.
 
-    :param host: as the request has it.
+    :param host: the host of the request, with its port if it has one.
     """
     port = host.rpartition(":")[2]
     return f"callfs_read_{port if port.isdecimal() else 443 if secure else 80}"
 
 
 def may_read_by_cookie(head: RequestHead) -> bool:
-    """Whether a request is one that the cookie counts for: it reads a file, and no other site's page sent it."""
+    """Return whether the cookie can authorize a request, which must be a file read that is not cross-site."""
     return (
         head.method in ("GET", "HEAD")
         and (head.path == _FILES or head.path.startswith(f"{_FILES}/"))
         and "authorization" not in head.headers
-        # A WebSocket begins as a GET, and can write.
+        # A WebSocket handshake is a GET, but the WebSocket can write.
         and "upgrade" not in head.headers
         and head.headers.get("sec-fetch-site") in _OWN_SITES
         and "cors" not in tokens(head.headers.get("sec-fetch-mode"))
@@ -46,7 +47,7 @@ def may_read_by_cookie(head: RequestHead) -> bool:
 
 
 class BrowserSessions:
-    """Knows what the cookies of all users are signed with."""
+    """The signing keys for the session cookies of all users."""
 
     def __init__(self) -> None:
         self._signing: dict[str, tuple[Principal, tuple[bytes, ...]]] = {}
@@ -54,10 +55,10 @@ class BrowserSessions:
 
     def replace(self, secrets: Iterable[bytes], users: Iterable[tuple[Principal, str]]) -> None:
         """
-        Take other secrets and keys.
+        Replace the secrets and API keys.
 
-        :param secrets: shared by all nodes; the first signs, all are accepted.
-        :param users: each with one of the user's keys.
+        :param secrets: the secrets shared by all nodes. The first is used for signing, and all are accepted.
+        :param users: a pair of principal and API key for each key.
         """
         self._secrets = tuple(secrets)
         signing: dict[str, tuple[Principal, tuple[bytes, ...]]] = {}
@@ -68,11 +69,11 @@ class BrowserSessions:
 
     def cookie(self, user: str, key: str, now: int) -> str | None:
         """
-        Make the cookie's value.
+        Return a new cookie value.
 
-        :param key: the user's API key that came with the request.
-        :param now: an instant.
-        :return: ``None`` for who has none, such as another node.
+        :param key: the API key that authenticated the request.
+        :param now: the current timestamp.
+        :return: ``None`` for a user who cannot have a session, such as a peer node.
         """
         if user not in self._signing or not self._secrets:
             return None
@@ -81,11 +82,11 @@ class BrowserSessions:
 
     def principal(self, cookies: str, name: str, now: int) -> Principal | None:
         """
-        Find out whose cookie came.
+        Return the principal of the session cookie in a ``Cookie`` header.
 
-        :param cookies: the header.
-        :param name: of :func:`cookie_name`.
-        :return: ``None`` without one that is valid.
+        :param cookies: the header value.
+        :param name: the cookie name, from :func:`cookie_name`.
+        :return: ``None`` if there is no valid cookie.
         """
         for cookie in cookies.split(";"):
             key, _, value = cookie.strip(" \t").partition("=")
@@ -119,10 +120,10 @@ def _encoded(data: bytes) -> str:
 
 def session_headers(host: str, secure: bool, base_path: str, value: str | None) -> Mapping[str, str]:
     """
-    Set the cookie, or take it away.
+    Return the response headers that set or delete the cookie.
 
-    :param base_path: what ``server.external_url`` puts before every URL.
-    :param value: ``None`` takes it away.
+    :param base_path: the path prefix from ``server.external_url``.
+    :param value: the cookie value, or ``None`` to delete the cookie.
     """
     life = LIFE_SECONDS if value else 0
     cookie = f"{cookie_name(host, secure)}={value or ''}; Path={base_path}{_FILES}; Max-Age={life}"

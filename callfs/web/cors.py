@@ -1,8 +1,8 @@
 """
-Lets pages of other origins use the API (the Fetch standard, "CORS protocol").
+Cross-origin access to the API (the Fetch standard, "CORS protocol").
 
-Such a page sends its user's key by itself. Nothing that a browser adds on its own, such as a cookie, ever counts,
-so ``Access-Control-Allow-Credentials`` is never sent.
+A cross-origin page must send its user's API key explicitly. Credentials that a browser adds automatically, such as
+cookies, are never accepted, so ``Access-Control-Allow-Credentials`` is never sent.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from functools import cached_property
 from callfs.web.messages import Policy
 
 METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
-"""What the API knows; the same for every URL, so that nothing is told of what is there."""
+"""The methods of the API. The list is the same for every URL, so it does not reveal which URLs exist."""
 
 ANY_ORIGIN = "*"
 
@@ -52,7 +52,7 @@ READ_HEADERS = (
     "X-CallFS-Erasure-Parity-Shards",
     *_TUS_REQUEST,
 )
-"""What a page may send: the headers that the API reads."""
+"""The request headers that a page may send, which are the ones the API reads."""
 
 EXPOSED_HEADERS = (
     "Content-Disposition",
@@ -85,16 +85,16 @@ EXPOSED_HEADERS = (
     "X-CallFS-Type",
     "X-Request-ID",
 )
-"""What a page may read of an answer, each by its name: browsers know no patterns here."""
+"""The response headers that a page may read. Each is listed by name, because browsers do not support patterns."""
 
 _REMEMBER_SECONDS = 7200
 
 
 class CrossOrigin:
     """
-    Decides by the origin of a page.
+    The CORS policy.
 
-    :param origins: such as ``https://app.example.org``; :data:`ANY_ORIGIN` is every one.
+    :param origins: the allowed origins, such as ``https://app.example.org``. :data:`ANY_ORIGIN` allows all.
     """
 
     def __init__(self, origins: Iterable[str] = ()) -> None:
@@ -105,21 +105,21 @@ class CrossOrigin:
 
     def answer_headers(self, headers: Mapping[str, str], policy: Policy) -> Mapping[str, str]:
         """
-        What an answer says to the browser besides.
+        Return the CORS headers to add to a response.
 
-        :param headers: of the request, by lower-case name.
-        :param policy: of the answer.
+        :param headers: the request headers, by lowercase name.
+        :param policy: the response's content security policy.
         """
         allowed = self._allowed(headers.get("origin"))
         if allowed is None:
             return self._varies
         exposed = {"Access-Control-Expose-Headers": ", ".join(EXPOSED_HEADERS)}
-        # The page may also show a file, which its own policy would otherwise keep it from.
+        # Let the page embed the file, which its own embedder policy would otherwise block.
         shown = {"Cross-Origin-Resource-Policy": "cross-origin"} if policy is Policy.STORED else {}
         return {"Access-Control-Allow-Origin": allowed, **exposed, **shown, **self._varies}
 
     def preflight_headers(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """What an answer to OPTIONS says besides :meth:`answer_headers`, when a page asks before its request."""
+        """Return the headers that a preflight response carries in addition to :meth:`response_headers`."""
         if "access-control-request-method" not in headers or self._allowed(headers.get("origin")) is None:
             return {}
         return {
@@ -129,7 +129,7 @@ class CrossOrigin:
         }
 
     def allows(self, origin: str) -> bool:
-        """Whether pages of an origin may use the API."""
+        """Return whether pages from an origin may use the API."""
         return self._allowed(origin) is not None
 
     def _allowed(self, origin: str | None) -> str | None:
@@ -139,5 +139,5 @@ class CrossOrigin:
 
     @cached_property
     def _varies(self) -> Mapping[str, str]:
-        """Caches must not give one origin what another got."""
+        """The ``Vary`` header that stops caches from serving one origin's response to another."""
         return {"Vary": "Origin"} if self._origins - {ANY_ORIGIN} else {}

@@ -1,4 +1,4 @@
-"""Gives each error its HTTP status, in one table, and its JSON answer."""
+"""Mapping of errors to HTTP status codes and JSON responses."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ JSON = "application/json"
 
 
 def status_of(error: CallFSError) -> int:
-    """The HTTP status of an error; a test proves that each code has one."""
+    """Return the HTTP status of an error. A test checks that every error code has one."""
     return STATUS[error.code]
 
 
@@ -72,8 +72,8 @@ class ErrorAnswer(msgspec.Struct, frozen=True):
     """
     The response to an error.
 
-    :param headers: those that belong to the error.
-    :param body: JSON.
+    :param headers: the headers specific to the error.
+    :param body: the JSON body.
     """
 
     status: int
@@ -83,10 +83,10 @@ class ErrorAnswer(msgspec.Struct, frozen=True):
 
 def error_answer(error: CallFSError) -> ErrorAnswer:
     """
-    Build the JSON answer to an error: its code, its message, its details, and the headers that belong to it.
+    Build the JSON response for an error, with its code, message, details and error-specific headers.
 
-    Sources of the headers: RFC 9110, sections 10.2.1 (``Allow``), 10.2.3 (``Retry-After``), 11.6.1
-    (``WWW-Authenticate``), and 14.4 (``Content-Range``).
+    The headers are defined in RFC 9110, sections 10.2.1 (``Allow``), 10.2.3 (``Retry-After``), 11.6.1
+    (``WWW-Authenticate``) and 14.4 (``Content-Range``).
     """
     headers = {"Content-Type": JSON}
     status = status_of(error)
@@ -107,16 +107,16 @@ _UPLOAD = "/v1/uploads/"
 
 def as_told(path: str, method: str, error: CallFSError) -> CallFSError:
     """
-    An error as the client of an upload is told of it.
+    Return the error to report for a request, translating it if the request targets a resumable upload.
 
-    After any refusal but 423 clients of tus throw away what they have sent, and begin with the first byte: so that
-    is what they get where others are told 429 or 503, and to HEAD for everything that may pass.
+    After any error status other than 423, tus clients discard their progress and restart from the first byte. They
+    therefore receive 423 in place of 429 and 503, and for any possibly transient failure of a HEAD request.
     """
     return error if not path.startswith(_UPLOAD) or path == _UPLOAD else as_told_of_upload(method, error)
 
 
 def as_told_of_upload(method: str, error: CallFSError) -> CallFSError:
-    """The same for a request of which it is known that it is about an upload."""
+    """Translate an error for a request that is known to target a resumable upload; see :func:`to_client_error`."""
     if isinstance(error, RetryableError):
         return ResourceLocked(error.message, error.retry_after_seconds)
     if method == "HEAD" and isinstance(error, InternalError | OutcomeUnknown):
@@ -125,5 +125,5 @@ def as_told_of_upload(method: str, error: CallFSError) -> CallFSError:
 
 
 def internal_error() -> InternalError:
-    """Return what a client is told of a fault whose cause is in the log alone."""
-    return InternalError("the server failed; its log has the cause under this response's X-Request-ID")
+    """Return the error reported to a client for a failure whose cause appears only in the log."""
+    return InternalError("internal server error; search the server log for this response's X-Request-ID")

@@ -1,4 +1,4 @@
-"""Defines requests and responses as routes see them, free of any transport."""
+"""Transport-independent requests and responses, as seen by routes."""
 
 from __future__ import annotations
 
@@ -14,42 +14,43 @@ from callfs.model import ByteRange, Principal
 
 class Body(Protocol):
     """
-    A request's body as it arrives, with back-pressure: the socket is read only while the route iterates.
+    A streaming request body with back-pressure. The socket is read only while the route iterates.
 
-    The first step of the iteration is what answers ``Expect: 100-continue``. It ends when the body is complete
-    and raises :class:`callfs.errors.BadRequest` when the client sends less than it declared, sends what can't be
-    understood, or goes away, and :class:`callfs.errors.RequestTimeout` when it stops sending for too long.
+    The first iteration step responds to ``Expect: 100-continue``. Iteration ends when the body is complete. It
+    raises :class:`callfs.errors.BadRequest` if the client sends less than it declared, sends malformed data or
+    disconnects, and :class:`callfs.errors.RequestTimeout` if the client stalls for too long.
     """
 
     declared_length: int | None
-    """``Content-Length``; 0 without any body; ``None`` when chunked."""
+    """The ``Content-Length``: 0 if there is no body, or ``None`` if the body is chunked."""
 
     def __aiter__(self) -> AsyncIterator[bytes]:
-        """Chunks of at most 1 MiB, never empty."""
+        """Iterate over non-empty chunks of at most 1 MiB."""
 
     def at_hand(self, max_bytes: int) -> bytes | None:
-        """The whole body, taken, if all of it has arrived already and it isn't longer than this; else ``None``."""
+        """Consume and return the whole body if it has already arrived and fits in ``max_bytes``, else ``None``."""
 
     async def read(self, max_bytes: int) -> bytes:
         """
-        The whole body of a small request.
+        Read the whole body of a small request.
 
-        :raises callfs.errors.PayloadTooLarge: it is longer than ``max_bytes``; at once if declared.
+        :raises callfs.errors.PayloadTooLarge: the body exceeds ``max_bytes``. If the declared length does, this is
+            raised before anything is read.
         """
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
     """
-    A request whose credentials and path have been checked.
+    A request whose credentials and path have been validated.
 
-    :param path: the canonical path after the route's pattern, ``/`` where the pattern takes none.
-    :param directory_expected: the client said "directory": the path had a trailing slash or was empty.
-    :param captured: what the route's pattern took out of the URL besides the path, by name.
-    :param principal: who asks; on a public route nobody, the user ``""``.
-    :param client_address: the address of the client, past the proxies that are trusted.
-    :param secure: whether the connection to the client is TLS.
-    :param headers: by lower-case name, values joined by ``, `` where a header came more than once.
-    :param parameters: the query, decoded; the last value where a name came more than once.
+    :param path: the canonical path captured by the route's pattern, or ``/`` if the pattern captures none.
+    :param directory_expected: whether the client indicated a directory (trailing slash or empty path).
+    :param captured: the pattern's other captures, by name.
+    :param principal: the authenticated caller. On a public route this is the anonymous user ``""``.
+    :param client_address: the client's address, resolved through trusted proxies.
+    :param secure: whether the connection to the client uses TLS.
+    :param headers: the headers by lowercase name. The values of a repeated header are joined with ``, ``.
+    :param parameters: the decoded query parameters. For a repeated name, the last value wins.
     """
 
     method: str
@@ -66,19 +67,19 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     body: Body
 
     def header(self, name: str) -> str | None:
-        """A header's value by its name, whatever the case."""
+        """Return the value of a header. The name is case-insensitive."""
         return self.headers.get(name.lower())
 
     def query(self, name: str) -> str | None:
-        """A query parameter's value."""
+        """Return the value of a query parameter."""
         return self.parameters.get(name)
 
 
 class BlobBody(msgspec.Struct, frozen=True):
     """
-    Pieces of an open blob, with literal bytes between them (for ``multipart/byteranges``).
+    Ranges of an open blob, optionally interleaved with literal bytes (for ``multipart/byteranges``).
 
-    The transport closes the reader when the response has ended, however it ended.
+    The transport closes the reader when the response ends, whether or not it succeeded.
     """
 
     reader: IBlobReader
@@ -86,41 +87,41 @@ class BlobBody(msgspec.Struct, frozen=True):
 
     @property
     def length(self) -> int:
-        """Bytes in all."""
+        """The total length in bytes."""
         return sum(len(piece) if isinstance(piece, bytes) else piece.length for piece in self.pieces)
 
 
 class Policy(enum.Enum):
-    """What a browser may do with the body: each answer has exactly one Content-Security-Policy."""
+    """The Content-Security-Policy of a response. Every response has exactly one."""
 
     OWN = enum.auto()
-    """Nothing: what the API itself says."""
+    """Responses generated by the API. Nothing is allowed."""
 
     STORED = enum.auto()
-    """What a user uploaded: shown in an origin of its own, without scripts."""
+    """User-uploaded content, which is sandboxed in a unique origin with scripts disabled."""
 
     PAGE = enum.auto()
-    """The page that CallFS itself has for people."""
+    """The web UI."""
 
     LINK = enum.auto()
-    """The page of a link, with a form."""
+    """The landing page of a share link, which contains a form."""
 
 
 class Transfer(Protocol):
-    """What a response is sent by, for who wants to know how it goes."""
+    """A handle for monitoring or aborting a response while it is being sent."""
 
     def taken_bytes(self) -> int:
-        """Grows as long as the client's system takes something of the response."""
+        """Return a counter that increases as long as the client keeps acknowledging response data."""
 
     def cut(self) -> None:
-        """End it, so that the client can't take what it got for the whole."""
+        """Abort the response, so that the client cannot mistake a partial body for a complete one."""
 
 
 class SharedHeaders(dict[str, str]):
     """
-    Headers that many responses share: a change is made to a copy.
+    Headers shared by many responses. Copy them before making changes.
 
-    :ivar lines: as HTTP/1 has them, once they were written.
+    :ivar lines: the cached HTTP/1 serialization, set when the headers are first written.
     """
 
     lines: bytes = b""
@@ -131,16 +132,16 @@ ResponseBody = bytes | BlobBody | AsyncIterator[bytes]
 
 class Response(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The answer of a route.
+    The response returned by a route.
 
-    ``Content-Length`` is set by the transport: of ``bytes`` and :class:`BlobBody` their length; an iterator is
-    sent chunked. For HEAD a route sets ``content_length`` and leaves the body empty.
+    The transport sets ``Content-Length`` for ``bytes`` and :class:`BlobBody` bodies, and sends an iterator chunked.
+    For HEAD, a route sets ``content_length`` and leaves the body empty.
 
-    :param headers: by name; a name at most once.
-    :param path: for the log, of the file or folder that a request without it in its URL was about.
-    :param link_of: for the log, the user whose link let the request in.
-    :param begun: called before the response is sent, with what sends it.
-    :param sent: called when the response has ended, with whether the client's system has taken all of it.
+    :param headers: the headers by name. Each name appears at most once.
+    :param path: for the access log, the affected file or directory if the URL does not contain its path.
+    :param link_of: for the access log, the user whose link authorized the request.
+    :param on_start: called with the :class:`Transfer` just before the response is sent.
+    :param on_finish: called after the response has ended, with whether the client acknowledged all of it.
     """
 
     status: int = 200

@@ -1,4 +1,4 @@
-"""Reads and describes query parameters, and refuses one that a request can't mean as it stands."""
+"""Parsing and declaration of query parameters, and rejection of mistaken ones."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CHANGING_METHODS = frozenset(
 )
 
 _LEAST_SIMILARITY = 0.85
-"""``copyform`` is as near to ``copy_from``; ``node`` and ``mode`` are further apart."""
+"""The typo threshold: ``copyform`` matches ``copy_from``, but ``node`` does not match ``mode``."""
 
 _MOST_COMPARED = 50
 
@@ -25,7 +25,7 @@ class Parameter:
     """
     A query parameter of a route.
 
-    :param schema: its JSON schema, for the OpenAPI description.
+    :param schema: the parameter's JSON schema, for the OpenAPI description.
     """
 
     name: str
@@ -35,9 +35,9 @@ class Parameter:
 
 class ParameterCheck:
     """
-    Refuses parameters that would be ignored although the client means something by them.
+    A check that rejects misplaced or misspelled parameters, which would otherwise be silently ignored.
 
-    :param owners: each parameter's name → the requests that take it, such as ``DELETE /v1/files/{path}``.
+    :param owners: for each parameter name, the requests that accept it, such as ``DELETE /v1/files/{path}``.
     """
 
     def __init__(self, owners: Mapping[str, Sequence[str]]) -> None:
@@ -46,17 +46,17 @@ class ParameterCheck:
 
     def refuse_mistaken(self, taken: Iterable[Parameter], given: Iterable[str]) -> None:
         """
-        Check the names that a request gives; what resembles no parameter of any route is passed over.
+        Check the parameter names of a request. A name that resembles no parameter of any route is ignored.
 
-        :param taken: the parameters of the request's route.
-        :raises BadRequest: the route doesn't take one that another route takes, or one is nearly a known one.
+        :param accepted: the parameters of the request's route.
+        :raises BadRequest: a parameter belongs to another route, or its name is close to a known one.
         """
         known = [parameter.name for parameter in taken]
         for position, name in enumerate(name for name in given if name not in known):
             if name in self._owners:
                 mistake: str | None = f"it belongs to {' and '.join(self._owners[name][:3])}"
             else:
-                # Comparing takes 0.5 ms, and a URL has room for thousands of names that nobody typed.
+                # Each comparison takes 0.5 ms, and a generated URL can contain thousands of names.
                 mistake = self._resembled(name, known) if position < _MOST_COMPARED else None
             if mistake is not None:
                 takes = f"it takes {', '.join(known)}" if known else "it takes none"
@@ -69,16 +69,16 @@ class ParameterCheck:
 
 
 def _spelling(name: str) -> str:
-    """A name as one remembers it: without case, ``_`` and ``-``."""
+    """Normalize a name for comparison by lowercasing it and removing ``_`` and ``-``."""
     return name.lower().replace("_", "").replace("-", "")
 
 
 def query_parameters(query: str) -> dict[str, str]:
     """
-    Decode a query, once; the last value where a name came more than once.
+    Parse a query string, percent-decoding it exactly once. For a repeated name, the last value wins.
 
-    :param query: as it stands in the request target, its bytes read as Latin-1.
-    :raises callfs.errors.BadRequest: it is no UTF-8.
+    :param query: the raw query from the request target, read as Latin-1.
+    :raises callfs.errors.BadRequest: the query is not valid UTF-8.
     """
     parameters = {}
     try:

@@ -1,9 +1,9 @@
 """
-Limits how often each client may ask: a token bucket per client address, in bounded memory.
+Per-client rate limiting, with one token bucket per client address and bounded memory.
 
-A bucket is one number, the time at which it is full again (the generic cell rate algorithm): a request moves it on
-by ``1 / rate`` seconds and is refused when it would lie more than ``burst / rate`` ahead. A bucket that is full
-again says nothing and is forgotten.
+A bucket is stored as a single number, the time at which it will be full again (the generic cell rate algorithm).
+Each request advances that time by ``1 / rate`` seconds, and is rejected if the result would be more than ``burst /
+rate`` seconds in the future. A full bucket carries no information and is evicted.
 """
 
 from __future__ import annotations
@@ -13,20 +13,21 @@ from collections import OrderedDict
 
 IPV6_PREFIX_BITS = 64
 """
-Who has an IPv6 address has all of its /64 (RFC 4291, section 2.5.1: the rest names interfaces): limited one by one,
-2**64 of them would be no limit.
+The prefix length that identifies an IPv6 client. A client controls its whole /64 (RFC 4291, section 2.5.1), so
+limiting each of its 2**64 addresses separately would have no effect.
 """
 
-# Seconds since 1970 as floats are this coarse: without it whoever waits exactly as long as told could be refused.
+# The precision of a float Unix time. Without this slack, a client that waits exactly as long as instructed could
+# still be rejected.
 _SLACK_SECONDS = 1e-6
 
 
 def client_of(address: str) -> str:
     """
-    Return what stands for the client of an address: of IPv4 the address, of IPv6 its /64.
+    Return the key that identifies a client: the address for IPv4, or the /64 for IPv6.
 
-    What is no address stands for itself. An IPv4 address in the form of an IPv6 one (``::ffff:192.0.2.1``) is what
-    it is.
+    An IPv4-mapped IPv6 address (``::ffff:192.0.2.1``) is treated as IPv4. A string that is not an IP address is
+    returned unchanged.
     """
     if ":" not in address:
         return address
@@ -37,18 +38,18 @@ def client_of(address: str) -> str:
     if parsed.ipv4_mapped is not None:
         return str(parsed.ipv4_mapped)
     if parsed.scope_id is not None:
-        return address  # of one link, so each is a machine of its own
+        return address  # link-local: each address is a separate host
     return str(ipaddress.IPv6Network((parsed, IPV6_PREFIX_BITS), strict=False))
 
 
 class RateLimiter:
     """
-    Keeps a token bucket for each client, see :func:`client_of`.
+    A rate limiter with one token bucket per client; see :func:`client_key`.
 
-    :param rate: requests for each second and client, above 0.
-    :param burst: how many may come at once, at least 1.
-    :param max_clients: buckets that are kept; beyond it the one used longest ago is forgotten, which forgives its
-        client.
+    :param rate: the allowed requests per second for each client. Must be positive.
+    :param burst: the maximum burst size. Must be at least 1.
+    :param max_clients: the maximum number of buckets. Beyond it, the least recently used bucket is evicted, which
+        resets that client's limit.
     """
 
     def __init__(self, rate: float, burst: int, max_clients: int = 65536) -> None:
@@ -57,7 +58,7 @@ class RateLimiter:
         self.replace(rate, burst)
 
     def replace(self, rate: float, burst: int) -> None:
-        """Other limits from now on, after a reload of the configuration."""
+        """Replace the limits after a configuration reload."""
         if rate <= 0 or burst < 1:
             raise ValueError("a rate limit needs a rate above 0 and a burst of at least 1")
         self._interval = 1.0 / rate
@@ -65,35 +66,37 @@ class RateLimiter:
 
     def take(self, client: str, now: float) -> float:
         """
-        Count a request.
+        Take a token for one request. A rejected request does not consume a token.
 
-        :param client: the address.
-        :param now: seconds of a clock that never goes back.
-        :return: 0 when the request may go on, else the seconds until one may; a refused one isn't counted.
+        :param client: the client's address.
+        :param now: the current monotonic time in seconds.
+        :return: 0 if the request is allowed, or else the number of seconds until one will be.
         """
         self._forget_full(now)
         client = client_of(client)
         full_at, wait = self._counted(self._full_at.get(client, now), now)
         if not wait:
             self._full_at[client] = full_at
-            self._full_at.move_to_end(client)  # the front is what was used longest ago
+            self._full_at.move_to_end(client)  # keep the least recently used bucket first
         return wait
 
     def _counted(self, full_at: float, now: float) -> tuple[float, float]:
-        """When a bucket is full after one more request, and how long that has to wait, as :meth:`take` has it."""
-        # No bucket is emptier than empty: after other limits, or a clock set back, nobody is locked out for long.
+        """
+        Return when a bucket would be full after one more request, and the wait time as defined by :meth:`take`.
+        """
+        # Clamp the bucket at empty, so that new limits or a clock stepping back cannot lock a client out for long.
         full_at = min(max(full_at, now), now + self._tolerance) + self._interval
         wait = full_at - now - self._tolerance
         return full_at, wait if wait > _SLACK_SECONDS else 0.0
 
     def give_back(self, client: str) -> None:
-        """Uncount a request that was counted."""
+        """Return the token taken for a request."""
         client = client_of(client)
         if client in self._full_at:
             self._full_at[client] -= self._interval
 
     def _forget_full(self, now: float) -> None:
-        """Two looks at the front for each request: the buckets can't outgrow the clients of the last moments."""
+        """Evict up to two of the oldest buckets per request, which bounds the table to recently active clients."""
         for _ in range(2):
             front = next(iter(self._full_at), None)
             if front is None or (self._full_at[front] > now and len(self._full_at) < self._max_clients):
@@ -101,5 +104,5 @@ class RateLimiter:
             del self._full_at[front]
 
     def __len__(self) -> int:
-        """How many buckets are kept."""
+        """Return the number of stored buckets."""
         return len(self._full_at)

@@ -1,7 +1,7 @@
 """
-Declares routes: one decorator names the pattern, the methods, the parameters, and who may call it.
+Route declarations. One decorator specifies the pattern, methods, parameters and access level.
 
-A resource is a class with a Klein app of its own in the class attribute ``router``::
+A resource is a class with its own Klein app in the class attribute ``router``::
 
     class FileResource:
         router = Klein()
@@ -9,8 +9,8 @@ A resource is a class with a Klein app of its own in the class attribute ``route
         @route(router, "/v1/files/{path}", methods=("GET", "HEAD"))
         async def read(self, request: Request) -> Response: ...
 
-Klein only picks the route: the path is cut from the raw request target, decoded once by
-:func:`callfs.paths.from_url`, and reaches the route as :attr:`Request.path <callfs.web.messages.Request.path>`.
+Klein only selects the route. The path is extracted from the raw request target, decoded once by
+:func:`callfs.paths.from_url`, and passed to the route as :attr:`Request.path <callfs.web.messages.Request.path>`.
 """
 
 from __future__ import annotations
@@ -37,31 +37,31 @@ F = TypeVar("F", bound=RouteFunction)
 
 
 class Access(enum.Enum):
-    """Who may call a route."""
+    """The credentials that a route requires."""
 
     USER = "user"
-    """A bearer of an API key or of the internal secret."""
+    """An API key or the internal secret, sent as a bearer token."""
 
     MOUNT = "mount"
-    """As USER, or with user and key as name and password: what file managers can."""
+    """Like USER, but also accepts Basic authentication with user ID and API key, which file managers support."""
 
     PUBLIC = "public"
-    """Anybody."""
+    """No credentials."""
 
     INTERNAL = "internal"
-    """A bearer of the internal secret alone."""
+    """Only the internal secret, sent as a bearer token."""
 
 
 @dataclass(frozen=True)
 class RouteEntry:
     """
-    A row in the table of routes.
+    An entry in the route table.
 
-    :param pattern: the URL's path with ``{name}`` for what is taken out of it; ``{path}`` swallows slashes.
-    :param name: the name of the route's function, unique in its resource.
-    :param docstring: the function's documentation, without indentation; what OpenAPI shows.
-    :param parameters: the query parameters that the route takes.
-    :param hint: what to do instead, for clients that come with another method.
+    :param pattern: the URL path, with ``{name}`` for each capture. ``{path}`` also matches slashes.
+    :param name: the name of the route's function, unique within its resource.
+    :param docstring: the function's dedented docstring, which appears in the OpenAPI description.
+    :param parameters: the query parameters that the route accepts.
+    :param hint: advice added to the error message when a client uses an unsupported method.
     """
 
     pattern: str
@@ -74,12 +74,14 @@ class RouteEntry:
 
     @cached_property
     def captures(self) -> tuple[str, ...]:
-        """The names of what the pattern takes out of the URL, in order."""
+        """The names of the pattern's captures, in order."""
         return tuple(_CAPTURE.findall(self.pattern))
 
 
 class _RawPath(BaseConverter):
-    """Everything up to the end, or to what the pattern has after it; undecoded, slashes and emptiness included."""
+    """
+    A converter for the undecoded text up to the end or the pattern's suffix. It may be empty or contain slashes.
+    """
 
     regex = ".*"
     part_isolating = False
@@ -87,7 +89,7 @@ class _RawPath(BaseConverter):
 
 
 class _RawSegment(BaseConverter):
-    """One segment, undecoded, perhaps empty."""
+    """A converter for one undecoded, possibly empty segment."""
 
     regex = "[^/]*"
     part_isolating = False
@@ -106,15 +108,15 @@ def route(
     """
     Declare a coroutine method as a route of ``router``.
 
-    :param pattern: as in :class:`RouteEntry`; no trailing slash. With ``{path}`` at its end the pattern also
-        matches without the slash before it, as the root directory.
-    :param methods: exactly these are allowed: HEAD only when it is named.
-    :param access: what :class:`Access` the caller needs; checked before the route is called.
-    :param parameters: the query parameters that the route takes.
-    :param hint: as in :class:`RouteEntry`.
+    :param pattern: see :class:`RouteEntry`. It must not have a trailing slash. A pattern that ends in ``/{path}``
+        also matches without that slash, and then refers to the root directory.
+    :param methods: the exact set of allowed methods. HEAD is allowed only if it is listed.
+    :param access: the :class:`Access` level that the caller needs. It is checked before the route is called.
+    :param parameters: the query parameters that the route accepts.
+    :param hint: see :class:`RouteEntry`.
     """
     if pattern.endswith("/") and pattern != "/":
-        raise ValueError(f"a pattern has no trailing slash: {pattern}")
+        raise ValueError(f"a pattern must not have a trailing slash: {pattern}")
 
     def declare(function: F) -> F:
         docstring = inspect.getdoc(function) or ""
@@ -135,7 +137,7 @@ def route(
 
 
 def _rules(pattern: str) -> list[str]:
-    """The pattern in werkzeug's words."""
+    """Translate a pattern into Werkzeug rules."""
 
     def converter(match: re.Match[str]) -> str:
         return f"<rawpath:{match[1]}>" if match[1] == PATH else f"<rawsegment:{match[1]}>"
@@ -147,13 +149,13 @@ def _rules(pattern: str) -> list[str]:
 
 
 def _allow_exactly(router: Klein, entry: RouteEntry) -> None:
-    """Take away the HEAD that werkzeug adds to every GET."""
+    """Remove the HEAD method that Werkzeug adds to every GET rule."""
     for rule in router.url_map.iter_rules(entry.name):
         rule.methods = set(entry.methods)
 
 
 def entries_of(resource: object) -> dict[str, RouteEntry]:
-    """The routes of one resource (or resource class), by name."""
+    """Return the routes of a resource or resource class, by name."""
     owner = resource if isinstance(resource, type) else type(resource)
     members = (getattr(owner, name, None) for name in dir(owner))
     entries = (getattr(member, "route_entry", None) for member in members if callable(member))
@@ -161,17 +163,17 @@ def entries_of(resource: object) -> dict[str, RouteEntry]:
 
 
 def route_table(resources: Iterable[object]) -> tuple[RouteEntry, ...]:
-    """All routes of the resources (or resource classes), by pattern and methods."""
+    """Return all routes of the given resources or resource classes, sorted by pattern and methods."""
     table = [entry for resource in resources for entry in entries_of(resource).values()]
     return tuple(sorted(table, key=lambda entry: (entry.pattern, entry.methods)))
 
 
 async def call(resource: object, name: str, request: Request) -> Response:
     """
-    Call a route without a transport, as tests do.
+    Call a route directly, without a transport. This is used by tests.
 
     :param name: the name of the route's function.
-    :raises callfs.errors.CallFSError: what the route raises.
+    :raises callfs.errors.CallFSError: any error raised by the route.
     """
     if name not in entries_of(resource):
         raise LookupError(f"{type(resource).__name__} has no route {name}")
