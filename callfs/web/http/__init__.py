@@ -1,24 +1,24 @@
 """
-Serves HTTP: from a connection to a request, and from a response to a connection. HTTP/2 has a folder of its own.
+The HTTP server: connection handling, HTTP/1, and the request lifecycle shared with HTTP/2 and HTTP/3.
 
-====================  ===========================================================
-``site.py``           Accepts connections, and ends them when the server stops
-``door.py``           Opens connections with TLS
-``refusal.py``        Answers connections that can't be served
-``context.py``        What all requests of a site share: collaborators and limits
-``channel.py``        One HTTP/1 connection: which state it is in, and what arrives
-``request_head.py``   What a request says before its body, and the rules for it
-``parser.py``         Parses the head of a request, and the framing of its body
-``exchange.py``       One request, from its head to its access event
-``request_body.py``   Hands a body to the route, with back-pressure
-``response_body.py``  Sends a body, with back-pressure
-``writer.py``         Writes a response, and watches whether the client takes it
-``stages.py``         Takes small requests through their steps together
-``headers.py``        Status line and headers
-``sendfile.py``       Files straight from the kernel to a connection
-``splice.py``         Another connection straight through the kernel
-``idle_timer.py``     How long a client may do nothing
-``forwarded.py``      The client's address behind trusted proxies
-``access_log.py``     The event and the metrics of a request that has ended
-====================  ===========================================================
+=====================  ================================================================
+``site.py``            Accepting connections, and closing them at shutdown
+``tls_negotiator.py``  TLS detection, the handshake, and protocol selection by ALPN
+``refusal.py``         Error responses for connections that cannot be served
+``context.py``         The dependencies and limits shared by all requests of a site
+``channel.py``         The state machine and input side of an HTTP/1 connection
+``request_head.py``    The request head and its version-independent validation
+``parser.py``          Parsing of the HTTP/1 request head and body framing
+``exchange.py``        The lifecycle of one request, from its head to its access event
+``request_body.py``    Streaming a request body to the route, with back-pressure
+``response_body.py``   Sending a response body, with back-pressure
+``writer.py``          The output side of an HTTP/1 connection, and its write timeout
+``batching.py``        Batched processing of small requests
+``headers.py``         The status line and response headers
+``sendfile.py``        Zero-copy transfer from a file to a socket
+``splice.py``          Zero-copy transfer from one socket to another
+``idle_timer.py``      Idle timeouts
+``forwarded.py``       Resolving the client's address behind trusted proxies
+``access_log.py``      The access event and metrics of a finished request
+=====================  ================================================================
 """

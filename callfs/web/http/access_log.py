@@ -1,4 +1,4 @@
-"""Writes the access event of a request that has ended, and counts it."""
+"""Access log events and metrics for finished requests."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ _OTHER_METHOD = "OTHER"
 
 class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
     """
-    A request that has ended.
+    A summary of a finished request.
 
-    It holds no URL and no credentials: a URL may have a link's token or a key in it.
+    It holds neither credentials nor the URL, which can contain a link token or an API key.
 
     :param route: the route's pattern.
-    :param status: of the response; 499 when the client went away before there was one.
-    :param bytes_in: of the request's body.
-    :param bytes_out: of the response's body.
-    :param aborted: the response didn't reach the client whole.
-    :param origin: the user's request on another node, for which a peer asked.
-    :param trace_id: of the client's trace; empty without one.
-    :param path: of the file or directory that the request was to change; ``None`` for one that only reads.
-    :param link_of: the user whose link let the request in, which has no key.
+    :param status: the response status, or 499 if the client disconnected before there was a response.
+    :param bytes_in: the number of request body bytes received.
+    :param bytes_out: the number of response body bytes sent.
+    :param aborted: whether the response failed to reach the client in full.
+    :param origin: for a request from a peer, the user request on that node that caused it.
+    :param trace_id: the client's trace ID, or empty if there is none.
+    :param path: the file or directory targeted by a mutating request, or ``None`` for a read-only request.
+    :param link_of: for a request authorized by a link instead of a key, the user who owns the link.
     """
 
     method: str
@@ -55,11 +55,11 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def report(context: Context, ended: RequestSummary, more_follow: bool = False) -> None:
-    """Write the access event and count the request; ``more_follow``: another is reported right after it."""
+    """Log the access event and update the metrics. ``more_follow`` means another report follows immediately."""
     method = ended.method if ended.method in _KNOWN_METHODS else _OTHER_METHOD
     log = context.log
-    # What Logger.info makes, which would take longer for it than all the rest of this event. A text without fields:
-    # formatting one would do so, too.
+    # Build the event by hand, because Logger.info would cost more than all the rest of this function. The format
+    # string has no fields for the same reason.
     event: LogEvent = {
         "log_logger": log,
         "log_level": LogLevel.info,
@@ -101,16 +101,16 @@ def report(context: Context, ended: RequestSummary, more_follow: bool = False) -
 
 def report_if_slow(context: Context, method: str, route: str, seconds: float, request_id: str, user: str) -> None:
     """
-    Warn when the answer to a request took long: of the server's own work, no transfer is in it.
+    Log a warning if the server was slow to respond. Transfer time is not included.
 
-    :param seconds: from the complete request to the beginning of its answer.
+    :param seconds: the time from the complete request to the start of the response.
     """
     limit_seconds = context.settings.slow_request_seconds
-    # What a command asks for, such as moving all files of a node, may take as long as it likes.
+    # Internal routes are exempt: admin commands, such as moving all files off a node, can take arbitrarily long.
     if not limit_seconds or seconds < limit_seconds or route.startswith(_INTERNAL):
         return
     context.log.warn(
-        "{method} {route} waited {seconds} s for its answer",
+        "slow request: {method} {route} took {seconds} s to respond",
         event="slow_request",
         method=method,
         route=route,
@@ -121,7 +121,7 @@ def report_if_slow(context: Context, method: str, route: str, seconds: float, re
 
 
 def report_refusal(context: Context, request_id: str, status: int, bytes_out: int, client_address: str) -> None:
-    """Report a request that couldn't be understood."""
+    """Log and count a request that could not be parsed."""
     context.metrics.request_started()
     report(
         context,

@@ -1,18 +1,18 @@
 """
-Reads requests from an HTTP/1 connection, one at a time and in order, and has them answered.
+An HTTP/1 connection, which reads and dispatches requests one at a time and in order.
 
-=========  ===========================  =============================================  ==========================
-state      what arrives is              idle limit                                     ends with
-=========  ===========================  =============================================  ==========================
-HEAD       the next request's head      read timeout; whole head from its first byte   an exchange: BODY or BUSY
-BODY       the body of the exchange     read timeout, while the route waits for it     BUSY when it is complete
-BUSY       kept for later, up to 64 KiB none: the server is the one waited for         HEAD, LINGER or the end
-LINGER     thrown away                  2 s in all                                     the end
-UPGRADED   the other protocol's         that protocol's                                the end
-CLOSED     thrown away
-=========  ===========================  =============================================  ==========================
+=========  ==========================  =============================================  ==========================
+State      Incoming data               Timeout                                        Next state
+=========  ==========================  =============================================  ==========================
+HEAD       the next request head       read timeout, for the whole head once begun    BODY or BUSY
+BODY       the current request body    read timeout, while the route awaits data      BUSY, once it is complete
+BUSY       buffered, up to 64 KiB      none, because the server is working            HEAD, LINGER or CLOSED
+LINGER     discarded                   2 s in total                                   CLOSED
+UPGRADED   passed to the new protocol  set by that protocol                           CLOSED
+CLOSED     discarded
+=========  ==========================  =============================================  ==========================
 
-Whatever the state, the write timeout runs while the transport holds more than it could get rid of.
+In every state, the write timeout runs while the transport's send buffer is full.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _EMPTY_LINES = re.compile(rb"(?:\r\n)+")
 
 
 class State(enum.Enum):
-    """The state of a connection: what the bytes that arrive belong to; see the table above."""
+    """The connection state, which determines how incoming bytes are handled; see the module docstring."""
 
     HEAD = enum.auto()
     BODY = enum.auto()
@@ -57,7 +57,7 @@ class State(enum.Enum):
     CLOSED = enum.auto()
 
 
-# A request asks for the state some twenty times, and a member of an enum is slow to look up.
+# Each request checks the state about twenty times, and looking up an enum member is slow.
 _HEAD, _BODY, _BUSY, _LINGER, _UPGRADED, _CLOSED = State
 
 
@@ -66,8 +66,8 @@ class Channel(ResponseWriter):
     """
     One HTTP/1 connection of a site.
 
-    :param ended: called when the connection is lost.
-    :param secure: whether it is TLS.
+    :param on_closed: called when the connection is lost.
+    :param secure: whether the connection uses TLS.
     """
 
     def __init__(self, context: Context, ended: Callable[[Channel], object], *, secure: bool = False) -> None:
@@ -87,7 +87,7 @@ class Channel(ResponseWriter):
         self._upgraded: Upgraded | None = None
         self._read_timer = IdleTimer(context.clock, self._read_expired)
 
-    # The connection begins and ends.
+    # Connection lifecycle.
 
     def connectionMade(self) -> None:
         super().connectionMade()
@@ -110,7 +110,7 @@ class Channel(ResponseWriter):
 
     def readConnectionLost(self) -> None:
         """
-        For Twisted: the client sends nothing more, but may still read: a request that is complete is answered.
+        Handle a half-close by the client. It may still be reading, so a complete request still gets a response.
         """
         self._client_finished = True
         self._reading = False
@@ -122,7 +122,7 @@ class Channel(ResponseWriter):
             self._close()
 
     def _upgraded_read_lost(self) -> None:
-        """The other protocol knows what it still owes the client; one that doesn't care is over."""
+        """Forward a half-close to the upgraded protocol, or close the connection if it does not support that."""
         assert self._upgraded is not None
         protocol = self._upgraded.protocol
         if IHalfCloseableProtocol.providedBy(protocol):
@@ -131,19 +131,19 @@ class Channel(ResponseWriter):
             self.transport.loseConnection()
 
     def writeConnectionLost(self) -> None:
-        """For Twisted: our own half-close took effect."""
+        """Ignore Twisted's notification that our own half-close took effect."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request has begun, and the last one is answered."""
+        """Whether the last response has finished and no new request has started."""
         return self._state is _HEAD and not self._input
 
     def finish_soon(self) -> None:
-        """The site is stopping: an idle connection ends now, another after its exchange."""
+        """Close the connection for shutdown: now if it is idle, otherwise after the current exchange."""
         if self.is_idle:
             self._close()
 
-    # What arrives.
+    # Input.
 
     def dataReceived(self, data: bytes) -> None:
         if self._state is _BODY:
@@ -159,11 +159,11 @@ class Channel(ResponseWriter):
             self._input += data
             self._advance()
             if is_first and self._state is _HEAD and self._input:
-                # The rest of this head has so long from now on.
+                # The rest of the head must arrive within one read timeout of its first byte.
                 self._read_timer.start(self._context.settings.read_timeout_seconds)
 
     def _advance(self) -> None:
-        """Take requests out of the input until one has to be waited for."""
+        """Process buffered requests until one is incomplete or has to wait."""
         if self._advancing:
             return
         self._advancing = True
@@ -177,9 +177,9 @@ class Channel(ResponseWriter):
         self._update_reading()
 
     def _take_head(self) -> bool:
-        """Take a head out of the input and begin its exchange; whether there was one."""
+        """Parse a request head from the buffer and start its exchange. Return whether an exchange was started."""
         if self._input.startswith(b"\r\n") and (empty_lines := _EMPTY_LINES.match(self._input)) is not None:
-            # RFC 9112, section 2.2: empty lines before a request are passed over.
+            # RFC 9112, section 2.2: ignore empty lines before a request.
             self._input, self._searched = self._input[empty_lines.end() :], 0
         try:
             size = find_head(self._input, self._searched)
@@ -204,7 +204,7 @@ class Channel(ResponseWriter):
             self._state = _BUSY
             self._input = rest
         elif head.body_length == len(rest):
-            # A small body comes with its head.
+            # A small body arrives together with its head.
             self._state = _BUSY
             body.received(rest, True)
         else:
@@ -225,13 +225,13 @@ class Channel(ResponseWriter):
     def _feed(self, data: bytes) -> None:
         assert self._exchange is not None
         if self._decoder is None:
-            # The body was malformed. TLS still brings what it has decrypted after reading was paused.
+            # The body was malformed. TLS still delivers already decrypted data after reading is paused.
             return
         body = self._exchange.body
         try:
             content, rest = self._decoder.feed(data)
         except BadRequest as error:
-            # Nothing after this can be understood: the route is told, and the connection ends with its answer.
+            # The framing is lost. Report the error to the route; the connection closes after its response.
             self._decoder = None
             self.pause_body()
             body.fail(error)
@@ -260,39 +260,39 @@ class Channel(ResponseWriter):
             else:
                 self.transport.pauseProducing()
 
-    # What the body asks for; see callfs.web.http.request_body.BodySource.
+    # Implementation of callfs.web.http.request_body.BodySource.
 
     def ask_for_body(self) -> None:
-        """The route wants the body: answer ``Expect: 100-continue``, unless the client didn't wait for it."""
+        """Respond to ``Expect: 100-continue``, unless the client has already started sending the body."""
         assert self._head is not None
         assert self._exchange is not None
         if self._head.expects_continue and self._exchange.body.bytes_received == 0 and not self.begun:
             self.put(CONTINUE)
 
     def pause_body(self) -> None:
-        """Enough for now."""
+        """Stop reading the body."""
         self._body_paused = True
         self._update_reading()
 
     def resume_body(self) -> None:
-        """There is room again."""
+        """Resume reading the body."""
         self._body_paused = False
         self._update_reading()
 
     def taken(self, count: int) -> None:
-        """TCP holds the client back here, by what isn't read."""
+        """Do nothing. TCP flow control throttles the client while reading is paused."""
 
     def wait_for_body(self, waiting: bool) -> None:
-        """The idle limit of reading runs while the route waits."""
+        """Run the read timeout only while the route is waiting for data."""
         if waiting and self._state is _BODY:
             self._read_timer.start(self._context.settings.read_timeout_seconds)
         else:
             self._read_timer.stop()
 
-    # How it goes on after a request.
+    # Transitions after a request.
 
     def must_close(self) -> bool:
-        """Whether the connection has to end after the response that is about to begin."""
+        """Return whether the connection must close after the response that is about to start."""
         if self._head is None or self._exchange is None:
             return True
         return not self._head.keep_alive or self._context.closing or not self._exchange.body.complete
@@ -318,11 +318,11 @@ class Channel(ResponseWriter):
         self._read_timer.start(self._context.settings.read_timeout_seconds)
         self._advance()
         if self._context.closing:
-            # The head of the answer may have been out before: then it doesn't say that the connection ends.
+            # The response head may have been sent before shutdown began, without "Connection: close".
             self.finish_soon()
 
     def room_again(self) -> None:
-        """The transport got rid of what it had: a request that waited behind it can begin."""
+        """Start any pipelined request that was waiting for the send buffer to drain."""
         self._advance()
 
     def upgrades_to(self, protocol: str) -> bool:
@@ -344,16 +344,16 @@ class Channel(ResponseWriter):
             self._upgraded_read_lost()
 
     def _refuse_tls(self) -> None:
-        """Programs show this, or say at least that the answer came in plain HTTP."""
+        """Reject a TLS handshake in plain HTTP. Clients show the message or at least report a plain HTTP reply."""
         _log.warn(
-            "{client_address} speaks TLS to a port that speaks plain HTTP",
+            "{client_address} sent a TLS handshake to a plain HTTP port",
             event="wrong_scheme",
             client_address=self.peer_host,
         )
         self._refuse(BadRequest("this port speaks plain HTTP, not TLS: begin the URL with http://"))
 
     def _refuse(self, error: CallFSError) -> None:
-        """Answer what the parser can't accept, and end the connection."""
+        """Send an error response for an unparsable request, then close the connection."""
         self._input = b""
         self._read_timer.stop()
         self.begin_answers(http_1_1=True)
@@ -366,8 +366,10 @@ class Channel(ResponseWriter):
 
     def _linger(self) -> None:
         """
-        Throw away what still arrives for a while: closing with unread bytes resets the connection, and a reset
-        destroys the answer on its way (RFC 9112, section 9.6).
+        Start a lingering close, which discards incoming data for a short time.
+
+        Closing with unread data would reset the connection, and a reset can destroy the response in flight (RFC
+        9112, section 9.6).
         """
         self._state = _LINGER
         self._input = b""
@@ -376,7 +378,7 @@ class Channel(ResponseWriter):
         self._read_timer.start(self._context.settings.linger_seconds)
 
     def _close(self) -> None:
-        """End the connection when all is sent."""
+        """Close the connection once all output has been sent."""
         if self._state is not _CLOSED:
             self._state = _CLOSED
             self._read_timer.stop()
@@ -384,11 +386,11 @@ class Channel(ResponseWriter):
 
     def _read_expired(self) -> None:
         if self._state is _BODY and self._exchange is not None:
-            self._exchange.body.fail(RequestTimeout("nothing of the body arrived for too long"))
+            self._exchange.body.fail(RequestTimeout("timed out waiting for the request body"))
         elif self._state is _HEAD and self._input and self.blocked:
-            # Nothing is read, because the client doesn't take what it has coming: the write timeout runs for that.
+            # Reading is paused because the client is not reading its responses. The write timeout covers that.
             self._read_timer.start(self._context.settings.read_timeout_seconds)
         elif self._state is _HEAD and self._input:
-            self._refuse(RequestTimeout("the request's headers took too long"))
+            self._refuse(RequestTimeout("timed out waiting for the request headers"))
         else:
             self._close()

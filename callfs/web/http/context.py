@@ -1,4 +1,4 @@
-"""Holds what all requests of a site share: its collaborators and its limits."""
+"""The dependencies and limits shared by all requests of a site."""
 
 from __future__ import annotations
 
@@ -27,28 +27,28 @@ from callfs.web.routing import Access, RouteEntry
 
 Authenticate = Callable[[RequestHead, str, bool, Access], Principal]
 """
-From a request's head, the client's address, whether it came over TLS, and the access that is wanted, to who asks;
-raises :class:`callfs.errors.CallFSError`.
+A function that returns the principal for a request head, client address, TLS flag and required access level. It
+raises :class:`callfs.errors.CallFSError` on failure.
 """
 
 
 @dataclass(frozen=True, kw_only=True)
 class SiteSettings:
     """
-    The limits of a site. Another value may take its place while the site runs.
+    The limits of a site. They can be replaced while the site is running.
 
-    :param read_timeout_seconds: how long the client may be waited for while it sends nothing; and, from their first
-        byte on, how long a request's headers may take in all.
-    :param write_timeout_seconds: how long the client may be waited for while it takes nothing.
-    :param slowest_reader: see :class:`callfs.web.http.idle_timer.ReaderTimer`, in bytes a second.
-    :param linger_seconds: how long what still arrives is thrown away after the last answer of a connection.
-    :param max_connections: beyond it new connections get 503.
-    :param start_patience_seconds: how long a request waits for a node that is starting, before it is refused.
-    :param trusted_proxies: whose word on the client's address is believed.
-    :param cross_origin: which pages of other origins may use the site.
-    :param transport_security: what ``Strict-Transport-Security`` says over TLS; empty: it isn't sent.
-    :param alternative_service: what ``Alt-Svc`` says over TLS: where HTTP/3 is spoken; empty: it isn't.
-    :param slow_request_seconds: a warning is written of a request that waits longer for its answer; 0: of none.
+    :param read_timeout_seconds: how long to wait for a client that sends nothing. This also limits the total time
+        for a request's headers, measured from their first byte.
+    :param write_timeout_seconds: how long to wait for a client that reads nothing.
+    :param min_read_rate: in bytes per second; see :class:`callfs.web.http.idle_timer.SlowReaderTimer`.
+    :param linger_seconds: how long incoming data is discarded after the last response on a connection.
+    :param max_connections: the connection limit. Further connections receive 503.
+    :param startup_wait_seconds: how long a request waits for a starting node before it is rejected.
+    :param trusted_proxies: the proxies that are trusted to report the client's address.
+    :param cross_origin: the CORS policy.
+    :param transport_security: the ``Strict-Transport-Security`` value sent over TLS, or empty to omit it.
+    :param alternative_service: the ``Alt-Svc`` value that advertises HTTP/3 over TLS, or empty to omit it.
+    :param slow_request_seconds: the response time above which a warning is logged, or 0 to disable the warning.
     """
 
     read_timeout_seconds: float = 30.0
@@ -67,11 +67,12 @@ class SiteSettings:
 @dataclass(frozen=True, kw_only=True)
 class Upgraded:
     """
-    The protocol that takes a connection over after an upgrade.
+    The protocol that takes over a connection after an upgrade.
 
-    :param protocol: gets the transport, then the request's head as it came and all that follows; it sends the 101.
-    :param traffic: bytes received and sent so far, for the access event.
-    :param changes: whether it changes the file.
+    :param protocol: receives the transport, then the raw request head and all later data. It sends the 101
+        response.
+    :param traffic: returns the bytes received and sent so far, for the access event.
+    :param mutates: whether the protocol modifies the file.
     """
 
     protocol: IProtocol
@@ -80,36 +81,37 @@ class Upgraded:
 
 
 class UpgradeRoute(Protocol):
-    """Takes over requests for ``/v1/files/ws/{path}`` that ask for a WebSocket."""
+    """The handler of WebSocket upgrade requests for ``/v1/files/ws/{path}``."""
 
     entry: RouteEntry
-    """What it serves."""
+    """The route that this handler serves."""
 
     def authorization(self, headers: Mapping[str, str]) -> str | None:
-        """The credentials of the handshake, in the words of an ``Authorization`` header."""
+        """Return the handshake's credentials, formatted as an ``Authorization`` header value."""
 
     def changes(self, parameters: Mapping[str, str]) -> bool:
-        """Whether a handshake with these query parameters asks for, or may mean, a change of files."""
+        """Return whether a handshake with these query parameters requests, or might be meant as, a write."""
 
     async def upgrade(self, request: Request) -> Upgraded:
         """
-        Decide on the handshake.
+        Accept or reject the handshake.
 
-        :raises callfs.errors.CallFSError: refused; answered as any other error; the connection stays HTTP.
+        :raises callfs.errors.CallFSError: the handshake is rejected. The client receives an ordinary error
+            response, and the connection remains HTTP.
         """
 
 
 @dataclass(kw_only=True)
 class Context:
     """
-    The collaborators of a site.
+    The dependencies and shared state of a site.
 
-    :param clock: measures time limits; a clock that never goes back.
-    :param now: the wall clock, an instant, for ``Date``.
-    :param ready: as long as it is false, everything but what :func:`callfs.web.routing.open_before_ready` names
-        waits for it, and is answered with 503 when that takes too long.
-    :param starting: fired when that has changed, or won't any more.
-    :param closing: no request is accepted on a connection after the one under way.
+    :param clock: the monotonic clock used for timeouts.
+    :param now: returns the current wall-clock timestamp, for the ``Date`` header.
+    :param ready: whether startup is complete. Until then, requests wait and receive 503 if the wait times out,
+        except those exempted by :func:`callfs.web.application.is_served_before_ready`.
+    :param starting: fired when ``ready`` becomes true or the site stops.
+    :param closing: whether the site is stopping. If so, a connection accepts no request after its current one.
     """
 
     application: Application
@@ -134,9 +136,9 @@ class Context:
 
     async def started(self) -> None:
         """
-        Wait until requests are served.
+        Wait until the site is ready to serve requests.
 
-        :raises callfs.errors.ServiceUnavailable: that takes too long, or the site ends before.
+        :raises callfs.errors.ServiceUnavailable: the wait timed out, or the site stopped first.
         """
         error = ServiceUnavailable("the server is starting; try again soon")
         if not self.closing:
@@ -147,7 +149,7 @@ class Context:
             raise error
 
     def date(self) -> str:
-        """The value of the ``Date`` header, made once a second."""
+        """Return the ``Date`` header value, which is formatted at most once per second."""
         second = self.now() // 1_000_000
         if second != self._date_second:
             self._date_second = second
@@ -156,19 +158,19 @@ class Context:
         return self._date
 
     def date_line(self) -> bytes:
-        """The ``Date`` header as HTTP/1 has it."""
+        """Return the ``Date`` header serialized for HTTP/1."""
         self.date()
         return self._date_line
 
     def transport_security(self, secure: bool) -> str:
-        """The value of ``Strict-Transport-Security``; empty where it isn't sent."""
+        """Return the ``Strict-Transport-Security`` value, or an empty string to omit the header."""
         return self.settings.transport_security if secure else ""
 
     def alternative_service(self, secure: bool, peer_host: str) -> str:
         """
-        The value of ``Alt-Svc``; empty where it isn't sent.
+        Return the ``Alt-Svc`` value, or an empty string to omit the header.
 
-        Through a proxy it would reach clients that may not get here.
+        The header is omitted behind a proxy, whose clients may be unable to reach this server directly.
         """
         value = self.settings.alternative_service
         if not value or not secure or self.settings.trusted_proxies.has(peer_host):

@@ -1,16 +1,16 @@
 """
-Opens connections on a port that speaks TLS: looks at the first byte, puts TLS on, and then decides what speaks.
+Connection setup on a TLS port: inspect the first byte, run the handshake, then select the protocol.
 
-=============  ======================  ==========================================================
-state          what arrives            ends with
-=============  ======================  ==========================================================
-untouched      a TLS record            the handshake
-untouched      anything else           an answer in plain HTTP that says what this port speaks
-handshake      TLS                     the protocol that was agreed on by ALPN (RFC 7301)
-open           goes to the protocol    the end of the connection
-=============  ======================  ==========================================================
+===========  ======================  ==========================================================
+State        Incoming data           Outcome
+===========  ======================  ==========================================================
+new          a TLS record            the handshake starts
+new          anything else           a plain HTTP error response that says to use HTTPS
+handshake    TLS                     the protocol negotiated by ALPN (RFC 7301) takes over
+open         passed to the protocol  the connection eventually closes
+===========  ======================  ==========================================================
 
-What isn't open within :data:`OPENING_SECONDS` is closed.
+A connection that is not open within :data:`HANDSHAKE_TIMEOUT_SECONDS` is closed.
 """
 
 from __future__ import annotations
@@ -30,77 +30,79 @@ from callfs.web.http.idle_timer import IdleTimer
 OPENING_SECONDS = 10.0
 
 TLS_RECORD = b"\x16"
-"""The first byte of every TLS connection: a handshake record (RFC 8446, section 5.1). No method begins with it."""
+"""
+The first byte of every TLS connection: a handshake record (RFC 8446, section 5.1). No HTTP method starts with it.
+"""
 
 HTTP_1 = b"http/1.1"
 HTTP_2 = b"h2"
 
 
 class SiteConnection(Protocol):
-    """A connection as its site sees it."""
+    """The interface that a site uses to control a connection."""
 
     def finish_soon(self) -> None:
-        """The site is stopping: an idle connection ends now, another when what is under way has ended."""
+        """Close the connection for shutdown: now if it is idle, otherwise after its in-flight requests."""
 
     def cut(self) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
 
 
 class Speaker(SiteConnection, Protocol):
-    """What speaks on an open connection: a Twisted protocol."""
+    """The Twisted protocol that serves an established connection."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether neither side owes the other anything."""
+        """Whether no request or response is in flight."""
 
     def makeConnection(self, transport: Any) -> None:
-        """For Twisted."""
+        """Attach the protocol to a transport."""
 
     def dataReceived(self, data: bytes) -> None:
-        """For Twisted."""
+        """Handle incoming data."""
 
     def connectionLost(self, reason: Failure) -> None:
-        """For Twisted."""
+        """Handle the loss of the connection."""
 
 
 class TLSLayer:
     """
-    Puts TLS on connections.
+    A factory that wraps protocols in TLS.
 
-    :param creator: makes the TLS state of each, with the certificate of that moment.
+    :param creator: creates the TLS state for each connection, using the current certificate.
     """
 
     def __init__(self, creator: IOpenSSLServerConnectionCreator, clock: IReactorTime) -> None:
         self._factory = TLSMemoryBIOFactory(creator, False, Factory(), clock)
 
     def around(self, protocol: TwistedProtocol) -> Any:
-        """A protocol that takes TLS, and gives this one what is in it."""
+        """Return a protocol that terminates TLS and passes the plaintext to ``protocol``."""
         return self._factory.protocol(self._factory, protocol)
 
 
 @implementer(IHandshakeListener)
 class _Handshake(TwistedProtocol):
-    """Waits until both sides have agreed on a protocol."""
+    """A placeholder protocol that waits for the TLS handshake to complete."""
 
     def __init__(self, completed: Callable[[], None]) -> None:
         self._completed = completed
 
     def handshakeCompleted(self) -> None:
-        """For Twisted."""
+        """Report that Twisted has completed the handshake."""
         self._completed()
 
 
 class Door(TwistedProtocol):
     """
-    One connection to a port that speaks TLS.
+    One connection to a TLS port.
 
-    :param agreed: makes what speaks after the handshake, from the protocol that was agreed on; ``None`` where the
-        client named none.
-    :param mistaken: makes what answers a client that speaks plain HTTP.
-    :param ended: called when the connection is lost.
+    :param build_protocol: creates the application protocol after the handshake. It receives the ALPN result, or
+        ``None`` if the client offered no protocol.
+    :param build_plaintext_rejection: creates the protocol that responds to a client that sends plain HTTP.
+    :param on_closed: called when the connection is lost.
     """
 
-    # A reactor's transports have more than one interface says.
+    # Reactor transports provide more methods than any single interface declares.
     transport: Any
 
     def __init__(
@@ -154,8 +156,8 @@ class Door(TwistedProtocol):
             is_idle = self._speaker.is_idle
             self._speaker.finish_soon()
             if is_idle:
-                # TLS waits for the client's farewell, though it needn't (RFC 8446, section 6.1). Clients don't
-                # send one that keep the connection for later.
+                # The TLS layer waits for the client's close_notify, although it need not (RFC 8446, section 6.1).
+                # Clients that keep the connection pooled never send one.
                 self.transport.loseConnection()
         else:
             self.cut()

@@ -1,4 +1,4 @@
-"""Takes one request from its head to its access event, whatever connection carries it."""
+"""The lifecycle of one request, from its head to its access event, independent of the HTTP version."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from callfs.web.query import CHANGING_METHODS, query_parameters
 from callfs.web.routing import PATH, Access
 
 CLIENT_CLOSED_REQUEST = 499
-"""What the access event says of a request whose client went away before there was an answer (as nginx has it)."""
+"""The status logged when the client disconnects before there is a response, following nginx."""
 
 _READ_PAST_BYTES = 64 * 1024
 
@@ -44,41 +44,41 @@ _NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
 
 
 class Carrier(ResponseStream, Protocol):
-    """The connection as an exchange sees it."""
+    """The interface that an exchange needs from its connection or stream."""
 
     peer_host: str
     secure: bool
     bytes_sent: int
-    """Bytes of the response's body so far."""
+    """The number of response body bytes sent so far."""
 
     begun: bool
-    """Whether the response's headers are out."""
+    """Whether the response headers have been sent."""
 
     was_cut: bool
-    """Whether :meth:`cut` was called, or an idle limit did as much."""
+    """Whether the response was aborted, by :meth:`abort` or by a timeout."""
 
     def upgrades_to(self, protocol: str) -> bool:
-        """Whether the client asks to go on in another protocol, and the connection can be handed over to it."""
+        """Return whether the client requested an upgrade to ``protocol`` and this transport supports it."""
 
     def hand_over(self, upgraded: Upgraded) -> None:
-        """Leave the connection to another protocol; :meth:`Exchange.upgrade_ended` is called when it ends."""
+        """Hand the connection over to another protocol. :meth:`Exchange.upgrade_ended` is called when it closes."""
 
     def taken_bytes(self) -> int:
-        """Grows as long as the client's system takes something of the response."""
+        """Return a counter that increases as long as the client keeps acknowledging response data."""
 
     def cut(self) -> None:
-        """End the connection at once, so that the client can't take what it got for the whole."""
+        """Abort immediately, so that the client cannot mistake a partial response for a complete one."""
 
     def exchange_ended(self) -> None:
-        """The exchange is over."""
+        """Handle the end of the exchange."""
 
 
 class Exchange:
     """
     One request and its response.
 
-    :param carrier: what it came on.
-    :param body: filled by the carrier.
+    :param transport: the connection or stream that carries the request.
+    :param body: the request body, which the transport fills.
     """
 
     def __init__(self, context: Context, carrier: Carrier, head: RequestHead, body: BodyStream) -> None:
@@ -103,25 +103,25 @@ class Exchange:
         self._upgraded: Upgraded | None = None
 
     def start(self) -> None:
-        """Begin; the headers are there, the body may still be on its way."""
+        """Start handling the request. The headers are complete, but the body may still be arriving."""
         self._context.metrics.request_started()
         if self._gone:
-            self._finish()  # while it waited for its turn
+            self._finish()  # the client disconnected while the request was queued
         else:
             self._running = Task(self._run(), self._ran)
 
     def connection_lost(self) -> None:
-        """The client went away: a route that waits for the body is told by the body, another is cancelled."""
+        """Handle a client disconnect. A route waiting for the body gets an error; any other route is canceled."""
         self._gone = True
-        told = self.body.fail(BadRequest("the client went away before its request was complete"))
+        told = self.body.fail(BadRequest("the client disconnected before the request was complete"))
         if self._cancellable and self._running is not None and not told:
             self._running.cancel()
 
     def body_cut_short(self) -> None:
         """
-        The client sends nothing more, though its body isn't complete; it may still read an answer.
+        Handle a client that stopped sending before the end of the body. It may still read a response.
 
-        A route that wants the body finds out when it comes to it, and a route that doesn't goes on.
+        A route that reads the body gets an error when it does so. Other routes continue normally.
         """
         self._cut_short = True
         self.body.fail(BadRequest("the request ended before its body was complete"))
@@ -155,20 +155,20 @@ class Exchange:
         return replace(response, headers={**response.headers, **more, **({"Vary": varies} if varies else {})})
 
     async def _taken_whole(self) -> bool:
-        """Whether the client's system has acknowledged the last byte."""
+        """Wait for the client to acknowledge the last byte, and return whether it did."""
         try:
             return await self._waiting_for(self._carrier.taken_whole())
         except CancelledError:
             return False
 
     def _instead(self, error: Exception) -> Response | None:
-        """The answer to what was just raised; ``None`` when nobody is there to get it."""
+        """Return the response for the exception being handled, or ``None`` if the client has disconnected."""
         if isinstance(error, CallFSError):
             return None if self._gone else error_as_response(as_told(self._head.path, self._head.method, error))
         return None if self._gone and isinstance(error, CancelledError) else self._failed()
 
     async def _answer(self) -> Response | None:
-        """The route's answer; ``None`` after an upgrade."""
+        """Dispatch the request and return the route's response, or ``None`` after an upgrade."""
         context, head = self._context, self._head
         if head.method == "OPTIONS":
             return self._options()
@@ -180,7 +180,7 @@ class Exchange:
         try:
             route = context.application.match(head.method, head.path)
         except (NotFound, MethodNotAllowed):
-            # Who has no credentials isn't told which URLs there are.
+            # Do not reveal to unauthenticated clients which URLs exist.
             access = context.application.required_access(head.path)
             if access is Access.INTERNAL:
                 self._route = NO_INTERNAL_ROUTE
@@ -194,7 +194,7 @@ class Exchange:
                 await self._read_past()
             raise
         request = self._request(principal, route.target())
-        # What comes with a link has a path of the link's folder.
+        # In a request made through a link, the path is relative to the link's directory.
         if head.method in CHANGING_METHODS and PATH in route.entry.captures and principal is not _NOBODY:
             self._changed_path = request.path
         if request.parameters:
@@ -202,14 +202,14 @@ class Exchange:
         return await self._waiting_for(route.call(request))
 
     async def _read_past(self) -> None:
-        """File managers send their first request without credentials, and the next on the same connection."""
+        """Discard a small body so that a file manager can retry with credentials on the same connection."""
         length = self._head.body_length
         if length is not None and length <= _READ_PAST_BYTES and not self._head.expects_continue:
             with suppress(CallFSError):
                 await self._waiting_for(self.body.read(length))
 
     def _options(self) -> Response:
-        """The same for everybody: what is there, and who may have it, isn't told here."""
+        """Respond to OPTIONS identically for all clients, revealing neither existence nor permissions."""
         preflight = self._context.settings.cross_origin.preflight_headers(self._head.headers)
         own = self._context.application.options(self._head.path)
         return Response(status=204, headers={"Allow": METHODS, **own, **preflight})
@@ -252,7 +252,7 @@ class Exchange:
         self._carrier.hand_over(upgraded)
 
     def _with_credentials(self, upgrade: UpgradeRoute) -> RequestHead:
-        """The head, with the credentials of the handshake where they belong."""
+        """Return the request head with the handshake's credentials in the ``Authorization`` header."""
         authorization = upgrade.authorization(self._head.headers)
         if authorization is None or "authorization" in self._head.headers:
             return self._head
@@ -277,7 +277,7 @@ class Exchange:
         )
 
     def _trace(self, principal: Principal) -> None:
-        """What this request sets going is done for its user, or for the one that a peer asks for."""
+        """Attribute this request's work to its user or, for a peer request, to the originating user."""
         if principal.user == INTERNAL_USER:
             self._origin = tracing.from_headers(self._head.headers)
         own = tracing.Origin(self.request_id, principal.user, tracing.trace_of(self._head.headers))
@@ -285,7 +285,7 @@ class Exchange:
         tracing.enter(self._origin or own)
 
     async def _waiting_for(self, work: Awaitable[T]) -> T:
-        """Wait for what a client that goes away cancels."""
+        """Await ``work``, allowing a client disconnect to cancel it."""
         self._cancellable = True
         try:
             return await work
@@ -293,7 +293,7 @@ class Exchange:
             self._cancellable = False
 
     async def _deliver(self, response: Response) -> bool:
-        """Send the response; whether all of it reached the transport."""
+        """Send the response, and return whether all of it reached the transport."""
         try:
             if self._gone:
                 return False
@@ -312,7 +312,7 @@ class Exchange:
                 await self._release(response)
 
     def _not_delivered(self, error: Exception) -> None:
-        """The source of a response failed: another answer if nothing is out yet, else the connection is cut."""
+        """Handle a failed response body: send an error response if no headers were sent yet, otherwise abort."""
         if self._gone:
             return
         if not isinstance(error, CallFSError):
@@ -338,13 +338,13 @@ class Exchange:
         self._context.log.failure("request {request_id} failed", request_id=self.request_id)
 
     def _ran(self, failure: Failure | None) -> None:
-        """A failure is a fault in this module: nothing may stay open because of it."""
+        """Abort the connection if the exchange itself failed, so that a bug in this module cannot leak it."""
         if failure is not None:
             self._context.log.failure("request {request_id} failed", failure, request_id=self.request_id)
             self._carrier.cut()
 
     def upgrade_ended(self) -> None:
-        """The connection that was handed over has ended."""
+        """Finish the exchange after the upgraded connection has closed."""
         self._gone = False
         self._finish()
 
@@ -375,6 +375,6 @@ class Exchange:
 
 
 def error_as_response(error: CallFSError) -> Response:
-    """An error as the response that a client gets."""
+    """Convert an error to the response sent to the client."""
     answer = error_answer(error)
     return Response(status=answer.status, headers=answer.headers, body=answer.body)

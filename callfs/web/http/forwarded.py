@@ -1,4 +1,4 @@
-"""Finds the address of the client behind trusted proxies."""
+"""Resolution of the client's address behind trusted proxies."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _Address = IPv4Address | IPv6Address
 
 class TrustedProxies:
     """
-    Finds clients by ``Forwarded`` (RFC 7239) and ``X-Forwarded-For``, as far as their senders are trusted.
+    The proxies whose ``Forwarded`` (RFC 7239) and ``X-Forwarded-For`` headers are trusted.
 
-    :param networks: addresses or networks in CIDR notation.
-    :raises ValueError: one of them is neither.
+    :param networks: IP addresses, or networks in CIDR notation.
+    :raises ValueError: an entry is neither.
     """
 
     def __init__(self, networks: Iterable[str] = ()) -> None:
@@ -28,16 +28,16 @@ class TrustedProxies:
 
     def client_address(self, peer: str, headers: Mapping[str, str]) -> str:
         """
-        The nearest address that isn't a trusted proxy's.
+        Return the nearest address that does not belong to a trusted proxy.
 
-        Each proxy appends the address that it was called from, so the list is read from its end, and only as long
-        as who wrote the entry is trusted: what a client wrote itself is never reached.
+        Each proxy appends the address of its own client. The list is therefore read from the end, and only while
+        the proxy that wrote the entry is trusted, so entries forged by the client are never reached.
 
-        A proxy that writes one of the two headers passes the other on as its client sent it, and which one it
-        writes can't be told. Where both are there and lead to different clients, neither is believed.
+        A proxy that writes one of the two headers passes the other through unchanged, and the server cannot tell
+        which is which. If both are present and identify different clients, both are ignored.
 
-        :param peer: as :func:`plain_address` has it; not an address for a UNIX socket.
-        :param headers: of the request, by lower-case name.
+        :param peer: the peer as returned by :func:`normalize_address`. For a UNIX socket this is not an IP address.
+        :param headers: the request headers, by lowercase name.
         """
         if not self._networks:
             return peer
@@ -48,7 +48,7 @@ class TrustedProxies:
         return str(found.pop() if len(found) == 1 else address)
 
     def has_tls(self, peer: str, headers: Mapping[str, str]) -> bool:
-        """Whether a trusted proxy says that the client speaks TLS to it."""
+        """Return whether a trusted proxy reports that the client connected to it over TLS."""
         if not self.has(peer):
             return False
         said = headers.get("x-forwarded-proto", "").rpartition(",")[2].strip().lower()
@@ -56,7 +56,7 @@ class TrustedProxies:
         return "https" in (said, found[-1].lower() if found else "")
 
     def has(self, peer: str) -> bool:
-        """Whether an address is that of a trusted proxy."""
+        """Return whether an address belongs to a trusted proxy."""
         address = _parsed(peer)
         return address is not None and self._trusts(address)
 
@@ -74,17 +74,18 @@ class TrustedProxies:
 
 def plain_address(host: str) -> str:
     """
-    Return the address of a peer in its usual form.
+    Return a peer address in canonical form.
 
-    A socket that listens on ``::`` has clients of IPv4 as mapped addresses, ``::ffff:192.0.2.1``; in limits, logs
-    and lists of proxies they are what they are anywhere else. What is no address stays as it is.
+    A socket that listens on ``::`` reports IPv4 clients as mapped addresses, such as ``::ffff:192.0.2.1``. These
+    are converted to IPv4 so that rate limits, logs and proxy lists treat them consistently. A string that is not an
+    IP address is returned unchanged.
     """
     address = _parsed(host)
     return host if address is None else str(address)
 
 
 def _lists(headers: Mapping[str, str]) -> Iterator[list[str]]:
-    """The lists of addresses that the request came through, as the headers that are there have them."""
+    """Yield the list of hops from each forwarding header that is present."""
     if (forwarded := headers.get("forwarded")) is not None:
         found = [_FORWARDED_FOR.search(element) for element in forwarded.split(",")]
         yield [match[1].strip('"') if match is not None else "" for match in found]
@@ -93,7 +94,7 @@ def _lists(headers: Mapping[str, str]) -> Iterator[list[str]]:
 
 
 def _parsed(text: str) -> _Address | None:
-    """An address, without the port and the brackets that it may have; IPv4 also when mapped into IPv6."""
+    """Parse an address, stripping any port and brackets and converting an IPv4-mapped address to IPv4."""
     text = text.strip()
     if text.startswith("["):
         text = text[1:].partition("]")[0]

@@ -1,4 +1,4 @@
-"""Writes the status line and the headers of a response, those that every response has included."""
+"""Serialization of the status line and response headers, including those sent with every response."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _SECURITY: tuple[Field, ...] = (
 )
 _POLICIES = {
     Policy.OWN: "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
-    # It may show its own inline styles and media, but runs in an origin of its own and without scripts.
+    # Stored content may use inline styles and media, but runs in a unique origin with scripts disabled.
     Policy.STORED: "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; media-src data:; "
     "font-src data:; frame-ancestors 'none'",
     Policy.LINK: "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
@@ -42,11 +42,11 @@ _UNSAFE = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 @cache
 def static_fields(policy: Policy, transport_security: str, alternative: str = "") -> tuple[Field, ...]:
     """
-    The headers that don't depend on the request.
+    Return the header fields that do not depend on the request.
 
-    :param transport_security: over TLS the value of ``Strict-Transport-Security``, empty for none; always empty
-        over plain HTTP (RFC 6797, section 7.2).
-    :param alternative: the value of ``Alt-Svc`` (RFC 7838), empty for none.
+    :param transport_security: the ``Strict-Transport-Security`` value, or empty to omit it. It must be empty over
+        plain HTTP (RFC 6797, section 7.2).
+    :param alternative: the ``Alt-Svc`` value (RFC 7838), or empty to omit it.
     """
     return (
         ("Server", "CallFS"),
@@ -59,26 +59,27 @@ def static_fields(policy: Policy, transport_security: str, alternative: str = ""
 
 @cache
 def lower_case(fields: tuple[Field, ...]) -> tuple[Field, ...]:
-    """Fields that stay the same, as HTTP/2 has them."""
+    """Return static fields with lowercase names, as HTTP/2 requires."""
     return tuple((name.lower(), value) for name, value in fields)
 
 
 @cache
 def static_block(policy: Policy, transport_security: str, alternative: str = "") -> bytes:
-    """:func:`static_fields` as HTTP/1 has them."""
+    """Return :func:`static_fields` serialized for HTTP/1."""
     return header_lines(dict(static_fields(policy, transport_security, alternative)))
 
 
 def status_line(status: int) -> bytes:
-    """The first line of a response."""
+    """Return the status line for a status code."""
     return _STATUS_LINES.get(status) or b"HTTP/1.1 %d Status\r\n" % status
 
 
 def header_lines(headers: Mapping[str, str]) -> bytes:
     """
-    Header fields as they go over the wire.
+    Serialize header fields for HTTP/1.
 
-    :raises ValueError: a value has a control character or one outside Latin-1: it would be another header.
+    :raises ValueError: a value contains a control character, which would allow header injection, or a character
+        outside Latin-1.
     """
     if type(headers) is SharedHeaders:
         headers.lines = headers.lines or _lines(headers)
@@ -96,7 +97,7 @@ def _lines(headers: Mapping[str, str]) -> bytes:
 
 def header_fields(headers: Mapping[str, str]) -> list[Field]:
     """
-    Header fields as HTTP/2 has them.
+    Return header fields in the form that HTTP/2 uses.
 
     :raises ValueError: see :func:`header_lines`.
     """

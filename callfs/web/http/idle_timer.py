@@ -1,4 +1,4 @@
-"""Limits on how long the other side may do nothing; they run only while it is the one waited for."""
+"""Idle timeouts, which run only while the server is waiting for the peer."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from typing import Any
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 SLOWEST_READER = 16 * 1024
-"""Bytes a second: whoever reads faster is never cut off, however much its system takes in advance."""
+"""A client that reads faster than this many bytes per second never times out, however much its OS buffers."""
 
 MAX_EARNED_SECONDS = 600.0
-"""What a client may earn at most; at :data:`SLOWEST_READER` it is what some 10 MiB of buffers last."""
+"""The maximum extra time a client can earn. At :data:`MIN_READ_RATE` it covers about 10 MiB of buffers."""
 
 _CHECKS_PER_LIMIT = 4
 
 
 class IdleTimer:
     """
-    Calls ``expired`` when it has run for the limit without a sign of the client.
+    A timer that calls ``expired`` after a period without client activity.
 
-    Starting and stopping cost next to nothing, because they happen several times in a request: the delayed call
-    underneath stays scheduled and looks, when it fires, at what happened meanwhile.
+    The timer is started and stopped several times per request, so both operations are cheap. The underlying delayed
+    call stays scheduled and checks the current state when it fires.
 
-    :param expired: called once for each start that runs out.
+    :param expired: called once for each start that times out.
     """
 
     def __init__(self, clock: IReactorTime, expired: Callable[[], Any]) -> None:
@@ -37,7 +37,7 @@ class IdleTimer:
         self._closed = False
 
     def start(self, limit_seconds: float) -> None:
-        """Run from now on, for ``limit_seconds`` unless stopped or started anew before; not once it is closed."""
+        """Start or restart the timer with the given timeout. Do nothing if the timer is closed."""
         if self._closed:
             return
         self._running = True
@@ -51,11 +51,11 @@ class IdleTimer:
             self._schedule(due)
 
     def stop(self) -> None:
-        """Stand still."""
+        """Stop the timer."""
         self._running = False
 
     def close(self) -> None:
-        """Stand still for good, and leave nothing with the clock."""
+        """Stop the timer permanently and cancel its delayed call."""
         self._running = False
         self._closed = True
         if self._call is not None:
@@ -63,11 +63,11 @@ class IdleTimer:
             self._call = None
 
     def _interval(self) -> float:
-        """How long until it looks at what happened."""
+        """Return the time between checks."""
         return self._limit
 
     def _last_sign(self, now: float) -> float:
-        """From when on the limit counts."""
+        """Return the time from which the timeout is measured."""
         return self._since
 
     def _schedule(self, due: float) -> None:
@@ -89,14 +89,15 @@ class IdleTimer:
 
 class ReaderTimer(IdleTimer):
     """
-    Calls ``expired`` when a client has taken nothing for the limit and for the time that reading takes.
+    A write timer that extends the timeout by the time a slow client needs to read what it has buffered.
 
-    A client's system, or a proxy, takes some MiB at once, and then nothing until the program behind it has read a
-    good part of that: at 40 KB/s for a minute and more. So bytes that were taken earn the client time, at the pace
-    of the slowest reader that there is to be.
+    A client's OS or a proxy accepts several MiB at once, then nothing until the application has read much of it. At
+    40 KB/s that takes a minute or more. Acknowledged bytes therefore earn the client extra time, calculated at the
+    minimum supported read rate.
 
-    :param taken: bytes that the client has taken so far; looked at four times within the limit.
-    :param slowest_reader: bytes a second.
+    :param acked_bytes: returns the number of bytes the client has accepted so far. It is polled four times per
+        timeout period.
+    :param min_read_rate: the minimum supported read rate, in bytes per second.
     """
 
     def __init__(
@@ -113,7 +114,7 @@ class ReaderTimer(IdleTimer):
         self._earned_until = 0.0
 
     def start(self, limit_seconds: float) -> None:
-        """As :meth:`IdleTimer.start`; what was earned before isn't lost."""
+        """Start the timer like :meth:`IdleTimer.start`, keeping any time already earned."""
         if not self._closed:
             self._earn(self._clock.seconds())
         super().start(limit_seconds)
@@ -127,7 +128,7 @@ class ReaderTimer(IdleTimer):
         return max(self._since, self._earned_until)
 
     def _earn(self, now: float) -> bool:
-        """Count what was taken since the last look; whether that is anything."""
+        """Credit the bytes accepted since the last check, and return whether there were any."""
         taken = self._taken()
         new, self._seen = taken - self._seen, taken
         if new > 0:

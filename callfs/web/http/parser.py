@@ -1,12 +1,14 @@
 """
-Parses HTTP/1 requests strictly (RFC 9112): the head, and the framing of the body.
+A strict HTTP/1 request parser (RFC 9112) for the request head and the body framing (sections 6 and 7.1).
 
-Everything that two parsers could read differently is refused with 400, because the difference is how requests are
-smuggled past a proxy: a bare line feed, a folded header, a space before the colon, two lengths, a length beside a
-transfer coding, a transfer coding that isn't exactly ``chunked``, a missing or second ``Host``, a ``#`` in the
-target (which some cut off there, and with it what they compare with their rules).
+Anything that two parsers could interpret differently is rejected with 400, because such differences enable request
+smuggling through a proxy:
 
-Where the body of an HTTP/1 request ends (RFC 9112, sections 6 and 7.1).
+- a bare line feed, a folded header, or whitespace before the colon
+- two ``Content-Length`` headers, or ``Content-Length`` together with ``Transfer-Encoding``
+- a transfer coding other than exactly ``chunked``
+- a missing or repeated ``Host``
+- a ``#`` in the target, where some proxies truncate it before applying their rules
 """
 
 from __future__ import annotations
@@ -38,17 +40,17 @@ HEAD_END = b"\r\n\r\n"
 _MAX_REQUEST_LINE_BYTES = MAX_TARGET_BYTES + 64
 
 _REQUEST_LINE = re.compile(rb"(" + TOKEN + rb") (" + TARGET + rb") HTTP/1\.([01])")
-# The blanks are never given back to the value: a long row of them before a bad character would take seconds.
+# The possessive quantifier prevents backtracking, which takes seconds on long whitespace before an invalid byte.
 _HEADER_LINE = re.compile(rb"(" + TOKEN + rb"):[ \t]*+(" + VALUE + rb")")
 _ABSOLUTE = re.compile(r"https?://([^/?]+)(.*)", re.IGNORECASE)
 
 
 class HTTP1Head(RequestHead, frozen=True, kw_only=True):
     """
-    A request line and its headers.
+    An HTTP/1 request line and its headers.
 
-    :param keep_alive: whether the client would send another request on this connection.
-    :param raw: the head as it came, its empty last line included.
+    :param keep_alive: whether the client intends to reuse the connection.
+    :param raw: the head as received, including the final empty line.
     """
 
     http_1_1: bool
@@ -57,11 +59,11 @@ class HTTP1Head(RequestHead, frozen=True, kw_only=True):
 
     @property
     def expects_continue(self) -> bool:
-        """See :class:`RequestHead`; HTTP/1.0 has no such thing."""
+        """See :class:`RequestHead`. Always false for HTTP/1.0, which has no ``Expect`` mechanism."""
         return self.http_1_1 and "100-continue" in tokens(self.headers.get("expect"))
 
     def upgrades_to(self, protocol: str) -> bool:
-        """Whether the client asks to go on in another protocol (RFC 9110, section 7.8)."""
+        """Return whether the client requests an upgrade to ``protocol`` (RFC 9110, section 7.8)."""
         return (
             self.http_1_1
             and "upgrade" in tokens(self.headers.get("connection"))
@@ -71,15 +73,15 @@ class HTTP1Head(RequestHead, frozen=True, kw_only=True):
 
 def find_head(data: bytes, searched: int) -> int | None:
     """
-    Where the first head in ``data`` ends.
+    Find the end of the first request head in ``data``.
 
-    :param searched: bytes at the front of ``data`` that were looked at before.
-    :return: the number of bytes of the head with its empty line; ``None`` when it isn't complete.
-    :raises callfs.errors.CallFSError: it is over its limits already, or its first line ends in a bare line feed.
+    :param searched: the number of leading bytes of ``data`` that have already been searched.
+    :return: the length of the head including its empty line, or ``None`` if it is incomplete.
+    :raises callfs.errors.CallFSError: the head already exceeds a limit, or its first line ends in a bare line feed.
     """
     end = data.find(HEAD_END, searched - 3 if searched > 3 else 0)
     if 0 <= end <= MAX_HEADER_LINE_BYTES:
-        return end + len(HEAD_END)  # below every limit
+        return end + len(HEAD_END)  # too short to exceed any limit
     if end < 0 and len(data) <= MAX_HEADER_LINE_BYTES:
         line_feed = data.find(b"\n")
         if line_feed >= 0 and data[line_feed - 1 : line_feed] != b"\r":
@@ -100,10 +102,10 @@ def _check_sizes(data: bytes, head_size: int) -> None:
 
 def parse_head(raw: bytes) -> HTTP1Head:
     """
-    Parse a complete head. Clients ask again for what they read: the last short heads are remembered.
+    Parse a complete request head. Recent short heads are cached, because clients often repeat reads.
 
-    :raises callfs.errors.BadRequest: it is malformed or ambiguous.
-    :raises callfs.errors.UriTooLong: the request target is over its limit.
+    :raises callfs.errors.BadRequest: the head is malformed or ambiguous.
+    :raises callfs.errors.UriTooLong: the request target is too long.
     :raises callfs.errors.HeadersTooLarge: a header is too long, or there are too many.
     """
     is_remembered = len(raw) <= _MOST_REMEMBERED_BYTES and not raw.startswith(b"PUT")
@@ -114,11 +116,11 @@ def _parse_head(raw: bytes) -> HTTP1Head:
     request_line, _, fields = raw[: -len(HEAD_END)].partition(b"\r\n")
     match = _REQUEST_LINE.fullmatch(request_line)
     if match is None:
-        raise BadRequest("the request line isn't one of HTTP/1.1 or HTTP/1.0")
+        raise BadRequest("the request line is not valid HTTP/1.1 or HTTP/1.0")
     method, target, minor = match.groups()
     check_target_length(len(target))
     http_1_1 = minor == b"1"
-    # A client's next request has mostly the same headers.
+    # Consecutive requests from a client usually have the same headers.
     parse = _remembered_fields if len(fields) <= _MOST_REMEMBERED_BYTES else _parse_fields
     headers, host, body_length, keep_alive = parse(fields, http_1_1)
     authority, path, query = _split_target(target.decode("latin-1"))
@@ -136,7 +138,7 @@ def _parse_head(raw: bytes) -> HTTP1Head:
 
 
 def _parse_fields(fields: bytes, http_1_1: bool) -> tuple[dict[str, str], str, int | None, bool]:
-    """The headers, and what they say: the host, the length of the body, and whether the connection is kept."""
+    """Return the parsed headers, the host, the body length, and whether the connection is persistent."""
     headers = _parse_headers(fields.split(b"\r\n") if fields else [])
     keep_alive = http_1_1 and "close" not in tokens(headers.get("connection"))
     return headers, _host(headers, http_1_1), _body_length(headers, http_1_1), keep_alive
@@ -153,7 +155,7 @@ def _parse_headers(lines: list[bytes]) -> dict[str, str]:
     for line in lines:
         match = _HEADER_LINE.fullmatch(line)
         if match is None:
-            raise BadRequest("a header of the request is malformed")
+            raise BadRequest("a request header is malformed")
         check_header_length(len(line))
         name = match[1].decode("ascii").lower()
         value = match[2].decode("latin-1").rstrip(" \t")
@@ -162,7 +164,7 @@ def _parse_headers(lines: list[bytes]) -> dict[str, str]:
 
 
 def _split_target(target: str) -> tuple[str | None, str, str]:
-    """Authority, path and query of a request target (RFC 9112, section 3.2)."""
+    """Split a request target into authority, path and query (RFC 9112, section 3.2)."""
     authority = None
     if not target.startswith("/") and target != "*":
         match = _ABSOLUTE.fullmatch(target)
@@ -176,51 +178,58 @@ def _split_target(target: str) -> tuple[str | None, str, str]:
 
 
 def _host(headers: dict[str, str], http_1_1: bool) -> str:
-    """RFC 9112, section 3.2: exactly one valid Host in HTTP/1.1; that of an absolute target takes its place."""
+    """
+    Return the host. HTTP/1.1 requires exactly one valid ``Host`` header (RFC 9112, section 3.2).
+
+    The caller overrides it with the authority of an absolute-form target.
+    """
     host = headers.get("host")
     if host is None and http_1_1:
         raise BadRequest("the request has no Host header")
-    # A repeated header is joined by a comma and a space, which no host has.
+    # Repeated headers are joined with a comma and a space, which no valid host contains.
     if host is not None and not is_host(host):
-        raise BadRequest("the request's Host header is malformed or came twice")
+        raise BadRequest("the request's Host header is malformed or repeated")
     return host or ""
 
 
 def _body_length(headers: dict[str, str], http_1_1: bool) -> int | None:
-    """RFC 9112, section 6.3, without its leniency."""
+    """Return the body length according to RFC 9112, section 6.3, without the leniency that it permits."""
     length = headers.get("content-length")
     coding = headers.get("transfer-encoding")
     if coding is not None:
         if length is not None or not http_1_1 or coding.lower() != "chunked":
-            raise BadRequest("Transfer-Encoding is used in a way that isn't safe: it must be 'chunked', alone")
+            raise BadRequest(
+                "unsafe use of Transfer-Encoding: it must be exactly 'chunked', in HTTP/1.1 and without "
+                "Content-Length"
+            )
         return None
     return 0 if length is None else declared_length(length)
 
 
 _MAX_CHUNK_LINE_BYTES = 1024
 _MAX_TRAILER_BYTES = 8192
-# Blanks before the semicolon are in the grammar, but not every parser takes them, and nobody sends them.
+# The grammar allows whitespace before the semicolon, but not every parser accepts it and no client sends it.
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,15})(?:;[^\x00-\x08\x0a-\x1f\x7f]*)?\r\n")
 _TRAILER_LINE = re.compile(TOKEN + rb":" + VALUE + rb"\r\n")
 _CRLF = b"\r\n"
 
 
 class BodyDecoder(Protocol):
-    """Takes a body out of the bytes of a connection."""
+    """A decoder that extracts a request body from a connection's byte stream."""
 
     complete: bool
 
     def feed(self, data: bytes) -> tuple[bytes, bytes]:
         """
-        Take more of the connection.
+        Decode more data from the connection.
 
-        :return: content of the body, and what follows the body once it is complete.
-        :raises callfs.errors.BadRequest: the framing is broken; nothing more can be read from this connection.
+        :return: the decoded body content and, once the body is complete, the bytes that follow it.
+        :raises callfs.errors.BadRequest: the framing is invalid. Nothing more can be read from this connection.
         """
 
 
 class FixedLength:
-    """A body with ``Content-Length``."""
+    """A decoder for a body delimited by ``Content-Length``."""
 
     def __init__(self, length: int) -> None:
         self._remaining = length
@@ -246,19 +255,19 @@ class _Expect(enum.Enum):
 
 class Chunked:
     """
-    A body in chunks. Chunk extensions and trailers are read past.
+    A decoder for the chunked transfer coding. Chunk extensions and trailers are skipped.
 
-    =========  ======================  =====================================
-    expecting  what comes              then
-    =========  ======================  =====================================
-    SIZE       a size above 0          DATA
+    =========  ======================  ==========
+    State      Input                   Next state
+    =========  ======================  ==========
+    SIZE       a nonzero chunk size    DATA
     SIZE       0                       TRAILER
-    DATA       as many bytes           DATA_END
+    DATA       the chunk data          DATA_END
     DATA_END   CR LF                   SIZE
-    TRAILER    a header line           TRAILER
+    TRAILER    a trailer field         TRAILER
     TRAILER    CR LF                   complete
-    any        anything else           refused
-    =========  ======================  =====================================
+    any        anything else           error
+    =========  ======================  ==========
     """
 
     def __init__(self) -> None:
@@ -287,10 +296,10 @@ class Chunked:
 
     def _take_chunks(self, data: bytes, position: int, pieces: list[bytes]) -> int:
         """
-        Take the chunks that are there whole; where the rest begins.
+        Consume all complete chunks, and return the position of the remaining data.
 
-        It is the same grammar as line by line, in a fraction of the time: chunks of one byte each are the dearest
-        that a client can send.
+        This fast path accepts the same grammar as the line-by-line path in a fraction of the time. It matters
+        because one-byte chunks are the most expensive input that a client can send.
         """
         while (match := _CHUNK_LINE.match(data, position)) is not None:
             start = match.end()
@@ -303,7 +312,7 @@ class Chunked:
         return position
 
     def _take_line(self, data: bytes, position: int) -> int:
-        """Take a line, or what there is of it; where the rest begins."""
+        """Consume a complete or partial line, and return the position of the remaining data."""
         end = data.find(b"\n", position) + 1
         self._line += data[position : end or len(data)]
         if self._expect is _Expect.DATA_END and not _CRLF.startswith(self._line):
@@ -334,5 +343,5 @@ class Chunked:
 
 
 def decoder(length: int | None) -> BodyDecoder:
-    """The decoder for a body of ``length`` bytes, or in chunks when that is ``None``."""
+    """Return a decoder for a body of ``length`` bytes, or for a chunked body if ``length`` is ``None``."""
     return Chunked() if length is None else FixedLength(length)

@@ -1,4 +1,4 @@
-"""Answers connections that can't be served, whatever they ask."""
+"""Error responses for connections that cannot be served, regardless of the request."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from callfs.web.http.writer import ResponseWriter
 
 
 def too_many_connections() -> CallFSError:
-    """The site has as many connections as it may."""
+    """Return the error for a connection that exceeds the site's connection limit."""
     return ServiceUnavailable("the server has too many connections; try again soon", retry_after_seconds=5)
 
 
 def wrong_scheme() -> CallFSError:
-    """The client speaks plain HTTP to a port that speaks TLS."""
-    return BadRequest("this port speaks HTTPS, and the request came as plain HTTP: begin the URL with https://")
+    """Return the error for a plain HTTP request sent to a TLS port."""
+    return BadRequest("plain HTTP request sent to an HTTPS port: begin the URL with https://")
 
 
 _PATIENCE_SECONDS = 1.0
@@ -30,10 +30,12 @@ _PATIENCE_SECONDS = 1.0
 
 class RefusedConnection(ResponseWriter):
     """
-    Answers as soon as it is known what the request is about, or after a moment, and ends.
+    A connection that sends one error response and then closes.
 
-    :param ended: called when the connection is lost.
-    :param secure: whether it is TLS.
+    The response is sent as soon as the start of the request arrives, or after a short timeout.
+
+    :param on_closed: called when the connection is lost.
+    :param secure: whether the connection uses TLS.
     """
 
     def __init__(
@@ -68,16 +70,16 @@ class RefusedConnection(ResponseWriter):
         self._linger_timer.start(self._context.settings.linger_seconds)
 
     def must_close(self) -> bool:
-        """There is but this one response."""
+        """Return true, because this connection sends only one response."""
         return True
 
     is_idle = False
 
     def finish_soon(self) -> None:
-        """It is about to end as it is."""
+        """Do nothing, because the connection is about to close anyway."""
 
     def dataReceived(self, data: bytes) -> None:
-        """For Twisted: the rest is thrown away, so that closing doesn't reset the connection under the answer."""
+        """Respond to the first data and discard the rest, so that closing does not reset the connection."""
         if not self._is_answered:
             self._answer(data)
 

@@ -1,4 +1,4 @@
-"""Hands a request's body from the connection, which pushes, to the route, which pulls."""
+"""The buffer between a connection that pushes a request body and a route that pulls it."""
 
 from __future__ import annotations
 
@@ -11,40 +11,40 @@ from twisted.internet.defer import CancelledError, Deferred
 from callfs.errors import CallFSError, PayloadTooLarge
 
 HIGH_WATER_BYTES = 1024 * 1024
-"""The connection is paused while so much, or more, waits for the route."""
+"""The connection is paused while at least this many bytes are buffered for the route."""
 
 MAX_PIECE_BYTES = 1024 * 1024
 _SMALL_PIECE_BYTES = 16 * 1024
 
 
 class BodySource(Protocol):
-    """The connection as the body sees it."""
+    """The interface that a request body needs from its connection."""
 
     def ask_for_body(self) -> None:
-        """The route wants the body: answer ``Expect: 100-continue``."""
+        """Handle the route's first wait for the body by responding to ``Expect: 100-continue``."""
 
     def pause_body(self) -> None:
-        """Enough for now."""
+        """Stop reading the body, because the buffer is full."""
 
     def resume_body(self) -> None:
-        """There is room again."""
+        """Resume reading the body."""
 
     def taken(self, count: int) -> None:
-        """The route has taken so many bytes, or they were thrown away: the client may send as many more."""
+        """Let the client send ``count`` more bytes, because that many were read by the route or discarded."""
 
     def wait_for_body(self, waiting: bool) -> None:
-        """Whether the client is the one waited for: the idle limit runs just then."""
+        """Set whether the route is waiting for the client. The read timeout runs only while it is."""
 
 
 class BodyStream:
     """
-    Buffers a body between connection and route; it provides :class:`callfs.web.messages.Body`.
+    A buffered request body, which implements :class:`callfs.web.messages.Body`.
 
-    What arrives while the route is busy with the piece before is handed over in one piece, up to 1 MiB: a route
-    that is fast gets what is there at once, a slow one gets large pieces.
+    Data that arrives while the route is processing the previous chunk is coalesced into one chunk of up to 1 MiB. A
+    fast route therefore gets data immediately, and a slow route gets large chunks.
 
-    :param declared_length: ``Content-Length``; ``None`` when chunked.
-    :param source: where the body comes from; it calls :meth:`received` and :meth:`fail`.
+    :param declared_length: the ``Content-Length``, or ``None`` if the body is chunked.
+    :param source: the connection that supplies the body by calling :meth:`received` and :meth:`fail`.
     """
 
     def __init__(self, declared_length: int | None, source: BodySource) -> None:
@@ -59,10 +59,10 @@ class BodyStream:
         self._error: CallFSError | None = None
         self._waiter: Deferred[None] | None = None
 
-    # What the connection calls.
+    # Methods called by the connection.
 
     def received(self, data: bytes, last: bool) -> None:
-        """More of the body; ``last``: and nothing after it."""
+        """Append data to the body. ``last`` marks the end of the body."""
         self.complete = last
         if data:
             self._keep(data)
@@ -74,7 +74,7 @@ class BodyStream:
         self._buffered += len(data)
         last = self._pieces[-1] if self._pieces else None
         if last is not None and len(data) < _SMALL_PIECE_BYTES and len(last) < MAX_PIECE_BYTES - _SMALL_PIECE_BYTES:
-            # Tiny pieces go together: a list of them would take many times their size.
+            # Coalesce tiny chunks, because a list of them would use many times their size in memory.
             if not isinstance(last, bytearray):
                 last = self._pieces[-1] = bytearray(last)
             last += data
@@ -86,9 +86,9 @@ class BodyStream:
 
     def fail(self, error: CallFSError) -> bool:
         """
-        There won't be more; what is buffered is of no use.
+        Fail an incomplete body and discard the buffered data.
 
-        :return: whether the route was waiting for it, and so knows now.
+        :return: whether the route was waiting for data and has therefore been notified.
         """
         if self.complete or self._error is not None:
             return False
@@ -99,7 +99,7 @@ class BodyStream:
         return waiting
 
     def discard(self) -> None:
-        """Forget what is buffered: nobody will read it."""
+        """Discard the buffered data."""
         self._pieces.clear()
         thrown_away, self._buffered = self._buffered, 0
         if thrown_away:
@@ -111,7 +111,7 @@ class BodyStream:
             self._source.wait_for_body(False)
             waiter.callback(None)
 
-    # What the route calls.
+    # Methods called by the route.
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self

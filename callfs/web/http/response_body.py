@@ -1,4 +1,4 @@
-"""Sends a response: the headers, then the body with back-pressure."""
+"""Sending a response: the headers first, then the body with back-pressure."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ from callfs.web.messages import BlobBody, Response, ResponseBody
 
 PIECE_BYTES = 256 * 1024
 SMALL_BODY_BYTES = 64 * 1024
-"""A body up to this goes out in one write with the headers."""
+"""A body up to this size is sent in the same write as the headers."""
 
 _RELAYED_BYTES = 4 * 1024 * 1024
-"""Below this another connection to the holder, which relaying costs, isn't worth it."""
+"""The minimum range size for splicing, which costs a new connection to the node that holds the blob."""
 
 _WITHOUT_BODY = frozenset((204, 304))
 
 
 class SourceFailed(Exception):
-    """A blob gave fewer bytes than it has: the response can't be completed."""
+    """The source of a body produced the wrong number of bytes, so the response cannot be completed."""
 
 
 class ClientGone(Exception):
-    """The connection ended under the response."""
+    """The connection closed while the response was being sent."""
 
 
 class ResponseHead(msgspec.Struct, frozen=True):
     """
-    The part of a response that goes before its body.
+    The part of a response that precedes the body.
 
-    :param length: bytes of the body; ``None`` when that isn't known beforehand.
-    :param has_body: whether the body is sent at all (RFC 9110, section 6.4.1).
+    :param length: the body length in bytes, or ``None`` if it is not known in advance.
+    :param has_body: whether a body is sent (RFC 9110, section 6.4.1).
     """
 
     response: Response
@@ -45,52 +45,52 @@ class ResponseHead(msgspec.Struct, frozen=True):
 
 
 class ResponseStream(Protocol):
-    """The connection as a response sees it. Writing to one that has ended does nothing."""
+    """The interface that a response needs from its connection. Writes to a closed connection are ignored."""
 
     def begin(self, head: ResponseHead, first: bytes = b"") -> None:
-        """Send the headers, and the first of the body in the same packet."""
+        """Send the headers and the start of the body in the same packet."""
 
     def write(self, data: bytes) -> None:
-        """Send more of the body."""
+        """Send more body data."""
 
     def drained(self) -> Deferred[None] | None:
-        """Fires when there is room for more; ``None`` when there is."""
+        """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
 
     def send_file(self, descriptor: int, start: int, length: int) -> Deferred[int] | None:
         """
-        Send part of a file straight from the kernel.
+        Send a range of a file with zero-copy I/O.
 
-        :return: fires with the number of bytes sent, fewer than ``length`` at the end of the file; ``None`` where
-            the connection can't do that.
-        :raises ClientGone: the connection ended.
+        :return: a Deferred that fires with the number of bytes sent, which is less than ``length`` at end of file,
+            or ``None`` if the connection does not support this.
+        :raises ClientDisconnected: the connection closed.
         """
 
     def relays(self) -> bool:
-        """Whether :meth:`send_socket` can do its work here."""
+        """Return whether this connection supports :meth:`send_socket`."""
 
     def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
         """
-        Send what comes from a socket, straight through the kernel.
+        Forward data from a socket with zero-copy I/O.
 
-        :return: fires with the number of bytes sent, fewer than ``length`` when no more came; ``None`` where the
-            connection can't do that.
-        :raises ClientGone: the connection ended.
+        :return: a Deferred that fires with the number of bytes sent, which is less than ``length`` if the source
+            stopped early, or ``None`` if the connection does not support this.
+        :raises ClientDisconnected: the connection closed.
         """
 
     def end(self) -> None:
-        """The body is complete."""
+        """Mark the body as complete."""
 
     def taken_whole(self) -> Deferred[bool]:
-        """Fires when the client's system has acknowledged the last byte, or, with false, when it won't any more."""
+        """Fire with true once the client has acknowledged the last byte, or with false if it never will."""
 
 
 def is_bodyless(method: str, response: Response) -> bool:
-    """Whether the response has no body, whatever it holds (RFC 9110, section 6.4.1)."""
+    """Return whether the response must be sent without a body (RFC 9110, section 6.4.1)."""
     return method == "HEAD" or response.status in _WITHOUT_BODY
 
 
 def head_of(response: Response, request_id: str, method: str) -> ResponseHead:
-    """The head that belongs to a response."""
+    """Build the head of a response."""
     has_body = not is_bodyless(method, response)
     length = response.content_length
     if length is None:
@@ -100,10 +100,10 @@ def head_of(response: Response, request_id: str, method: str) -> ResponseHead:
 
 def _length(body: ResponseBody, has_body: bool) -> int | None:
     """
-    Bytes of the body.
+    Return the body length in bytes, or ``None`` if it is unknown.
 
-    For a response that is sent without its body, Content-Length is the length that it would have (RFC 9110, section
-    8.6); omit it if that is unknown.
+    For a response sent without its body, ``Content-Length`` is the length that the body would have had (RFC 9110,
+    section 8.6). The header is omitted if that length is unknown.
     """
     if isinstance(body, bytes):
         return len(body) if body or has_body else None
@@ -111,7 +111,7 @@ def _length(body: ResponseBody, has_body: bool) -> int | None:
 
 
 def send_at_once(stream: ResponseStream, head: ResponseHead) -> bool:
-    """Send a response that needs no waiting; whether it was one."""
+    """Send the response if its body is small and in memory, and return whether it was sent."""
     body = head.response.body if head.has_body else b""
     if not isinstance(body, bytes) or len(body) > SMALL_BODY_BYTES:
         return False
@@ -122,9 +122,10 @@ def send_at_once(stream: ResponseStream, head: ResponseHead) -> bool:
 
 async def send(stream: ResponseStream, head: ResponseHead) -> None:
     """
-    Send a response whose body comes piece by piece.
+    Stream a response with back-pressure.
 
-    :raises SourceFailed: the body ended too early; nothing can be told any more when the headers are out.
+    :raises SourceFailed: the body ended early. Once the headers are sent, the error cannot be reported to the
+        client.
     """
     body = head.response.body
     if isinstance(body, BlobBody):
@@ -143,7 +144,7 @@ async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody)
         stream.begin(head, pieces[0] if len(pieces) == 1 else b"".join(pieces))
         return
     if ILazyReader.providedBy(body.reader):
-        # What can't be read shall be told by the status.
+        # Open the source before sending the headers, so that a read failure can still set the status.
         first = next(piece for piece in body.pieces if isinstance(piece, ByteRange))
         await body.reader.prepare(first.start, first.length)
     stream.begin(head)
@@ -168,11 +169,12 @@ async def _send_range(stream: ResponseStream, reader: IBlobReader, piece: ByteRa
 
 async def _relayed(stream: ResponseStream, reader: IBlobReader, piece: ByteRange) -> ByteRange:
     """
-    Let the kernel pass on what comes from elsewhere, where it can.
+    Splice a range from a remote source to the client, if both support it.
 
-    The beginning goes the ordinary way: it brings the reader to where the range begins, or shows that it can't.
+    The first chunk is read normally. That positions the reader at the start of the range, or reveals that it cannot
+    be read.
 
-    :return: what is left to be sent; what came no further is read anew.
+    :return: the range that remains to be sent, which the caller must read again.
     """
     if piece.length < _RELAYED_BYTES or not stream.relays() or not ISocketReader.providedBy(reader):
         return piece
@@ -190,7 +192,7 @@ async def _relayed(stream: ResponseStream, reader: IBlobReader, piece: ByteRange
 
 
 async def _copy_range(stream: ResponseStream, reader: IBlobReader, piece: ByteRange) -> None:
-    """Read the next piece while the one before is on its way."""
+    """Copy a range to the stream, reading the next chunk while the previous one is being sent."""
     position = piece.start
     data = b""
     while position < piece.end or data:
@@ -209,7 +211,7 @@ async def _send_iterator(stream: ResponseStream, head: ResponseHead, body: Async
         if remaining is not None:
             remaining -= len(data)
             if remaining < 0:
-                raise SourceFailed("the body is longer than announced")
+                raise SourceFailed("the body is longer than its declared length")
         if begun:
             stream.write(data)
         else:
@@ -217,7 +219,7 @@ async def _send_iterator(stream: ResponseStream, head: ResponseHead, body: Async
             stream.begin(head, data)
         await _room(stream)
     if remaining:
-        raise SourceFailed("the body is shorter than announced")
+        raise SourceFailed("the body is shorter than its declared length")
     if not begun:
         stream.begin(head)
 
@@ -231,12 +233,12 @@ async def _room(stream: ResponseStream) -> None:
 async def _read(reader: IBlobReader, piece: ByteRange) -> bytes:
     data = await reader.read(piece.start, piece.length)
     if len(data) != piece.length:
-        raise SourceFailed("the blob is shorter than its size")
+        raise SourceFailed("the blob is shorter than its recorded size")
     return data
 
 
 async def release(response: Response) -> None:
-    """Free what a response's body holds, sent or not. Never fails."""
+    """Release the resources held by a response body, whether or not it was sent. This never fails."""
     body: Any = response.body
     if isinstance(body, BlobBody):
         body.reader.close()

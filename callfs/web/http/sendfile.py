@@ -1,11 +1,12 @@
 """
-Sends files from the page cache to a TCP connection, beside its transport and without a copy (sendfile(2)).
+Zero-copy transfer from the page cache to a TCP connection with sendfile(2), bypassing the transport.
 
-Twisted has neither ``sendfile`` nor ``splice``. Once the transport's own buffer is empty, a :class:`Sender` works
-beside it on a duplicate of its socket: the transport may close its own at any time, and the number may then mean
-another file. Slices are sent in a thread pool, because reading from a disk blocks; waiting for long happens in the
-reactor. Where the bytes come from is the business of a :class:`Flow`: a file here, a socket in
-:mod:`callfs.web.http.splice`.
+Twisted supports neither ``sendfile`` nor ``splice``. Once the transport's buffer is empty, a :class:`Sender` writes
+to a duplicate of the transport's socket. The duplicate is needed because the transport can close its descriptor at
+any time, after which the number may refer to another file.
+
+Slices are sent from a thread pool because disk reads block. Long waits happen in the reactor. A :class:`Flow`
+supplies the data: a file in this module, or a socket in :mod:`callfs.web.http.splice`.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from callfs.runtime.deferreds import with_timeout
 
 @implementer(IReadDescriptor, IWriteDescriptor)
 class _Readiness:
-    """Fires once, and is then nothing to the reactor any more."""
+    """A one-shot watcher that fires when a descriptor is ready and then removes itself from the reactor."""
 
     def __init__(self, descriptor: int, leave: Callable[[_Readiness], None]) -> None:
         self._descriptor = descriptor
@@ -45,23 +46,23 @@ class _Readiness:
         self.fired: Deferred[None] = Deferred(lambda _: leave(self))
 
     def fileno(self) -> int:
-        """For the reactor."""
+        """Return the descriptor for the reactor to watch."""
         return self._descriptor
 
     def logPrefix(self) -> str:
-        """For the reactor."""
+        """Return the prefix for the reactor's log messages."""
         return "readiness"
 
     def doRead(self) -> None:
-        """The descriptor is readable."""
+        """Fire because the descriptor is readable."""
         self._ready()
 
     def doWrite(self) -> None:
-        """The descriptor is writable."""
+        """Fire because the descriptor is writable."""
         self._ready()
 
     def connectionLost(self, reason: Failure) -> None:
-        """The reactor gave the descriptor up: whoever uses it next is told why."""
+        """Fire because the reactor dropped the descriptor. The next operation on it reports the error."""
         self._ready()
 
     def _ready(self) -> None:
@@ -72,9 +73,9 @@ class _Readiness:
 
 def writable(reactor: IReactorFDSet, descriptor: int) -> Deferred[None]:
     """
-    Fires when a descriptor can be written to, or can't ever be again; the next attempt tells.
+    Return a Deferred that fires when a descriptor is writable or has failed. The next write reveals which.
 
-    :param descriptor: not closed before this has fired or was cancelled.
+    :param descriptor: must stay open until the Deferred fires or is canceled.
     """
     readiness = _Readiness(descriptor, reactor.removeWriter)
     reactor.addWriter(readiness)
@@ -83,9 +84,9 @@ def writable(reactor: IReactorFDSet, descriptor: int) -> Deferred[None]:
 
 def readable(reactor: IReactorFDSet, descriptor: int) -> Deferred[None]:
     """
-    Fires when a descriptor has something to read, or its end; the next attempt tells.
+    Return a Deferred that fires when a descriptor has data or is at end of file. The next read reveals which.
 
-    :param descriptor: not closed before this has fired or was cancelled.
+    :param descriptor: must stay open until the Deferred fires or is canceled.
     """
     readiness = _Readiness(descriptor, reactor.removeReader)
     reactor.addReader(readiness)
@@ -97,10 +98,10 @@ T = TypeVar("T")
 
 class DuplicatedFds:
     """
-    Descriptors that are closed when they were given up and no job uses them any more.
+    Duplicated file descriptors that are closed once they are released and no job is using them.
 
-    :param originals: duplicated at once: their owners may close them whenever they like.
-    :raises OSError: there are no descriptors left.
+    :param originals: the descriptors to duplicate. Their owners may close them at any time afterward.
+    :raises OSError: the process has run out of file descriptors.
     """
 
     def __init__(self, originals: Sequence[int]) -> None:
@@ -116,11 +117,11 @@ class DuplicatedFds:
             raise
 
     def add(self, descriptors: Sequence[int]) -> None:
-        """Own these, too, as they are; before the first job."""
+        """Take ownership of more descriptors without duplicating them. Call this before the first job."""
         self.descriptors += descriptors
 
     def use(self, job: Callable[[], T], otherwise: T) -> T:
-        """In a pool thread, one at a time: do the job; when they were given up, nothing."""
+        """Run a job, or return ``otherwise`` if already released. Call this from one pool thread at a time."""
         with self._lock:
             if self._given_up:
                 return otherwise
@@ -137,7 +138,7 @@ class DuplicatedFds:
                 self._close()
 
     def give_up(self) -> None:
-        """Close them, at once or when the job under way has ended."""
+        """Close the descriptors now, or when the running job finishes."""
         with self._lock:
             self._given_up = True
             if not self._in_use:
@@ -149,20 +150,20 @@ class DuplicatedFds:
 
 
 SLICE_BYTES = 1024 * 1024
-"""What one call moves at most."""
+"""The maximum number of bytes moved by one system call."""
 
 _JOB_BYTES = 16 * SLICE_BYTES
-"""A pool thread returns after so much, so that other jobs come to their turn."""
+"""A job returns after moving this many bytes, so that other jobs get a pool thread."""
 
 _PATIENCE_MILLISECONDS = {select.POLLIN: 8, select.POLLOUT: 2}
 """
-How long a pool thread waits for either end, instead of a round through the reactor: for a client, which may be slow
-for long, less than for another node.
+How long a pool thread polls each end before falling back to the reactor. The wait is shorter for the client, which
+can be slow for a long time, than for a peer node.
 """
 
 
 class Stop(enum.Enum):
-    """Why a job returned."""
+    """The reason a job returned."""
 
     TURN_OVER = enum.auto()
     NOTHING_CAME = enum.auto()
@@ -171,14 +172,14 @@ class Stop(enum.Enum):
 
 
 class _Silent(Exception):
-    """Nothing came for too long."""
+    """The source sent nothing within the timeout."""
 
 
 class Flow(Protocol):
     """
-    Bytes under way from one descriptor to another.
+    A transfer from one descriptor to another.
 
-    ``ends`` has both and whatever else is needed in between; ``target`` and ``source`` are of these.
+    ``fds`` owns ``source``, ``target`` and any intermediate descriptors.
     """
 
     ends: DuplicatedFds
@@ -187,22 +188,22 @@ class Flow(Protocol):
 
     def move(self, length: int) -> tuple[int, Stop]:
         """
-        In a pool thread: move the next ``length`` bytes, for as long as they come and are taken.
+        Move up to ``length`` bytes while both ends are ready. This runs in a pool thread.
 
-        :return: how many bytes the target took, and why it isn't more.
-        :raises OSError: the target is gone, or the source can't be read.
+        :return: the number of bytes written to the target, and the reason for stopping.
+        :raises OSError: the target is closed, or the source cannot be read.
         """
 
 
 def poll_briefly(descriptor: int, event: int) -> bool:
-    """In a pool thread: wait a moment for an end; whether it became ready."""
+    """Wait briefly for a descriptor and return whether it became ready. This runs in a pool thread."""
     poll = select.poll()
     poll.register(descriptor, event)
     return bool(poll.poll(_PATIENCE_MILLISECONDS[event]))
 
 
 def plain_tcp_socket(transport: Any) -> socket.socket | None:
-    """The socket of a TCP transport without TLS; ``None`` of any other: beside that nothing can be sent."""
+    """Return the socket of a plain TCP transport, or ``None`` for other transports, which cannot be bypassed."""
     is_plain_tcp = ITCPTransport.providedBy(transport) and not ISSLTransport.providedBy(transport)
     handle = transport.getHandle() if is_plain_tcp else None
     return handle if isinstance(handle, socket.socket) else None
@@ -210,11 +211,11 @@ def plain_tcp_socket(transport: Any) -> socket.socket | None:
 
 class Sender:
     """
-    Sends what a flow brings.
+    The driver that runs a :class:`Flow` to completion.
 
-    :param reactor: waits for the descriptors; also where the pool's results go.
-    :param sent: told of bytes as they go out.
-    :param waiting: told when the client is the one waited for, and when no longer.
+    :param reactor: the reactor that watches the descriptors and receives the pool's results.
+    :param on_sent: called with the number of bytes each time some are sent.
+    :param on_waiting: called with true when the sender starts waiting for the client, and with false when it stops.
     """
 
     def __init__(
@@ -231,10 +232,10 @@ class Sender:
 
     async def send(self, flow: Flow, length: int, timeout_seconds: float = 0.0) -> int:
         """
-        Send the next ``length`` bytes of a flow, which is given up at the end, however that comes.
+        Send the next ``length`` bytes of a flow. The flow's descriptors are always released afterward.
 
-        :param timeout_seconds: how long the source may be silent; a file never is.
-        :return: bytes sent; fewer than ``length`` where the source ended or was silent before.
+        :param timeout_seconds: how long to wait for data from the source. A file source never waits.
+        :return: the number of bytes sent, which is less than ``length`` if the source ended or timed out.
         :raises OSError: see :meth:`Flow.move`.
         """
         total = 0
@@ -254,7 +255,7 @@ class Sender:
         return deferToThreadPool(self._reactor, self._pool, flow.ends.use, job, (0, Stop.ENDED))
 
     async def _ready(self, flow: Flow, stop: Stop, timeout_seconds: float) -> bool:
-        """Wait for what a job had to stop for; whether it came about."""
+        """Wait until the end that blocked the job is ready. Return false if the source timed out."""
         if stop is Stop.NOTHING_TAKEN:
             self._waiting(True)
             try:
@@ -272,22 +273,22 @@ class Sender:
 
 async def send_file(sender: Sender, target: int, source: int, start: int, length: int) -> int:
     """
-    Send one stretch of a file.
+    Send one range of a file.
 
-    :param target: a socket, non-blocking, to which nobody else writes meanwhile. It and ``source`` are duplicated
-        at once: the caller may close them whenever it likes.
-    :param start: where the stretch begins, in bytes.
-    :return: bytes sent; fewer than ``length`` where the file ends before.
-    :raises OSError: the connection is gone, the file can't be read, or there are no descriptors left.
+    :param target: a non-blocking socket with no other writers. Both it and ``source`` are duplicated immediately,
+        so the caller may close them at any time.
+    :param start: the byte offset of the range.
+    :return: the number of bytes sent, which is less than ``length`` if the file ends early.
+    :raises OSError: the connection is closed, the file cannot be read, or file descriptors have run out.
     """
     return await sender.send(FileFlow(target, source, start), length)
 
 
 class FileFlow:
     """
-    A file from an offset on, and the socket that it goes to.
+    A transfer from a file, starting at an offset, to a socket.
 
-    :raises OSError: there are no descriptors left.
+    :raises OSError: the process has run out of file descriptors.
     """
 
     def __init__(self, target: int, source: int, start: int) -> None:
@@ -296,7 +297,7 @@ class FileFlow:
         self._at = start
 
     def move(self, length: int) -> tuple[int, Stop]:
-        """Send until the socket is full and stays so for a moment; blocks on the disk alone."""
+        """Send until the socket buffer stays full for a brief poll. Only disk reads can block for longer."""
         sent = 0
         while sent < length:
             try:

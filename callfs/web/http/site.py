@@ -1,4 +1,4 @@
-"""Accepts connections, as many as are allowed, and ends them when the server stops."""
+"""The server factory, which accepts connections up to a limit and closes them at shutdown."""
 
 from __future__ import annotations
 
@@ -28,41 +28,43 @@ if TYPE_CHECKING:
     from callfs.web.http3.endpoint import Admission
 
 MAX_REFUSED = 64
-"""How many connections at once get an answer to their refusal; more are closed without a word."""
+"""The maximum number of refused connections that receive an error response at once. The rest are just closed."""
 
 
 _LARGEST_SHARE = 0.9
-"""Of all connections one client may have so much: one that leaves them open doesn't lock the others out."""
+"""The fraction of all connections that one client may hold, so that it cannot lock out the others."""
 
 _log = Logger()
 
 Elsewhere = Callable[[Callable[[Callable[[Any], object]], Any], Callable[[Any], object]], Any]
 """
-Makes what stands for a connection that another process serves, from a function that makes what would serve it here
-(told what to call at the end), and from what to call at the end.
+A factory for the local proxy of a connection that another process serves.
+
+It takes two arguments: a function that builds a protocol to serve the connection locally (given a close callback),
+and the callback to call when the connection closes.
 """
 
 
 def _nobody_asks(_connection: object) -> None:
-    """Do nothing: the door knows when its connection ends."""
+    """Do nothing. The :class:`TLSNegotiator` reports when its connection closes."""
 
 
 class CallFSSite(Factory):
     """
-    Serves resources over HTTP/1.1 and HTTP/1.0.
+    A site that serves resources over HTTP/1.0 and HTTP/1.1 and, with TLS, HTTP/2.
 
     :param resources: objects with a Klein app in ``router``; see :mod:`callfs.web.routing`.
-    :param settings: limits; :attr:`settings` takes other ones while the site runs.
-    :param authenticate: from the ``Authorization`` header and the access that is wanted to who asks.
-    :param reactor: the clock of all limits, and what waits for sockets.
-    :param now: the wall clock, an instant, for the ``Date`` header.
-    :param pool: where ``sendfile`` runs; started and stopped by who made it. Without one files are copied.
-    :param token_bytes: chance, for request ids.
-    :param upgrade: takes over WebSocket requests; without one they are requests for ordinary files.
-    :param log: gets the access events.
-    :param tls: makes the TLS state of each connection; without it the site speaks plain HTTP.
-    :ivar elsewhere: has another process serve the connections that this site accepts and counts.
-    :ivar connection_ended: told of each connection that has ended.
+    :param settings: the initial limits. Assign to :attr:`settings` to change them at run time.
+    :param authenticate: returns the principal for a request's credentials and the required access level.
+    :param reactor: the reactor used for timeouts and for watching sockets.
+    :param now: returns the current wall-clock timestamp, for the ``Date`` header.
+    :param pool: the thread pool for ``sendfile``, which the caller starts and stops. Without one, files are copied.
+    :param token_bytes: the source of randomness for request IDs.
+    :param upgrade: the handler of WebSocket requests. Without one, they are treated as ordinary file requests.
+    :param log: the logger for access events.
+    :param tls: creates the TLS state for each connection. Without it, the site serves plain HTTP.
+    :ivar handoff: if set, passes the connections that this site accepts and counts to another process.
+    :ivar connection_ended: called with each connection that closes.
     """
 
     noisy = False
@@ -110,7 +112,7 @@ class CallFSSite(Factory):
 
     @property
     def settings(self) -> SiteSettings:
-        """The limits; new ones count from the next time that a limit begins to run."""
+        """The limits. A new timeout takes effect the next time its timer starts."""
         return self._context.settings
 
     @settings.setter
@@ -119,7 +121,7 @@ class CallFSSite(Factory):
 
     @property
     def ready(self) -> bool:
-        """Whether requests are served; before, everything but ``/health`` is answered with 503."""
+        """Whether startup is complete. Until then, requests other than ``/health`` wait and then receive 503."""
         return self._context.ready
 
     @ready.setter
@@ -130,11 +132,11 @@ class CallFSSite(Factory):
 
     @property
     def connections(self) -> int:
-        """How many connections are open."""
+        """The number of open connections."""
         return len(self._open)
 
     def buildProtocol(self, addr: IAddress | None) -> IProtocol | None:  # type: ignore[override]
-        """For Twisted: a connection, or the refusal of one."""
+        """Build the protocol that serves or refuses a new connection."""
         client = client_of(getattr(addr, "host", ""))
         refuses = self._context.closing or self._is_full(client)
         if refuses:
@@ -156,19 +158,19 @@ class CallFSSite(Factory):
 
     def datagrams(self, certificate: Callable[[], Any], admission: Admission | None = None) -> DatagramProtocol:
         """
-        Serve the same over HTTP/3.
+        Return a protocol that serves this site over HTTP/3.
 
         :param certificate: see :class:`callfs.web.http3.endpoint.Certificate`.
-        :param admission: counts the connections instead of this site.
-        :return: for a UDP port, which has to stay open until :meth:`stop` is over.
+        :param admission: if given, counts the connections in place of this site.
+        :return: the protocol for a UDP port, which must stay open until :meth:`stop` completes.
         """
-        # It takes a while to load, and most nodes don't need it.
+        # Imported lazily because it is slow to load and most nodes do not need it.
         from callfs.web.http3.endpoint import Endpoint
 
         return Endpoint(self._context, admission or self, certificate)
 
     def admit(self, connection: SiteConnection, address: str) -> bool:
-        """Count a connection that didn't come over TCP; whether there is room for it."""
+        """Register a non-TCP connection if the limits allow it, and return whether they do."""
         client = client_of(address)
         if self._context.closing or self._is_full(client):
             self._context.metrics.connection_refused()
@@ -177,11 +179,11 @@ class CallFSSite(Factory):
         return True
 
     def forget(self, connection: SiteConnection) -> None:
-        """A connection has ended."""
+        """Unregister a closed connection."""
         self._connection_ended(connection)
 
     def _is_full(self, client: str) -> bool:
-        """Whether there are as many connections as there may be, in all or for this client."""
+        """Return whether the connection limit has been reached, either overall or for this client."""
         settings = self._context.settings
         if len(self._open) >= settings.max_connections:
             return True
@@ -218,7 +220,7 @@ class CallFSSite(Factory):
 
     def _answer_to_plain_http(self, client_address: str) -> Speaker:
         _log.warn(
-            "{client_address} speaks plain HTTP to a port that speaks HTTPS",
+            "{client_address} sent plain HTTP to an HTTPS port",
             event="wrong_scheme",
             client_address=client_address,
         )
@@ -238,11 +240,11 @@ class CallFSSite(Factory):
 
     def stop(self, timeout_seconds: float) -> Deferred[None]:
         """
-        End all connections: idle ones now, others after their exchange, and what is left after the timeout at once.
+        Close all connections: idle ones now, and busy ones after their exchange. Abort the rest after the timeout.
 
-        Listening is for who began it to end, before this.
+        The caller must stop listening first.
 
-        :return: fires when no connection is left.
+        :return: a Deferred that fires when no connections remain.
         """
         self._context.closing = True
         self._context.starting.fire()

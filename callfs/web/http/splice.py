@@ -1,8 +1,8 @@
 """
-Sends bytes from one TCP connection to another within the kernel (splice(2), Linux).
+Zero-copy transfer from one TCP connection to another with splice(2), on Linux.
 
-What a node reads from another one on behalf of a client passes through a pipe in the kernel, by reference; to take
-it into Python and give it out again costs several times as much.
+Data that a node reads from a peer on behalf of a client passes by reference through a kernel pipe. Copying it into
+Python and out again costs several times as much.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ AVAILABLE = hasattr(os, "splice")
 
 async def send_socket(sender: Sender, target: int, source: int, length: int, timeout_seconds: float) -> int:
     """
-    Send the next ``length`` bytes that come from ``source``.
+    Forward the next ``length`` bytes from ``source`` to ``target``.
 
-    :param target: a socket, non-blocking, to which nobody else writes meanwhile.
-    :param source: a socket, non-blocking, from which nobody else reads. Both are duplicated at once: the caller may
-        close them whenever it likes.
-    :param timeout_seconds: how long ``source`` may be silent.
-    :return: bytes sent; fewer than ``length`` where ``source`` ended, failed or was silent before, none where there
-        are no descriptors left. Bytes that came and weren't sent are lost then.
-    :raises OSError: the connection of ``target`` is gone.
+    :param target: a non-blocking socket with no other writers.
+    :param source: a non-blocking socket with no other readers. Both sockets are duplicated immediately, so the
+        caller may close them at any time.
+    :param timeout_seconds: how long to wait for data from ``source``.
+    :return: the number of bytes sent. It is less than ``length`` if ``source`` ended, failed or timed out, and 0 if
+        file descriptors have run out. Any bytes that were read but not sent are lost.
+    :raises OSError: the ``target`` connection is closed.
     """
     try:
         flow = _SocketFlow(target, source)
@@ -37,9 +37,9 @@ async def send_socket(sender: Sender, target: int, source: int, length: int, tim
 
 class _SocketFlow:
     """
-    Two sockets and the pipe between them.
+    A transfer between two sockets through a pipe.
 
-    :raises OSError: there are no descriptors left.
+    :raises OSError: the process has run out of file descriptors.
     """
 
     def __init__(self, target: int, source: int) -> None:
@@ -55,7 +55,7 @@ class _SocketFlow:
         _widen(self._inlet)
 
     def move(self, length: int) -> tuple[int, Stop]:
-        """Pass on what comes, for as long as it comes and is taken."""
+        """Forward data while both sockets are ready."""
         sent = 0
         while sent < length:
             if not self._held and (stop := self._fill(length - sent)) is not None:
@@ -71,7 +71,7 @@ class _SocketFlow:
         return sent, Stop.TURN_OVER
 
     def _fill(self, length: int) -> Stop | None:
-        """Bring something into the empty pipe; never more than is wanted: it could not be put back."""
+        """Fill the empty pipe with at most ``length`` bytes. Excess data could not be returned to the source."""
         while True:
             try:
                 self._held = os.splice(
@@ -87,7 +87,7 @@ class _SocketFlow:
 
 
 def _widen(pipe: int) -> None:
-    """A wider pipe needs fewer calls; where the system doesn't grant it, the one there is will do."""
+    """Try to enlarge a pipe to reduce the number of system calls. The default size also works."""
     try:
         fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, SLICE_BYTES)
     except OSError:

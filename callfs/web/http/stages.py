@@ -1,9 +1,9 @@
 """
-Takes the small requests of one turn of the reactor through their steps together: all begin, then all are logged,
-then all answers leave.
+Batched processing of the small requests that arrive in one reactor iteration.
 
-The same step for many requests in a row is quicker than all steps for one after the other, as its code stays in the
-processor's caches. And a proxy on the same machine is woken once for many answers.
+All requests are started, then all are logged, then all responses are sent. Running one step for many requests is
+faster than running every step for each request in turn, because the code stays in the CPU caches. It also wakes a
+local proxy only once for many responses.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 MOST_ANSWERS = 16
-"""So many wait at most: the first of a long turn isn't held up by all of it."""
+"""The maximum number of queued responses, so that a long iteration does not delay its first response."""
 
 TRIAL_TURNS = 16
-"""After so many turns with a single request, only one request in so many still waits to see whether others come."""
+"""After this many single-request iterations, only one request in this many waits to see whether others arrive."""
 
 Step = Callable[[], None]
 Report = Callable[[bool], None]
-"""Is told whether another report follows at once."""
+"""A reporting step. Its argument says whether another report follows immediately."""
 
 _log = Logger()
 
 
 class Stages:
-    """Runs steps before the reactor looks at its sockets again, those of one kind in the order of their coming."""
+    """A scheduler that runs queued steps before the reactor next polls, in arrival order within each kind."""
 
     def __init__(self, reactor: IReactorTime) -> None:
         self._reactor = reactor
@@ -38,19 +38,19 @@ class Stages:
         self._lone_turns = 0
 
     def begin(self, step: Step) -> None:
-        """Begin a request when all of this turn have been read; at once while requests come alone."""
+        """Start a request after this iteration's reads, or immediately while requests are arriving singly."""
         self._beginnings.append(step)
         if self._is_due:
             return
         if self._lone_turns > TRIAL_TURNS and self._lone_turns % TRIAL_TURNS:
-            # The timer would be a good part of the time of a request that comes alone.
+            # Scheduling a call would add significantly to the latency of a lone request.
             self._is_due = True
             self._end_turn()
         else:
             self._schedule()
 
     def answer(self, step: Step) -> None:
-        """Send an answer at the end of the turn, or as soon as there are many."""
+        """Send a response at the end of the iteration, or earlier if the queue fills up."""
         if len(self._answers) >= MOST_ANSWERS:
             self._send()
         self._answers.append(step)
@@ -58,7 +58,7 @@ class Stages:
             self._schedule()
 
     def report(self, step: Report) -> None:
-        """Log and count a request before the answers that wait leave; at once where none do."""
+        """Log and count a request before the queued responses are sent, or immediately if there are none."""
         if self._answers:
             self._reports.append(step)
         else:
@@ -75,7 +75,7 @@ class Stages:
         self._send()
         self._is_due = False
         if self._beginnings:
-            # They came behind others on their connections, and wait for those who are read next.
+            # These requests were pipelined behind others, so they join the next batch.
             self._schedule()
 
     def _send(self) -> None:
@@ -84,7 +84,7 @@ class Stages:
         _run(answers)
 
     def write_reports(self) -> None:
-        """Log and count what waits for it: an answer is about to leave."""
+        """Run the queued reports. Call this before sending a response."""
         if self._reports:
             reports, self._reports = self._reports, []
             _run(reports[:-1], True)
@@ -96,4 +96,4 @@ def _run(steps: Sequence[Callable[..., None]], *arguments: object) -> None:
         try:
             step(*arguments)
         except Exception:
-            _log.failure("a step of a request failed")
+            _log.failure("a batched request step failed")

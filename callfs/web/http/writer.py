@@ -1,4 +1,4 @@
-"""Writes responses to an HTTP/1 connection, and watches whether the client takes them."""
+"""The output side of an HTTP/1 connection: writing responses and enforcing the write timeout."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ _MOST_HELD_BYTES = 16 * 1024
 
 def wire_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunked: bool, close: bool) -> bytes:
     """
-    Write status line and headers, the empty line included.
+    Serialize the status line and headers, including the final empty line.
 
-    :param date_line: the ``Date`` header.
+    :param date_line: the serialized ``Date`` header.
     :param static: see :func:`callfs.web.http.headers.static_block`.
-    :param chunked: the body is sent in chunks.
-    :param close: the connection ends after this response.
-    :raises ValueError: a header of the response can't be sent.
+    :param chunked: whether the body uses the chunked transfer coding.
+    :param close: whether the connection closes after this response.
+    :raises ValueError: a response header is invalid.
     """
     response = head.response
     parts = [
@@ -59,24 +59,24 @@ def wire_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunked: b
 
 
 def chunk(data: bytes) -> list[bytes]:
-    """A chunk; ``data`` isn't empty."""
+    """Frame ``data``, which must not be empty, as one chunk."""
     return [b"%x\r\n" % len(data), data, b"\r\n"]
 
 
 _Beside = Callable[[Sender, int], Coroutine[Deferred[Any], Any, int]]
-"""Lets a sender send to a socket."""
+"""A function that uses a :class:`Sender` to write to a socket descriptor."""
 
 
 @implementer(IPushProducer)
 class ResponseWriter(Protocol):
     """
-    Writes responses to the transport, and watches whether the client takes them.
+    A protocol that writes responses to its transport and detects clients that stop reading.
 
-    It stays registered as the transport's producer: between :meth:`pauseProducing` and :meth:`resumeProducing` the
-    client is the one waited for, and the write timeout runs.
+    It stays registered as the transport's producer. The write timeout runs between :meth:`pauseProducing` and
+    :meth:`resumeProducing`, while the server is waiting for the client.
     """
 
-    # A reactor's transports have more than one interface says.
+    # Reactor transports provide more methods than any single interface declares.
     transport: Any
 
     def __init__(self, context: Context) -> None:
@@ -93,7 +93,7 @@ class ResponseWriter(Protocol):
         self._chunked = False
         self._owed: int | None = None
         self._room: Deferred[None] | None = None
-        # The socket is seen in two ways: sending beside the transport needs a plain one, progress any.
+        # Bypassing the transport requires a plain TCP socket, but progress can also be measured underneath TLS.
         self._plain: socket.socket | None = None
         self._socket: socket.socket | None = None
         self._on_transport = False
@@ -124,7 +124,7 @@ class ResponseWriter(Protocol):
         self.transport.registerProducer(self, True)
 
     def leave_transport(self) -> None:
-        """From now on the transport may close as soon as it is empty."""
+        """Unregister as the producer, which lets the transport close as soon as its buffer is empty."""
         self._send_held()
         if self._on_transport:
             self._on_transport = False
@@ -132,24 +132,24 @@ class ResponseWriter(Protocol):
         self.blocked = False
         self._write_timer.stop()
 
-    # A response; see callfs.web.http.response_body.ResponseStream.
+    # Implementation of callfs.web.http.response_body.ResponseStream.
 
     def must_close(self) -> bool:
-        """Whether the connection has to end after the response that is about to begin."""
+        """Return whether the connection must close after the response that is about to start."""
         raise NotImplementedError
 
     def begin_answers(self, http_1_1: bool) -> None:
-        """A new request: nothing of its response is out."""
+        """Reset the response state for a new request."""
         self._send_held()
         self._http_1_1 = http_1_1
         self.begun = self.complete = self.was_cut = self.close_after = False
         self.bytes_sent = 0
 
     def begin(self, head: ResponseHead, first: bytes = b"") -> None:
-        """Send the headers, and the first of the body in the same packet."""
+        """Send the headers and the start of the body in the same packet."""
         unknown_length = head.has_body and head.length is None
         self._chunked = unknown_length and self._http_1_1
-        # HTTP/1.0 has no chunks: there the end of the connection is the end of the body.
+        # HTTP/1.0 has no chunked coding, so closing the connection marks the end of the body.
         self.close_after = self.must_close() or (unknown_length and not self._http_1_1)
         self._owed = head.length if head.has_body else 0
         security = self._context.transport_security(self.secure)
@@ -177,7 +177,7 @@ class ResponseWriter(Protocol):
             self._context.stages.answer(self._send_held)
 
     def _send_held(self) -> None:
-        """Send the whole response that waits for others, if any: before all else that the connection does."""
+        """Send the response that is waiting for its batch, if any. This must precede any other output."""
         if self._held:
             self._context.stages.write_reports()
             whole, self._held = self._held, b""
@@ -185,7 +185,7 @@ class ResponseWriter(Protocol):
                 self.put(whole)
 
     def write(self, data: bytes) -> None:
-        """Send more of the body."""
+        """Send more body data."""
         if not data:
             return
         self._sent(len(data))
@@ -196,13 +196,13 @@ class ResponseWriter(Protocol):
 
     def _sent_directly(self, whole: bytes) -> bool:
         """
-        Hand a whole response, or a piece of one, to the kernel, when nothing waits before it.
+        Write data directly to the socket. The caller must ensure that the transport's buffer is empty.
 
-        The transport would wait for the socket to be writable, which takes two changes of what the reactor watches
-        and a round through it: a fifth of the time of a small request. What the kernel doesn't take goes the
-        ordinary way, as does the news of an error.
+        The transport would first wait for the socket to become writable. That costs two changes to the reactor's
+        watch set and one iteration, or a fifth of the time of a small request. Data that the kernel does not accept
+        goes through the transport, which also reports any error.
 
-        :return: whether it is done; if not, nothing was sent.
+        :return: whether the data was handled. If not, nothing was sent.
         """
         if self._plain is None:
             return False
@@ -215,7 +215,7 @@ class ResponseWriter(Protocol):
         return True
 
     def put(self, *data: bytes) -> None:
-        """Give bytes to the transport."""
+        """Write data to the transport."""
         self._empty = False
         self.transport.writeSequence(data)
 
@@ -226,14 +226,14 @@ class ResponseWriter(Protocol):
             self._owed -= count
 
     def drained(self) -> Deferred[None] | None:
-        """Fires when there is room for more; ``None`` when there is."""
+        """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
         if not self.blocked:
             return None
         self._room = Deferred()
         return self._room
 
     def end(self) -> None:
-        """The body is complete; one that isn't as long as announced cuts the connection."""
+        """Mark the body as complete. Abort the connection if the body does not match its declared length."""
         if self._owed:
             self.cut()
             return
@@ -242,15 +242,15 @@ class ResponseWriter(Protocol):
         self.complete = True
 
     def send_file(self, descriptor: int, start: int, length: int) -> Deferred[int] | None:
-        """Send part of a file straight from the kernel, when the connection is plain TCP."""
+        """Send a range of a file with zero-copy I/O, if the connection is plain TCP."""
         return self._bypass_transport(lambda sender, target: send_file(sender, target, descriptor, start, length))
 
     def relays(self) -> bool:
-        """Whether :meth:`send_socket` can do its work here."""
+        """Return whether this connection supports :meth:`send_socket`."""
         return splice.AVAILABLE and self._can_go_beside()
 
     def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
-        """Send what comes from a socket, straight through the kernel, when the connection is plain TCP."""
+        """Forward data from a socket with zero-copy I/O, if the connection is plain TCP."""
         return self._bypass_transport(
             lambda sender, target: splice.send_socket(
                 sender, target, source.descriptor, length, source.timeout_seconds
@@ -261,7 +261,7 @@ class ResponseWriter(Protocol):
         return self._plain is not None and self._context.pool is not None and not self._chunked
 
     def _bypass_transport(self, send: _Beside) -> Deferred[int] | None:
-        """Let something write to the socket beside the transport, once that has nothing more to write."""
+        """Let ``send`` write directly to the socket once the transport's buffer is empty."""
         return Deferred.fromCoroutine(self._sent_beside(send)) if self._can_go_beside() else None
 
     async def _sent_beside(self, send: _Beside) -> int:
@@ -276,7 +276,7 @@ class ResponseWriter(Protocol):
             raise ClientGone from None
 
     async def _emptied(self) -> None:
-        """The transport has handed everything to the kernel."""
+        """Wait until the transport has passed all buffered data to the kernel."""
         self.leave_transport()
         self._write_timer.start(self._context.settings.write_timeout_seconds)
         try:
@@ -290,7 +290,7 @@ class ResponseWriter(Protocol):
 
     @returns_deferred
     async def taken_whole(self) -> bool:
-        """Fires when the client's system has acknowledged the last byte, or, with false, when it won't any more."""
+        """Fire with true once the client has acknowledged the last byte, or with false if it never will."""
         self._send_held()
         self._wait_for_client(True)
         try:
@@ -298,15 +298,15 @@ class ResponseWriter(Protocol):
         finally:
             self._wait_for_client(False)
 
-    # Back-pressure and the idle limit.
+    # Back-pressure and the write timeout.
 
     def pauseProducing(self) -> None:
-        """For Twisted: the transport has more than it could get rid of."""
+        """Start the write timeout. Twisted calls this when the transport's buffer is full."""
         self.blocked = True
         self._write_timer.start(self._context.settings.write_timeout_seconds)
 
     def resumeProducing(self) -> None:
-        """For Twisted: the transport is empty."""
+        """Resume writing. Twisted calls this when the transport's buffer is empty."""
         self.blocked = False
         self._empty = True
         self._flushed = self._given
@@ -317,10 +317,10 @@ class ResponseWriter(Protocol):
         self.room_again()
 
     def stopProducing(self) -> None:
-        """For Twisted: the connection is lost, of which we are told otherwise."""
+        """Do nothing. The lost connection is handled in :meth:`connectionLost`."""
 
     def room_again(self) -> None:
-        """The transport is empty again."""
+        """Handle the transport's buffer becoming empty. Subclasses may override this."""
 
     def _wait_for_client(self, waiting: bool) -> None:
         if waiting:
@@ -329,33 +329,33 @@ class ResponseWriter(Protocol):
             self._write_timer.stop()
 
     def _taken(self) -> int:
-        """Bytes that the client's system took; without a TCP socket those that the transport got rid of."""
+        """Return the bytes acknowledged by the client or, without a TCP socket, flushed by the transport."""
         acknowledged = None if self._socket is None else bytes_acked(self._socket)
         return self._flushed if acknowledged is None else acknowledged
 
     def taken_bytes(self) -> int:
-        """Grows as long as the client's system takes something of the response."""
+        """Return a counter that increases as long as the client keeps acknowledging response data."""
         return self._taken()
 
     def _write_expired(self) -> None:
         self.cut()
 
-    # The end.
+    # Closing.
 
     def cut(self) -> None:
-        """End the connection at once, so that the client can't take what it got for the whole."""
+        """Abort the connection, so that the client cannot mistake a partial response for a complete one."""
         self.was_cut = True
         self._send_held()
         self.transport.abortConnection()
 
     def half_close(self) -> None:
-        """Say that nothing more will be sent, where the transport can say that; reading goes on."""
+        """Close the sending side, if the transport supports that, and continue reading."""
         self.leave_transport()
         if self._plain is not None:
             self.transport.loseWriteConnection()
 
     def close_when_sent(self) -> None:
-        """End the connection when the client took all, or took nothing for too long."""
+        """Close the connection once the client has read everything, or when the write timeout expires."""
         self.leave_transport()
         self._write_timer.start(self._context.settings.write_timeout_seconds)
         self.transport.loseConnection()
@@ -363,7 +363,7 @@ class ResponseWriter(Protocol):
 
 @implementer(IPullProducer)
 class _Emptied:
-    """Fires when a transport that has something to write has written it."""
+    """A pull producer that fires when a transport has written all its buffered data."""
 
     def __init__(self, transport: Any) -> None:
         self.fired: Deferred[None] = Deferred()
@@ -372,9 +372,9 @@ class _Emptied:
         self._registering = False
 
     def resumeProducing(self) -> None:
-        """Called at the registration, and then each time the transport is empty."""
+        """Fire, except on the initial call that Twisted makes during registration."""
         if not self._registering and not self.fired.called:
             self.fired.callback(None)
 
     def stopProducing(self) -> None:
-        """The connection is lost; whoever waits is cancelled."""
+        """Do nothing. The waiter is canceled when the connection is lost."""
