@@ -1,8 +1,8 @@
 """
-Speaks HTTP/2 (RFC 9113): many requests on one connection, each one of :mod:`callfs.web.streams`.
+The HTTP/2 server (RFC 9113). Each request is handled by a stream from :mod:`callfs.web.streams`.
 
 =================  =================================================================
-``connection.py``  One connection: its streams, their turns, and how it ends
-``library.py``     What ``h2`` does otherwise than a server behind proxies needs
+``connection.py``  One connection: its streams, output scheduling and shutdown
+``library.py``     Overrides that adapt ``h2`` for a server behind proxies
 =================  =================================================================
 """

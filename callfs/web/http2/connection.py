@@ -1,17 +1,18 @@
 """
-Carries many requests at a time over one connection, none at the cost of another.
+An HTTP/2 connection, which multiplexes requests so that none can starve another.
 
-*Uploads*: a client may send 64 KiB of a body before its route asks for it, and then 1 MiB ahead of the route, for a
-few streams at a time. The connection's own window holds more than all of that, so a stalled upload never stops
-another.
-*Downloads*: streams with something to send take turns; headers and small answers go first.
+*Uploads*: a client may send 64 KiB of a body before the route starts reading it. After that it may send up to 1 MiB
+ahead of the route, on a limited number of streams. The connection's flow-control window is larger than all stream
+windows combined, so a stalled upload never blocks another.
+
+*Downloads*: streams with pending data are served round-robin. Headers and small responses go first.
 
 ==========  ==============================================================================
-state       what it means
+State       Meaning
 ==========  ==============================================================================
-serving     new requests are answered
-leaving     the client was told that the connection ends; what is on its way is answered
-closing     nothing is under way any more; the rest of the output goes out
+serving     new requests are accepted
+draining    GOAWAY was sent or received; in-flight requests are completed
+closing     no requests remain; the remaining output is being flushed
 ==========  ==============================================================================
 """
 
@@ -58,11 +59,11 @@ WIDE_CREDIT_BYTES = 1024 * 1024
 MAX_WIDE_STREAMS = 8
 CONNECTION_CREDIT_BYTES = 16 * 1024 * 1024
 GOODBYE_SECONDS = 1.0
-"""Between the first GOAWAY and the one that names the last request: what was on its way meanwhile is answered."""
+"""The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""
 
 
 class State(enum.Enum):
-    """The state of a connection; see the table above."""
+    """The connection state; see the module docstring."""
 
     SERVING = enum.auto()
     LEAVING = enum.auto()
@@ -74,10 +75,10 @@ class HTTP2Connection(Protocol):
     """
     One HTTP/2 connection of a site.
 
-    :param refusal: answers every request, where the site has no room for the connection.
+    :param refusal: if the site is at its connection limit, returns the error to send for every request.
     """
 
-    # A reactor's transports have more than one interface says.
+    # Reactor transports provide more methods than any single interface declares.
     transport: Any
 
     def __init__(self, context: Context, refusal: Callable[[], CallFSError] | None = None) -> None:
@@ -100,7 +101,7 @@ class HTTP2Connection(Protocol):
         self._idle_timer = IdleTimer(context.clock, self.finish_soon)
         self._write_timer = ReaderTimer(context.clock, self.cut, self._taken, context.settings.slowest_reader)
 
-    # The connection begins and ends.
+    # Connection lifecycle.
 
     def connectionMade(self) -> None:
         self.peer_host = plain_address(getattr(self.transport.getPeer(), "host", ""))
@@ -125,16 +126,18 @@ class HTTP2Connection(Protocol):
             stream.lost()
 
     def cut(self) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
         self.transport.abortConnection()
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is under way."""
+        """Whether no request is in flight."""
         return self._state is State.SERVING and not self._streams
 
     def finish_soon(self) -> None:
-        """End an idle connection now, another when its requests have been answered (RFC 9113, section 6.8)."""
+        """
+        Close the connection now if it is idle, otherwise after its in-flight requests (RFC 9113, section 6.8).
+        """
         if self._state is not State.SERVING:
             return
         self._state = State.LEAVING
@@ -157,7 +160,7 @@ class HTTP2Connection(Protocol):
             self._close()
 
     def _close(self) -> None:
-        """End the connection when all is sent, or when the client takes nothing for too long."""
+        """Close the connection once all output has been sent, or when the write timeout expires."""
         self._flush()
         self._state = State.CLOSING
         self._idle_timer.stop()
@@ -168,11 +171,11 @@ class HTTP2Connection(Protocol):
             stream.lost()
 
     def _end_with(self, error: ErrorCodes) -> None:
-        """The client does what it mustn't: it is told so, and the connection ends."""
+        """Send GOAWAY with an error code and close the connection, because the client misbehaved."""
         self._library.say_goodbye(self._library.highest_inbound_stream_id, error)
         self._close()
 
-    # What arrives.
+    # Input.
 
     def dataReceived(self, data: bytes) -> None:
         if self._state is State.CLOSING:
@@ -180,7 +183,7 @@ class HTTP2Connection(Protocol):
         try:
             events = self._library.receive_data(data)
         except ProtocolError:
-            # The library has written the GOAWAY that says why.
+            # h2 has already queued a GOAWAY with the error code.
             self._close()
             return
         self._is_reading = True
@@ -212,7 +215,7 @@ class HTTP2Connection(Protocol):
                 self._count_idle_frame()
             elif isinstance(event, ConnectionTerminated):
                 self._client_leaves()
-        # A small body that came with its head is there when the route begins.
+        # Start streams last, so that a small body sent with its headers is buffered before the route runs.
         for stream in begun:
             if stream is not None:
                 stream.start()
@@ -221,7 +224,7 @@ class HTTP2Connection(Protocol):
         stream_id, has_body = event.stream_id, event.stream_ended is None
         assert stream_id is not None
         if self._last_said:
-            # Its client sends it again elsewhere: done here, too, it would be done twice.
+            # The client retries this request on another connection, so serving it here would execute it twice.
             self.reset(stream_id, Reset.REFUSED)
             return None
         if len(self._streams) >= MAX_STREAMS:
@@ -254,7 +257,7 @@ class HTTP2Connection(Protocol):
             stream.received(data, is_last)
 
     def _stream_ended(self, stream_id: int | None) -> None:
-        """Trailers end a stream, too."""
+        """Handle END_STREAM, which can also arrive with trailers."""
         stream = self._streams.get(stream_id or 0)
         if stream is not None:
             stream.request_ended()
@@ -266,7 +269,7 @@ class HTTP2Connection(Protocol):
             stream.lost()
 
     def _client_leaves(self) -> None:
-        """It begins no more requests, but wants the answers to those that it has made."""
+        """Handle the client's GOAWAY. It starts no new requests but still expects its pending responses."""
         if self._state is State.SERVING:
             self._state = State.LEAVING
         self._close_if_done()
@@ -279,47 +282,47 @@ class HTTP2Connection(Protocol):
         if self._idle_frames.count(self._context.clock.seconds()):
             self._end_with(ErrorCodes.ENHANCE_YOUR_CALM)
 
-    # What streams ask for. The library may know already that the client has taken a request back, when the news of
-    # it stands behind what is being looked at.
+    # Methods called by streams. h2 may already have closed a stream whose reset event is later in the current
+    # batch.
 
     def send_headers(self, stream_id: int, fields: list[tuple[str, str]], is_last: bool) -> None:
-        """Send the headers of a response, final or not."""
+        """Send the headers of an interim or final response."""
         with suppress(StreamClosedError):
             self._library.send_headers(stream_id, fields, end_stream=is_last)
         self._flush()
 
     def send_data(self, stream_id: int, data: bytes | memoryview, is_last: bool) -> None:
-        """Send what :meth:`credit` allows."""
+        """Send data, which must fit within :meth:`send_window`."""
         if (stream := self._streams.pop(stream_id, None)) is not None:
-            # The last one in the dictionary is the last one that gets credit of the connection.
+            # Move the stream to the end, so that it is served last when the connection window reopens.
             self._streams[stream_id] = stream
         self._library.send_data(stream_id, data, end_stream=is_last)
 
     def credit(self, stream_id: int) -> int:
-        """How many bytes can go out in one frame."""
+        """Return the maximum number of bytes that can be sent in the next frame."""
         return min(self._library.local_flow_control_window(stream_id), self._library.max_outbound_frame_size)
 
     def reset(self, stream_id: int, why: Reset) -> None:
-        """End a stream before its time."""
+        """Reset a stream with RST_STREAM."""
         if self._state is not State.CLOSING:
             with suppress(StreamClosedError):
                 self._library.reset_stream(stream_id, RESETS[why])
             self._flush()
 
     def give_credit(self, count: int, stream_id: int) -> None:
-        """The client may send as many more bytes."""
+        """Return ``count`` bytes of flow-control credit to the client."""
         if count and self._state is not State.CLOSING:
             self._library.acknowledge_received_data(count, stream_id)
             self._flush()
 
     def throw_away(self, count: int) -> None:
-        """So many bytes came that nobody wants: others may send as many more, this stream may not."""
+        """Return the credit for discarded data to the connection window, but not to the stream's window."""
         if count and self._state is not State.CLOSING:
             self._library.increment_flow_control_window(count)
             self._flush()
 
     def widen(self, stream: Stream) -> None:
-        """Let more of a body come ahead, unless enough others have that."""
+        """Enlarge a stream's receive window, unless too many streams already have a large one."""
         if len(self._wide) < MAX_WIDE_STREAMS and stream.id not in self._wide:
             self._wide.add(stream.id)
             with suppress(StreamClosedError):
@@ -327,7 +330,7 @@ class HTTP2Connection(Protocol):
             self._flush()
 
     def stream_ended(self, stream: Stream) -> None:
-        """An exchange has ended, or a queue: forget the stream when neither is left."""
+        """Remove a stream once its exchange has ended and its send queue is closed."""
         if not stream.is_over or self._streams.pop(stream.id, None) is None:
             return
         self._wide.discard(stream.id)
@@ -336,13 +339,17 @@ class HTTP2Connection(Protocol):
         self._close_if_done()
 
     async def all_taken(self, stream_id: int) -> bool:
-        """Not told of single streams; see :func:`callfs.runtime.tcp.all_taken`."""
+        """
+        Wait for the whole connection, because TCP has no per-stream acknowledgments.
+
+        See :func:`callfs.runtime.tcp.all_taken`.
+        """
         return await all_taken(self.transport, self._context.clock)
 
     # Output.
 
     def has_data(self, stream: Stream, first: bool = False) -> None:
-        """Give a stream its turns; ``first``: before the others."""
+        """Schedule a stream for sending. ``first`` puts it at the front of the queue."""
         if not stream.is_waiting and stream not in self._turns:
             if first:
                 self._turns.appendleft(stream)
@@ -357,7 +364,7 @@ class HTTP2Connection(Protocol):
                 self._turns.append(stream)
 
     def _has_credit(self, stream_id: int) -> bool:
-        """Credit of the connection is none for a stream that has used up its own: its write timeout goes on."""
+        """Return whether a stream can send. If its own window is exhausted, its write timeout must keep running."""
         try:
             return self.credit(stream_id) > 0
         except StreamClosedError:
@@ -382,19 +389,19 @@ class HTTP2Connection(Protocol):
             self.transport.write(data)
 
     def pauseProducing(self) -> None:
-        """For Twisted: the transport has more than it could get rid of."""
+        """Start the write timeout. Twisted calls this when the transport's buffer is full."""
         self._is_blocked = True
         self._write_timer.start(self._context.settings.write_timeout_seconds)
 
     def resumeProducing(self) -> None:
-        """For Twisted: the transport is empty."""
+        """Resume sending. Twisted calls this when the transport's buffer is empty."""
         self._is_blocked = False
         self._write_timer.stop()
         self._pump()
 
     def stopProducing(self) -> None:
-        """For Twisted: the connection is lost, of which we are told otherwise."""
+        """Do nothing. The lost connection is handled in :meth:`connectionLost`."""
 
     def _taken(self) -> int:
-        """Bytes that the client's system took."""
+        """Return the number of bytes that the client has acknowledged."""
         return 0 if self._socket is None else bytes_acked(self._socket) or 0

@@ -1,15 +1,15 @@
 """
-Changes what ``h2`` does otherwise than a server behind proxies needs, where many users share one connection.
+Overrides that adapt ``h2`` for a server behind proxies, where many users share one connection.
 
-This module leans on the inside of the library, so its version is pinned to a minor release, and tests hold what
-matters:
+This module relies on ``h2`` internals, so the library is pinned to a minor release and tests cover each change:
 
-- A bad header or a wrong Content-Length ends the whole connection there. Here the stream alone ends: the checks are
-  ours (:mod:`callfs.web.http2.request`), and the lengths are counted in :mod:`callfs.web.http2.stream`.
-- So does a header block that is longer than we say we take. Here it is read up to :data:`MOST_HEADER_BYTES`: the
-  tables of both sides stay the same, and the request gets its answer.
-- After a GOAWAY of either side nothing can be sent any more there. Here requests under way finish, as RFC 9113,
-  section 6.8, has it.
+- ``h2`` closes the whole connection on an invalid header or a wrong ``Content-Length``. Here only the stream fails.
+  Headers are validated in :mod:`callfs.web.streams.request`, and lengths are checked in
+  :mod:`callfs.web.streams.stream`.
+- ``h2`` also closes the connection if a header block exceeds the advertised limit. Here it is decoded up to
+  :data:`MAX_HEADER_BLOCK_BYTES`, so the HPACK tables stay synchronized and the request gets an error response.
+- ``h2`` allows no further sending after either side's GOAWAY. Here in-flight requests complete, as described in RFC
+  9113, section 6.8.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from hyperframe.frame import GoAwayFrame
 from callfs.web.streams.reset import Reset
 
 LAST_OF_ALL = 2**31 - 1
-"""The highest stream id: a first GOAWAY says that the connection ends, without refusing what is on its way."""
+"""The highest stream ID. A GOAWAY with this ID announces shutdown without refusing in-flight requests."""
 
 RESETS = {
     Reset.UNWANTED: ErrorCodes.NO_ERROR,
@@ -38,7 +38,7 @@ MOST_HEADER_BYTES = 256 * 1024
 
 
 class ServerSide(H2Connection):
-    """The server's side of a connection."""
+    """The server side of an HTTP/2 connection."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -65,7 +65,7 @@ class ServerSide(H2Connection):
         return received
 
     def say_goodbye(self, last_stream_id: int, error: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
-        """Send a GOAWAY, and go on with the streams up to this one."""
+        """Send GOAWAY, and continue serving streams up to ``last_stream_id``."""
         frame = GoAwayFrame(0)
         frame.last_stream_id = last_stream_id
         frame.error_code = error
@@ -73,4 +73,4 @@ class ServerSide(H2Connection):
 
 
 def _look_at_no_length(_headers: object) -> None:
-    """In place of the library's check."""
+    """Do nothing, replacing the ``Content-Length`` check in ``h2``."""
