@@ -1,15 +1,15 @@
 """
-Carries many requests at a time over one QUIC connection.
+An HTTP/3 connection, which multiplexes requests over one QUIC connection.
 
-What has arrived is looked at once in a turn of the reactor, and what there is to say goes out at its end: so a body
-of a few datagrams is there when its route begins, and acknowledgements go together.
+Input is processed once per reactor iteration, and output is sent at the end of that step. As a result, a body of a
+few datagrams is buffered before its route starts, and acknowledgments are batched.
 
 ==========  ==============================================================================
-state       what it means
+State       Meaning
 ==========  ==============================================================================
-serving     new requests are answered
-leaving     the client was told that the connection ends; what is on its way is answered
-ended       nothing more is sent or looked at
+serving     new requests are accepted
+draining    GOAWAY was sent; in-flight requests are completed
+ended       nothing more is sent or processed
 ==========  ==============================================================================
 """
 
@@ -44,10 +44,10 @@ from callfs.web.streams.stream import MAX_STREAMS, Stream
 
 MAX_WIDE_STREAMS = 8
 GOODBYE_SECONDS = 1.0
-"""Between the first GOAWAY and the one that names the last request: what was on its way meanwhile is answered."""
+"""The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""
 
 SIGN_OF_LIFE_SECONDS = 10.0
-"""While a route works and nothing is sent, the client is asked so often whether it is there."""
+"""The interval between PING frames while a request is in flight, which keep a silent connection alive."""
 
 _ERRORS = {
     Reset.UNWANTED: ErrorCode.H3_NO_ERROR,
@@ -58,7 +58,7 @@ _ERRORS = {
 
 
 class State(enum.Enum):
-    """The state of a connection; see the table above."""
+    """The connection state; see the module docstring."""
 
     SERVING = enum.auto()
     LEAVING = enum.auto()
@@ -66,31 +66,31 @@ class State(enum.Enum):
 
 
 class Port(Protocol):
-    """The UDP port as a connection sees it."""
+    """The interface that a connection needs from its UDP port."""
 
     def wake(self, connection: HTTP3Connection) -> None:
-        """Call :meth:`HTTP3Connection.turn` soon."""
+        """Schedule a call to :meth:`HTTP3Connection.process`."""
 
     def id_issued(self, connection_id: bytes, connection: HTTP3Connection) -> None:
-        """What comes for this id is for this connection."""
+        """Route datagrams with this connection ID to the connection."""
 
     def id_retired(self, connection_id: bytes) -> None:
-        """The client doesn't use this id any more."""
+        """Stop routing a connection ID that the client has retired."""
 
     def send(self, datagrams: Sequence[Datagram]) -> None:
-        """Send them."""
+        """Send datagrams."""
 
     def ended(self, connection: HTTP3Connection) -> None:
-        """Forget a connection."""
+        """Unregister a closed connection."""
 
 
 class HTTP3Connection:
-    """One connection of a site; it provides :class:`callfs.web.streams.stream.Connection`."""
+    """One HTTP/3 connection of a site, which implements :class:`callfs.web.streams.stream.Connection`."""
 
     def __init__(self, context: Context, port: Port, quic: ServerQUIC, address: Address) -> None:
         self.peer_host = plain_address(address[0])
         self.is_open = False
-        """Whether the handshake is over."""
+        """Whether the handshake has completed."""
 
         self._context = context
         self._port = port
@@ -112,19 +112,21 @@ class HTTP3Connection:
         self._write_timer = IdleTimer(context.clock, self.cut)
         self._idle_timer.start(context.settings.read_timeout_seconds)
 
-    # The connection ends.
+    # Closing.
 
     def cut(self) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
         self._close(ErrorCode.H3_INTERNAL_ERROR if self._streams else ErrorCode.H3_NO_ERROR)
 
     def refuse(self) -> None:
-        """End the connection at once: there are too many (RFC 9000, section 20.1)."""
+        """Close the connection with CONNECTION_REFUSED, because there are too many (RFC 9000, section 20.1)."""
         self._quic.close(error_code=QuicErrorCode.CONNECTION_REFUSED, frame_type=QuicFrameType.PADDING)
         self._port.wake(self)
 
     def finish_soon(self) -> None:
-        """End an idle connection now, another when its requests have been answered (RFC 9114, section 5.2)."""
+        """
+        Close the connection now if it is idle, otherwise after its in-flight requests (RFC 9114, section 5.2).
+        """
         if self._state is not State.SERVING:
             return
         self._state = State.LEAVING
@@ -145,7 +147,7 @@ class HTTP3Connection:
         self._port.wake(self)
 
     def _close_if_done(self) -> None:
-        """All that was sent has to arrive first: the end of a QUIC connection takes it away."""
+        """Close a draining connection once everything is acknowledged. Closing earlier would discard data."""
         if self._state is not State.LEAVING or self._goodbye is not None or self._streams:
             return
         answers, rest = self._quic.undelivered
@@ -160,7 +162,7 @@ class HTTP3Connection:
         self._port.wake(self)
 
     def abandon(self) -> None:
-        """Forget the connection, without a word to the client."""
+        """Discard the connection without notifying the client."""
         self._state = State.ENDED
         for timer in (self._idle_timer, self._life_timer, self._write_timer):
             timer.close()
@@ -172,15 +174,15 @@ class HTTP3Connection:
         for stream in tuple(self._streams.values()):
             stream.lost()
 
-    # Its turn.
+    # Event processing.
 
     def receive(self, data: bytes, address: Address) -> None:
-        """Take a datagram; it is looked at in the next turn."""
+        """Accept a datagram. Its events are handled by the next call to :meth:`process`."""
         self._quic.receive_datagram(data, address, self._context.clock.seconds())
         self._port.wake(self)
 
     def turn(self) -> None:
-        """Look at what has arrived, and send what there is to send."""
+        """Handle pending events and send pending output."""
         if self._state is State.ENDED:
             return
         self._take_events()
@@ -189,7 +191,7 @@ class HTTP3Connection:
         self._close_if_done()
         now = self._context.clock.seconds()
         self._port.send(self._quic.datagrams_to_send(now))
-        # Sending gives out new ids.
+        # Sending can issue new connection IDs.
         self._take_events()
         if self._quic.is_closing():
             self.abandon()
@@ -197,7 +199,7 @@ class HTTP3Connection:
             self._set_timer(self._quic.get_timer())
 
     def _set_timer(self, due: float | None) -> None:
-        """The call underneath is left alone when it comes too early: most of the time the next one is due later."""
+        """Arm the QUIC timer. An earlier call is left in place, because the deadline usually just moves later."""
         if due is None:
             return
         now = self._context.clock.seconds()
@@ -222,7 +224,7 @@ class HTTP3Connection:
                 for part in self._http.handle_event(event):
                     self._take(part, begun)
             self._take_of_connection(event)
-        # A small body that came with its head is there when the route begins.
+        # Start streams last, so that a small body sent with its headers is buffered before the route runs.
         for stream in begun:
             stream.start()
 
@@ -283,7 +285,7 @@ class HTTP3Connection:
             stream.received(event.data, event.stream_ended)
 
     def _taken_back(self, stream_id: int) -> None:
-        """The client doesn't want an answer any more, or won't complete what it asks."""
+        """Cancel a request after the client sends RESET_STREAM or STOP_SENDING."""
         self._count_reset()
         self.reset(stream_id, Reset.CANCELLED)
         stream = self._streams.get(stream_id)
@@ -300,11 +302,11 @@ class HTTP3Connection:
             self._port.wake(self)
             self._life_timer.start(SIGN_OF_LIFE_SECONDS)
 
-    # What streams ask for. The library may know already that the client has taken a request back, when the news of
-    # it stands behind what is being looked at.
+    # Methods called by streams. aioquic may already have closed a stream whose reset event is later in the current
+    # batch.
 
     def send_headers(self, stream_id: int, fields: list[tuple[str, str]], is_last: bool) -> None:
-        """Send the headers of a response, final or not."""
+        """Send the headers of an interim or final response."""
         if self._http is not None:
             encoded = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in fields]
             with suppress(H3Error):
@@ -312,41 +314,41 @@ class HTTP3Connection:
             self._port.wake(self)
 
     def send_data(self, stream_id: int, data: bytes | memoryview, is_last: bool) -> None:
-        """Send what :meth:`credit` allows."""
+        """Send data, which must fit within :meth:`send_window`."""
         if self._http is not None:
             with suppress(H3Error):
                 self._http.send_data(stream_id, bytes(data), end_stream=is_last)
             self._port.wake(self)
 
     def credit(self, stream_id: int) -> int:
-        """How many bytes can go out in one frame."""
+        """Return the maximum number of bytes that can be sent in the next frame."""
         return self._quic.room(stream_id)
 
     def reset(self, stream_id: int, why: Reset) -> None:
-        """End a stream before its time."""
+        """Reset a stream."""
         if self._http is not None and self._state is not State.ENDED:
             self._http.end_request(stream_id, _ERRORS[why])
             self._port.wake(self)
 
     def give_credit(self, count: int, stream_id: int) -> None:
-        """The client may send as many more bytes."""
+        """Return ``count`` bytes of flow-control credit to the client."""
         if count:
             self._quic.release(stream_id, count)
             self._port.wake(self)
 
     def throw_away(self, count: int) -> None:
-        """So many bytes came that nobody wants: others may send as many more, this stream may not."""
+        """Return the credit for discarded data to the connection window, but not to the stream's window."""
         self._quic.throw_away(count)
 
     def widen(self, stream: Stream) -> None:
-        """Let more of a body come ahead, unless enough others have that."""
+        """Enlarge a stream's receive window, unless too many streams already have a large one."""
         if len(self._wide) < MAX_WIDE_STREAMS:
             self._wide.add(stream.id)
             self._quic.widen(stream.id)
             self._port.wake(self)
 
     def stream_ended(self, stream: Stream) -> None:
-        """An exchange has ended, or a queue: forget the stream when neither is left."""
+        """Remove a stream once its exchange has ended and its send queue is closed."""
         if not stream.is_over or self._streams.pop(stream.id, None) is None:
             return
         self._wide.discard(stream.id)
@@ -359,7 +361,7 @@ class HTTP3Connection:
         self._port.wake(self)
 
     async def all_taken(self, stream_id: int) -> bool:
-        """Wait until the client has acknowledged all that was sent; false when it won't any more."""
+        """Wait until the client has acknowledged all data on a stream. Return false if it never will."""
         sender = self._senders.get(stream_id)
         while sender is not None:
             outcome = delivered(sender)
@@ -373,7 +375,7 @@ class HTTP3Connection:
     # Output.
 
     def has_data(self, stream: Stream, first: bool = False) -> None:
-        """Give a stream its turns; the library lets all that have something to say take turns by the datagram."""
+        """Schedule a stream for sending. ``first`` is ignored, because aioquic interleaves streams per datagram."""
         if not stream.is_waiting:
             self._turns[stream.id] = stream
         self._pump()

@@ -1,4 +1,4 @@
-"""Hands many datagrams to the kernel in one call (``UDP_SEGMENT``, Linux 4.18), where it can take them so."""
+"""Sending many datagrams in one system call, if the kernel supports ``UDP_SEGMENT`` (Linux 4.18)."""
 
 from __future__ import annotations
 
@@ -17,9 +17,7 @@ _SIZE = struct.Struct("H")
 
 
 def batches(datagrams: Sequence[Datagram]) -> Iterator[tuple[Address, list[bytes]]]:
-    """
-    Put together what can go out in one call: to one address, and all of one size but for the last.
-    """
+    """Group datagrams that can be sent in one call: same address, and same size except for the last."""
     batch: list[bytes] = []
     to: Address | None = None
     total = 0
@@ -43,9 +41,9 @@ def batches(datagrams: Sequence[Datagram]) -> Iterator[tuple[Address, list[bytes
 
 class DatagramSender:
     """
-    Sends datagrams; one that the system doesn't take is lost, as any other may be on its way.
+    A datagram sender. A datagram that the kernel rejects is dropped, like one lost in the network.
 
-    :param udp: a UDP socket that doesn't block.
+    :param udp: a non-blocking UDP socket.
     """
 
     def __init__(self, udp: socket.socket) -> None:
@@ -53,7 +51,7 @@ class DatagramSender:
         self._segments = True
 
     def send(self, datagrams: Sequence[Datagram]) -> None:
-        """Send them all, in order."""
+        """Send the datagrams in order."""
         for address, batch in batches(datagrams):
             if len(batch) == 1 or not self._segments or not self._send_together(address, batch):
                 for data in batch:
@@ -64,7 +62,7 @@ class DatagramSender:
             self._socket.sendmsg(batch, [(socket.IPPROTO_UDP, _UDP_SEGMENT, _SIZE.pack(len(batch[0])))], 0, address)
         except OSError as error:
             if error.errno in (errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP):
-                # An old kernel, or an interface that can't compute checksums.
+                # The kernel is too old, or the interface lacks checksum offload.
                 self._segments = False
                 return False
         return True

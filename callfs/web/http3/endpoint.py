@@ -1,15 +1,15 @@
 """
-Takes the datagrams of a UDP port to their connections, and begins new ones.
+A UDP endpoint that routes datagrams to their connections and accepts new connections.
 
-===========================================  ================================================================
-a datagram                                   is
-===========================================  ================================================================
-for an id that a connection gave out         the connection's, from whatever address it comes
-in a version of QUIC that isn't spoken here  answered with those that are (RFC 9000, section 6)
-the first of a client                        a new connection; while many are opening, the client first has to
-                                             prove its address (section 8.1.2)
-anything else                                dropped
-===========================================  ================================================================
+=================================  ==========================================================================
+Datagram                           Action
+=================================  ==========================================================================
+has a known connection ID          passed to that connection, regardless of its source address
+has an unsupported QUIC version    answered with a Version Negotiation packet (RFC 9000, section 6)
+is a client's Initial packet       starts a connection; if many handshakes are pending, the client must first
+                                   validate its address with a Retry packet (section 8.1.2)
+anything else                      dropped
+=================================  ==========================================================================
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from callfs.web.http3.refusal import refusal
 from callfs.web.streams.stream import MAX_STREAMS
 
 MAX_OPENING = 100
-"""Handshakes under way before each further client has to prove its address first."""
+"""The number of pending handshakes at which new clients must first validate their address."""
 
 IDLE_SECONDS = 60.0
 RECEIVE_BUFFER_BYTES = 4 * 1024 * 1024
@@ -54,35 +54,35 @@ _log = Logger()
 
 
 class Certificate(Protocol):
-    """What clients are shown."""
+    """The certificate and private key that the server presents to clients."""
 
     chain: Sequence[x509.Certificate]
-    """The server's own first."""
+    """The certificate chain, starting with the server's certificate."""
 
     key: Any
 
 
 class Admission(Protocol):
-    """The site as the port sees it."""
+    """The interface that an endpoint uses to enforce the site's connection limit."""
 
     def admit(self, connection: HTTP3Connection, address: str) -> bool:
-        """Count a connection; whether there is room for it."""
+        """Register a connection if the limits allow it, and return whether they do."""
 
     def forget(self, connection: HTTP3Connection) -> None:
-        """It has ended."""
+        """Unregister a closed connection."""
 
 
 class Endpoint(DatagramProtocol):
     """
     One UDP port of a site.
 
-    :param certificate: gives the one of that moment for each new connection.
+    :param certificate: returns the current certificate. It is called for each new connection.
     """
 
     noisy = False
 
     def __init__(self, context: Context, admission: Admission, certificate: Callable[[], Certificate]) -> None:
-        # The library's log has no place in ours, and would go to the standard error output.
+        # Silence aioquic's logger, which does not belong in our log and would write to standard error.
         logging.getLogger("quic").setLevel(logging.CRITICAL + 1)
         self._context = context
         self._admission = admission
@@ -96,20 +96,20 @@ class Endpoint(DatagramProtocol):
         self._turn: IDelayedCall | None = None
         self._sender: DatagramSender | None = None
 
-    # The port.
+    # Datagram protocol.
 
     def startProtocol(self) -> None:
-        """For Twisted: the port is open."""
+        """Configure the socket once the port is open."""
         udp: socket.socket = self.transport.socket  # type: ignore[union-attr]
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         self._sender = DatagramSender(udp)
 
     def stopProtocol(self) -> None:
-        """For Twisted: the port is closed."""
+        """Stop sending once the port is closed."""
         self._sender = None
 
     def datagramReceived(self, data: bytes, address: Address) -> None:
-        """For Twisted."""
+        """Pass a datagram to its connection, starting a new connection if appropriate."""
         try:
             header = pull_quic_header(Buffer(data=data), host_cid_length=_ID_BYTES)
         except ValueError:
@@ -119,7 +119,7 @@ class Endpoint(DatagramProtocol):
             self._guarded(connection, lambda: connection.receive(data, address))
 
     def _guarded(self, connection: HTTP3Connection, step: Callable[[], None]) -> None:
-        """A fault in one connection doesn't reach the others."""
+        """Run a step for one connection, so that an exception affects no other connection."""
         try:
             step()
         except Exception:
@@ -149,13 +149,17 @@ class Endpoint(DatagramProtocol):
         if header.destination_cid != self._refused_id:
             connection = self._new_connection(header.destination_cid, first_id, address)
         if connection is None:
-            # The first words of a client can take several datagrams.
+            # A client's first flight can span several datagrams.
             self._refused_id = header.destination_cid
             self.send([(refusal(header), address)])
         return connection
 
     def _proven(self, header: QuicHeader, address: Address) -> bytes | None:
-        """The id that a client used first, if it has proven its address; a token can also be another server's."""
+        """
+        Return the client's original destination connection ID if its Retry token is valid, else ``None``.
+
+        An invalid token is not an error, because another server may have issued it.
+        """
         try:
             return self._retry.validate_token(
                 address=address,
@@ -217,10 +221,10 @@ class Endpoint(DatagramProtocol):
             max_stream_data=FIRST_CREDIT_BYTES,
         )
 
-    # What connections ask for.
+    # Methods called by connections.
 
     def wake(self, connection: HTTP3Connection) -> None:
-        """Call :meth:`HTTP3Connection.turn` soon; what it says during its turn goes out at the end of that."""
+        """Schedule :meth:`HTTP3Connection.process`, unless it is running and will send the output anyway."""
         if connection is not self._turning:
             self._woken[connection] = None
             if self._turn is None:
@@ -235,23 +239,23 @@ class Endpoint(DatagramProtocol):
         self._turning = None
 
     def id_issued(self, connection_id: bytes, connection: HTTP3Connection) -> None:
-        """What comes for this id is for this connection."""
+        """Route datagrams with this connection ID to the connection."""
         self._connections[connection_id] = connection
         self._ids[connection].add(connection_id)
 
     def id_retired(self, connection_id: bytes) -> None:
-        """The client doesn't use this id any more."""
+        """Stop routing a connection ID that the client has retired."""
         connection = self._connections.pop(connection_id, None)
         if connection is not None:
             self._ids[connection].discard(connection_id)
 
     def send(self, datagrams: Sequence[Datagram]) -> None:
-        """Send them."""
+        """Send datagrams."""
         if self._sender is not None:
             self._sender.send(datagrams)
 
     def ended(self, connection: HTTP3Connection) -> None:
-        """Forget a connection."""
+        """Unregister a closed connection."""
         for connection_id in self._ids.pop(connection, ()):
             self._connections.pop(connection_id, None)
         self._admission.forget(connection)

@@ -1,8 +1,8 @@
 """
-Changes what ``aioquic`` does with a request that isn't in order: its stream ends, never the connection.
+Overrides that make ``aioquic`` fail only the stream of a malformed request, never the connection.
 
-The checks of headers and lengths are ours, as for HTTP/2 (:mod:`callfs.web.streams.request`). This module leans on
-the inside of the library, so its version is pinned to a minor release, and tests hold what matters.
+Headers and lengths are validated by CallFS, as for HTTP/2 (:mod:`callfs.web.streams.request`). This module relies
+on ``aioquic`` internals, so the library is pinned to a minor release and tests cover each change.
 """
 
 from __future__ import annotations
@@ -24,28 +24,28 @@ from aioquic.h3.connection import (
 from aioquic.h3.events import DataReceived, H3Event, HeadersReceived
 
 _LAST_OF_ALL = 2**62 - 4
-"""The highest id of a request: a first GOAWAY says that the connection ends, and refuses nothing on its way."""
+"""The highest request stream ID. A GOAWAY with this ID announces shutdown without refusing in-flight requests."""
 
 
 @dataclass
 class HeadersTooLong(H3Event):
-    """A request's headers are longer than we said we take; the rest of the request is thrown away."""
+    """An event for request headers that exceed the advertised limit. The rest of the request is discarded."""
 
     stream_id: int
 
 
 class ServerHTTP(H3Connection):
-    """The server's side of HTTP/3 on a QUIC connection."""
+    """The server side of HTTP/3 on a QUIC connection."""
 
     def announce_end(self) -> None:
-        """Say that the connection ends, and go on with what is on its way."""
+        """Send a GOAWAY that announces shutdown but lets in-flight requests complete."""
         assert self._local_control_stream_id is not None
         self._quic.send_stream_data(
             self._local_control_stream_id, encode_frame(FrameType.GOAWAY, encode_uint_var(_LAST_OF_ALL))
         )
 
     def end_request(self, stream_id: int, error: ErrorCode) -> None:
-        """End what is still open of a request, in both directions."""
+        """Terminate whichever directions of a request stream are still open."""
         stream = self._stream.get(stream_id)
         if stream is not None:
             stream.terminated = False
@@ -53,12 +53,12 @@ class ServerHTTP(H3Connection):
 
     def _get_local_settings(self) -> dict[int, int]:
         settings = super()._get_local_settings()
-        # There are no WebSockets over HTTP/3.
+        # WebSockets over HTTP/3 are not supported.
         settings.pop(Setting.ENABLE_CONNECT_PROTOCOL, None)
         return settings
 
     def _check_content_length(self, stream: H3Stream) -> None:
-        """Lengths are counted in :mod:`callfs.web.streams.stream`."""
+        """Do nothing. Lengths are checked in :mod:`callfs.web.streams.stream`."""
 
     def _receive_request_data(self, stream: H3Stream, data: bytes, stream_ended: bool) -> list[H3Event]:
         try:
@@ -79,7 +79,7 @@ class ServerHTTP(H3Connection):
             self._request_begins(stream)
             return [HeadersReceived(headers=headers, stream_id=stream.stream_id, stream_ended=stream_ended)]
         if frame_type == FrameType.HEADERS and stream.headers_recv_state is HeadersState.AFTER_HEADERS:
-            # Trailers are read past.
+            # Decode and discard trailers.
             self._decode_headers(stream.stream_id, frame_data)
             stream.headers_recv_state = HeadersState.AFTER_TRAILERS
             return [DataReceived(data=b"", stream_id=stream.stream_id, stream_ended=stream_ended)]

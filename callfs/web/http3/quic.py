@@ -1,8 +1,8 @@
 """
-Changes how ``aioquic`` gives credit: a client may send as much more as a route has taken, not as has arrived.
+Overrides that make ``aioquic`` grant flow-control credit as routes consume data, not as it arrives.
 
-Without that a route that is slower than its client would have the whole body in memory. This module leans on the
-inside of the library, so its version is pinned to a minor release, and tests hold what matters.
+Otherwise a route that is slower than its client would buffer the whole body in memory. This module relies on
+``aioquic`` internals, so the library is pinned to a minor release and tests cover each change.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ FIRST_CREDIT_BYTES = 64 * 1024
 WIDE_CREDIT_BYTES = 1024 * 1024
 CONNECTION_CREDIT_BYTES = 16 * 1024 * 1024
 UNACKNOWLEDGED_BYTES = 256 * 1024
-"""What a stream may have handed over that its client hasn't acknowledged."""
+"""The maximum amount of unacknowledged data that a stream may buffer in QUIC."""
 
 _NO_ERRORS = (QuicErrorCode.NO_ERROR, ErrorCode.H3_NO_ERROR)
 _LEAST_ROOM_BYTES = 16 * 1024
 _FRAME_BYTES = 9
-"""The head of a DATA frame at its longest."""
+"""The maximum size of a DATA frame header."""
 
 
 def is_request(stream_id: int) -> bool:
-    """Whether a stream was begun by a client, and goes both ways (RFC 9000, section 2.1)."""
+    """Return whether a stream is client-initiated and bidirectional (RFC 9000, section 2.1)."""
     return stream_id % 4 == 0
 
 
 class ServerQUIC(QuicConnection):
     """
-    The server's side of a connection.
+    The server side of a QUIC connection.
 
     :param options: see :class:`aioquic.quic.connection.QuicConnection`.
     """
@@ -42,35 +42,35 @@ class ServerQUIC(QuicConnection):
         super().__init__(**options)
         limit = self._local_max_streams_bidi
         limit.value = limit.sent = max_streams
-        # With a window of nothing the library never raises a limit by itself.
+        # With a zero window, aioquic never raises the limit automatically.
         self._local_max_data_window = 0
         self._held: dict[int, int] = {}
         self._held_in_all = 0
         self._wide: set[int] = set()
 
-    # What the client may send.
+    # Receive-side flow control.
 
     def hold(self, stream_id: int, count: int) -> None:
-        """So many bytes of a request wait for their route."""
+        """Withhold credit for ``count`` request bytes that are buffered for the route."""
         self._held[stream_id] = self._held.get(stream_id, 0) + count
         self._held_in_all += count
 
     def release(self, stream_id: int, count: int) -> None:
-        """They were taken: the client may send as many more."""
+        """Return the credit for ``count`` bytes that the route has consumed."""
         self._held_in_all -= count
         if stream_id in self._held:
             self._held[stream_id] -= count
 
     def throw_away(self, count: int) -> None:
-        """They aren't wanted: other streams may send as many more, this one may not."""
+        """Return the credit for discarded data to the connection window, but not to the stream's window."""
         self._held_in_all -= count
 
     def widen(self, stream_id: int) -> None:
-        """Let a client send more ahead of the route."""
+        """Enlarge a stream's receive window, so that the client can send further ahead of the route."""
         self._wide.add(stream_id)
 
     def forget(self, stream_id: int) -> None:
-        """A request has ended."""
+        """Drop the flow-control state of a finished request."""
         self._held.pop(stream_id, None)
         self._wide.discard(stream_id)
 
@@ -89,10 +89,10 @@ class ServerQUIC(QuicConnection):
                 stream.max_stream_data_local = taken + window
         super()._write_stream_limits(builder, space, stream)
 
-    # What the client takes.
+    # Send-side flow control.
 
     def room(self, stream_id: int) -> int:
-        """How many bytes of a response can be handed over now: what the client lets us send, and not too much."""
+        """Return how many response bytes can be queued now, within flow control and :data:`MAX_UNACKED_BYTES`."""
         stream = self._streams.get(stream_id)
         if stream is None:
             return 0
@@ -108,28 +108,28 @@ class ServerQUIC(QuicConnection):
         )
 
     def has_room(self, stream_id: int) -> bool:
-        """Whether there is enough room for a stream to go on: many small pieces would cost more than they bring."""
+        """Return whether the send window is large enough to resume a stream. Many tiny writes are inefficient."""
         room = self.room(stream_id)
         return room >= _LEAST_ROOM_BYTES or (room > 0 and _is_acknowledged(self._streams[stream_id].sender))
 
     def sender(self, stream_id: int) -> QuicStreamSender | None:
-        """The sending half of a stream; ``None`` when both halves have ended."""
+        """Return the sending part of a stream, or ``None`` if both parts have finished."""
         stream = self._streams.get(stream_id)
         return None if stream is None else stream.sender
 
     @property
     def client_is_content(self) -> bool:
         """
-        Whether the client has ended the connection without an error.
+        Whether the client closed the connection without an error.
 
-        Some do so as soon as they have the last byte, and never acknowledge it.
+        Some clients do so as soon as they receive the last byte, and never acknowledge it.
         """
         end = self._close_event
         return self._state is QuicConnectionState.DRAINING and end is not None and end.error_code in _NO_ERRORS
 
     @property
     def undelivered(self) -> tuple[bool, bool]:
-        """Whether the client has yet to acknowledge answers, and anything else."""
+        """A pair of flags: whether any responses are unacknowledged, and whether any other stream data is."""
         waiting = [
             is_request(stream_id)
             for stream_id, each in self._streams.items()
@@ -139,7 +139,7 @@ class ServerQUIC(QuicConnection):
 
 
 def delivered(sender: QuicStreamSender) -> bool | None:
-    """Whether a response was acknowledged to its last byte; ``None``: not yet."""
+    """Return true if a response is fully acknowledged, false if it was reset, or ``None`` if it is pending."""
     if sender.reset_reliable_size is not None:
         return False
     return True if sender.is_finished else None
@@ -150,5 +150,5 @@ def _is_acknowledged(sender: QuicStreamSender) -> bool:
 
 
 def unsent(sender: QuicStreamSender) -> int:
-    """Bytes that haven't gone out yet, not even once."""
+    """Return the number of buffered bytes that have never been transmitted."""
     return 0 if sender.reset_reliable_size is not None else sender._buffer_stop - sender.highest_offset

@@ -1,4 +1,4 @@
-"""Tells a client that there is no room for it, without a connection: it costs next to nothing."""
+"""Cheap, stateless refusal of a QUIC connection when the server is at its connection limit."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from aioquic.quic.packet_builder import QuicPacketBuilder
 
 def refusal(header: QuicHeader) -> bytes:
     """
-    Close a connection that isn't begun (RFC 9000, section 5.2.2).
+    Build the CONNECTION_REFUSED packet for a connection that was never set up (RFC 9000, section 5.2.2).
 
-    :param header: of the client's first packet, from whose id the keys of the answer follow.
+    :param header: the header of the client's Initial packet, whose connection ID determines the keys.
     """
     assert header.version is not None
     keys = CryptoPair()
