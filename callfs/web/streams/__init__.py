@@ -1,11 +1,11 @@
 """
-Carries one request on a connection that has many at a time: what HTTP/2 and HTTP/3 share.
+Request handling on a multiplexed connection, shared by HTTP/2 and HTTP/3.
 
-==============  ================================================================
-``stream.py``   One request and its response, with flow control on both sides
-``framed.py``   What a request in frames can't have
-``request.py``  From header fields to the head of a request
-``reset.py``    Why a stream ends before its time
-``flood.py``    Recognises clients that keep a connection busy for nothing
-==============  ================================================================
+==============  ==================================================================
+``stream.py``   One request and its response, with flow control in both directions
+``framed.py``   Stubs for the features that a multiplexed stream cannot support
+``request.py``  Building a request head from header fields
+``reset.py``    The reasons for resetting a stream
+``flood.py``    Detection of reset and control-frame floods
+==============  ==================================================================
 """

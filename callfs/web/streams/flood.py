@@ -1,20 +1,23 @@
-"""Recognises clients that keep a connection busy for nothing."""
+"""Detection of clients that flood a connection with useless work."""
 
 from __future__ import annotations
 
 WINDOW_SECONDS = 10.0
 MAX_RESETS = 100
-"""Requests taken back in a window: each has cost work (CVE-2023-44487). Players that seek take some back, too."""
+"""
+The maximum number of stream resets per window, since each wastes work (Rapid Reset, CVE-2023-44487). Some resets
+are legitimate: media players cancel requests when seeking.
+"""
 
 MAX_IDLE_FRAMES = 1000
-"""Frames in a window that bring nothing, but want an answer or time: SETTINGS, PING, empty DATA."""
+"""The maximum number of frames per window that cost work but carry no data: SETTINGS, PING and empty DATA."""
 
 
 class FloodGuard:
     """
-    Counts events in windows of time.
+    A fixed-window event counter.
 
-    :param most: how many there may be in one window.
+    :param limit: the maximum number of events per window.
     """
 
     def __init__(self, most: int) -> None:
@@ -23,7 +26,7 @@ class FloodGuard:
         self._began_at = 0.0
 
     def count(self, now_seconds: float) -> bool:
-        """Count an event; whether that is one too many."""
+        """Count an event, and return whether it exceeds the limit."""
         if now_seconds - self._began_at > WINDOW_SECONDS:
             self._began_at, self._count = now_seconds, 0
         self._count += 1

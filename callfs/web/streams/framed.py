@@ -1,4 +1,4 @@
-"""Answers for every carrier that sends in frames what only a connection of its own can do."""
+"""Stubs for the features that need a dedicated connection and are unavailable on a multiplexed stream."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ from callfs.web.http.context import Upgraded
 
 
 class Framed:
-    """Part of a :class:`callfs.web.http.exchange.Carrier`: what goes out passes through this process."""
+    """A mixin for a :class:`callfs.web.http.exchange.ExchangeTransport` whose output is framed in user space."""
 
     bytes_sent: int
 
     def taken_bytes(self) -> int:
-        """Grows as long as the connection has room for more."""
+        """Return a counter that increases as long as the connection accepts more data."""
         return self.bytes_sent
 
     def send_file(self, descriptor: int, start: int, length: int) -> Deferred[int] | None:
-        """Not possible."""
+        """Return ``None``, because framed output cannot use ``sendfile``."""
         return None
 
     def relays(self) -> bool:
-        """Not possible."""
+        """Return false, because framed output cannot use ``splice``."""
         return False
 
     def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
-        """Not possible."""
+        """Return ``None``, because framed output cannot use ``splice``."""
         return None
 
     def upgrades_to(self, protocol: str) -> bool:
-        """Never: browsers open an HTTP/1.1 connection for a WebSocket by themselves."""
+        """Return false. Browsers automatically open an HTTP/1.1 connection for a WebSocket."""
         return False
 
     def hand_over(self, upgraded: Upgraded) -> NoReturn:
-        """See :meth:`upgrades_to`."""
+        """Raise, because upgrades are not supported; see :meth:`upgrades_to`."""
         raise NotImplementedError

@@ -1,7 +1,7 @@
 """
-Makes the head of a request out of header fields, as strictly as for HTTP/1.
+Construction of a request head from header fields, with validation as strict as for HTTP/1.
 
-The sections are those of RFC 9113; RFC 9114, section 4, has the same for HTTP/3.
+Section numbers refer to RFC 9113. RFC 9114, section 4, has the same rules for HTTP/3.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ _PSEUDO = (b":method", b":scheme", b":authority", b":path")
 _OF_THE_CONNECTION = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
-"""Headers that speak of an HTTP/1 connection; behind a proxy they could smuggle a request (section 8.2.2)."""
+"""Connection-specific HTTP/1 headers, which could enable request smuggling through a proxy (section 8.2.2)."""
 
 
 def request_head(fields: Sequence[tuple[bytes, bytes]], has_body: bool) -> RequestHead:
     """
-    Parse the fields of a request.
+    Parse the header fields of a request.
 
-    :param has_body: whether something follows the head.
-    :raises callfs.errors.CallFSError: malformed, ambiguous, or too long.
+    :param has_body: whether more frames follow the headers.
+    :raises callfs.errors.CallFSError: the fields are malformed, ambiguous or too long.
     """
     _check_sizes(fields)
     pseudo: dict[bytes, bytes] = {}
@@ -88,15 +88,17 @@ def _check_field(name: bytes, value: bytes) -> None:
         or name in _OF_THE_CONNECTION
         or (name == b"te" and value != b"trailers")
     ):
-        raise BadRequest("a header of the request is malformed, or belongs to HTTP/1")
+        raise BadRequest("a request header is malformed or is only valid in HTTP/1")
 
 
 def _host(authority: bytes | None, headers: dict[str, str]) -> str:
-    """Section 8.3.1: ``:authority`` takes the place of ``Host``; where both are there they say the same."""
+    """
+    Return the host. ``:authority`` replaces ``Host``, and they must match if both are present (section 8.3.1).
+    """
     said = headers.get("host")
     host = said if authority is None else authority.decode("latin-1")
     if not host or not is_host(host) or (said is not None and said != host):
-        raise BadRequest("the request names no host, a malformed one, or two")
+        raise BadRequest("the request's host is missing, malformed or ambiguous")
     headers["host"] = host
     return host
 

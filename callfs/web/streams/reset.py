@@ -1,4 +1,4 @@
-"""Names the reasons for ending a stream before its time."""
+"""The reasons for resetting a stream."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import enum
 
 
 class Reset(enum.Enum):
-    """Why a stream ends; each version of HTTP has a number for it."""
+    """The reason for a stream reset. Each HTTP version maps it to its own error code."""
 
     UNWANTED = enum.auto()
-    """The answer is complete, and the rest of the request isn't wanted."""
+    """The response is complete, and the rest of the request is not needed."""
     FAILED = enum.auto()
-    """The answer can't be completed."""
+    """The response cannot be completed."""
     CANCELLED = enum.auto()
-    """Too little was taken of the answer for too long."""
+    """The request was canceled, or the client stopped reading the response for too long."""
     REFUSED = enum.auto()
-    """The request wasn't looked at: its client may send it again elsewhere."""
+    """The request was not processed, so the client may safely retry it on another connection."""

@@ -1,16 +1,16 @@
 """
-Carries one request and its response over a connection that has many at a time.
+One request and its response on a multiplexed connection.
 
-The two sides end by themselves:
+The two directions end independently:
 
-========  ===================================================  ================================================
-side      goes on                                              ends with
-========  ===================================================  ================================================
-request   into the body's buffer, as far as credit was given   END_STREAM, a reset, or the end of the exchange
-response  from the queue, in turns, as far as there is credit  END_STREAM when the queue is empty, or a reset
-========  ===================================================  ================================================
+=========  ====================================================  ===============================================
+Direction  Data flow                                             Ends with
+=========  ====================================================  ===============================================
+request    into the body buffer, within the receive window       END_STREAM, a reset, or the end of the exchange
+response   from the queue, round-robin, within the send window   END_STREAM once the queue is empty, or a reset
+=========  ====================================================  ===============================================
 
-A stream outlives its exchange until its queue is out.
+A stream outlives its exchange until its queue has been sent.
 """
 
 from __future__ import annotations
@@ -34,65 +34,68 @@ from callfs.web.streams.framed import Framed
 from callfs.web.streams.reset import Reset
 
 MAX_STREAMS = 100
-"""Requests at a time, each counted until its exchange has ended, even if the client took it back before."""
+"""The maximum number of concurrent requests. Each counts until its exchange ends, even if the client reset it."""
 
 QUEUE_BYTES = 256 * 1024
-"""What a response may have waiting before its route has to."""
+"""The amount of queued response data at which the route has to wait."""
 
 TURN_BYTES = 64 * 1024
-"""What a stream sends before the next one has its turn."""
+"""The maximum number of bytes that a stream sends before yielding to the next stream."""
 
 RESET_AFTER_SECONDS = 0.5
 """
-Between the answer to a request whose body isn't wanted and the reset that says so (RFC 9113, section 8.1). Both at
-once would cost the answer: curl 7.88 forgets what it hasn't looked at.
+The delay between a response and the reset that declines the rest of the request body (RFC 9113, section 8.1). If
+both arrive together, curl 7.88 discards the unread response.
 """
 
 _NO_LENGTH = 204
 
 
 class Connection(Protocol):
-    """The connection as a stream sees it."""
+    """The interface that a stream needs from its connection."""
 
     peer_host: str
 
     def send_headers(self, stream_id: int, fields: list[tuple[str, str]], is_last: bool) -> None:
-        """Send the headers of a response, final or not."""
+        """Send the headers of an interim or final response."""
 
     def send_data(self, stream_id: int, data: bytes | memoryview, is_last: bool) -> None:
-        """Send what :meth:`credit` allows."""
+        """Send data, which must fit within :meth:`send_window`."""
 
     def credit(self, stream_id: int) -> int:
-        """How many bytes can go out in one frame."""
+        """Return the maximum number of bytes that can be sent in the next frame."""
 
     def has_data(self, stream: Stream, first: bool = False) -> None:
-        """Give a stream its turns; ``first``: before the others."""
+        """Schedule a stream for sending. ``first`` puts it at the front of the queue."""
 
     def reset(self, stream_id: int, why: Reset) -> None:
-        """End a stream before its time."""
+        """Reset a stream."""
 
     def widen(self, stream: Stream) -> None:
-        """Let more of a body come ahead, unless enough others have that."""
+        """Enlarge a stream's receive window, unless too many streams already have a large one."""
 
     def give_credit(self, count: int, stream_id: int) -> None:
-        """The client may send as many more bytes."""
+        """Return ``count`` bytes of flow-control credit to the client."""
 
     def throw_away(self, count: int) -> None:
-        """So many bytes came that nobody wants: others may send as many more, this stream may not."""
+        """Return the credit for discarded data to the connection window, but not to the stream's window."""
 
     def stream_ended(self, stream: Stream) -> None:
-        """An exchange has ended, or a queue: forget the stream when neither is left."""
+        """Remove a stream once its exchange has ended and its send queue is closed."""
 
     async def all_taken(self, stream_id: int) -> bool:
-        """Wait until the client's system has acknowledged all that was sent; false when it won't any more."""
+        """Wait until the client has acknowledged all data sent. Return false if it never will."""
 
 
 class Stream(Framed):
     """
-    One request and its response: a :class:`callfs.web.http.exchange.Carrier`, and where the body comes from.
+    One request and its response.
 
-    :param connection: sends what this has to say.
-    :param has_body: whether something follows the head.
+    A stream is both the :class:`callfs.web.http.exchange.ExchangeTransport` of its exchange and the source of the
+    request body.
+
+    :param connection: the connection that sends this stream's frames.
+    :param has_body: whether more frames follow the request headers.
     """
 
     def __init__(self, connection: Connection, context: Context, stream_id: int, *, has_body: bool) -> None:
@@ -103,7 +106,7 @@ class Stream(Framed):
         self.begun = False
         self.was_cut = False
         self.is_waiting = False
-        """Whether there is something to send, but no credit for it."""
+        """Whether the stream has data to send but is blocked by flow control."""
 
         self._connection = connection
         self._context = context
@@ -127,22 +130,22 @@ class Stream(Framed):
             context.clock, self.cut, lambda: self.bytes_sent - self._queued, context.settings.slowest_reader
         )
 
-    # The request.
+    # Request.
 
     def begin_exchange(self, head: RequestHead) -> None:
-        """The head is there; :meth:`start` follows when all has been looked at that came with it."""
+        """Create the exchange. Call :meth:`start` after handling all events that arrived with the head."""
         self._head = head
         self._declared = head.body_length
         self._exchange = Exchange(self._context, self, head, BodyStream(head.body_length, self))
 
     def start(self) -> None:
-        """Have the request answered."""
+        """Start handling the request."""
         if self._exchange is not None:
             self._is_started = True
             self._exchange.start()
 
     def refuse(self, error: CallFSError) -> None:
-        """Answer what can't be accepted; the other streams go on."""
+        """Send an error response for an unacceptable request. Other streams are unaffected."""
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
         response = error_as_response(error)
         send_at_once(self, head_of(response, request_id, ""))
@@ -150,7 +153,7 @@ class Stream(Framed):
         self.exchange_ended()
 
     def received(self, data: bytes, last: bool) -> None:
-        """Take more of the body; what nobody wants any more is thrown away."""
+        """Handle request body data, discarding it if it is no longer needed."""
         if self._sent_whole:
             self._connection.throw_away(len(data))
             self._request_over = self._request_over or last
@@ -173,7 +176,7 @@ class Stream(Framed):
             body.received(data, last)
 
     def request_ended(self) -> None:
-        """Nothing more of the request comes."""
+        """Handle the end of the request."""
         if not self._request_over:
             self.received(b"", True)
 
@@ -183,7 +186,7 @@ class Stream(Framed):
             self._exchange.body.fail(error)
 
     def lost(self) -> None:
-        """The client has taken the request back, or is gone."""
+        """Handle a reset by the client or the loss of the connection."""
         if not self._closed:
             self._close()
             if not self._is_started and self._exchange is not None:
@@ -197,10 +200,10 @@ class Stream(Framed):
         else:
             self._connection.stream_ended(self)
 
-    # What the body asks for; see callfs.web.http.request_body.BodySource.
+    # Implementation of callfs.web.http.request_body.BodySource.
 
     def ask_for_body(self) -> None:
-        """The route wants the body: answer ``Expect: 100-continue``, and let more of it come ahead."""
+        """Respond to ``Expect: 100-continue`` and enlarge the receive window, because the route needs the body."""
         if self._closed or self._request_over:
             return
         if self._head is not None and self._head.expects_continue and not self._received and not self.begun:
@@ -208,17 +211,17 @@ class Stream(Framed):
         self._connection.widen(self)
 
     def pause_body(self) -> None:
-        """Credit holds the client back."""
+        """Do nothing. Flow control throttles the client."""
 
     def resume_body(self) -> None:
-        """See :meth:`pause_body`."""
+        """Do nothing; see :meth:`pause_body`."""
 
     def taken(self, count: int) -> None:
-        """The client may send as many more."""
+        """Return ``count`` bytes of flow-control credit to the client."""
         self._connection.give_credit(count, self.id)
 
     def wait_for_body(self, waiting: bool) -> None:
-        """The idle limit of reading runs while the route waits."""
+        """Run the read timeout only while the route is waiting for data."""
         if waiting and not self._closed:
             self._read_timer.start(self._context.settings.read_timeout_seconds)
         elif not self._sent_whole:
@@ -229,12 +232,12 @@ class Stream(Framed):
             self._connection.reset(self.id, Reset.UNWANTED)
             self._end()
             return
-        self._end_body(RequestTimeout("nothing of the body arrived for too long"))
+        self._end_body(RequestTimeout("timed out waiting for the request body"))
 
-    # The response; see callfs.web.http.response_body.ResponseStream.
+    # Implementation of callfs.web.http.response_body.ResponseStream.
 
     def begin(self, head: ResponseHead, first: bytes = b"") -> None:
-        """Queue the headers, and the first of the body."""
+        """Queue the headers and the start of the body."""
         response = head.response
         security = self._context.transport_security(True)
         alternative = self._context.alternative_service(True, self.peer_host)
@@ -253,7 +256,7 @@ class Stream(Framed):
         self._enqueue(first)
 
     def write(self, data: bytes) -> None:
-        """Queue more of the body."""
+        """Queue more body data."""
         self._enqueue(data)
         self._connection.has_data(self)
 
@@ -267,7 +270,7 @@ class Stream(Framed):
         self._queue.append(memoryview(data))
 
     def drained(self) -> Deferred[None] | None:
-        """Fires when there is room for more; ``None`` when there is."""
+        """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
         self._connection.has_data(self)
         if self._queued < QUEUE_BYTES or self._closed:
             return None
@@ -275,7 +278,7 @@ class Stream(Framed):
         return self._room
 
     def end(self) -> None:
-        """The body is complete; one that isn't as long as announced resets the stream."""
+        """Mark the body as complete. Reset the stream if the body does not match its declared length."""
         if self._owed:
             self.cut()
             return
@@ -284,22 +287,22 @@ class Stream(Framed):
 
     @returns_deferred
     async def taken_whole(self) -> bool:
-        """Fires when the client's system has acknowledged the last byte, or, with false, when it won't any more."""
+        """Fire with true once the client has acknowledged the last byte, or with false if it never will."""
         await self._out
         return self._sent_whole and await self._connection.all_taken(self.id)
 
     def cut(self) -> None:
-        """Reset the stream, so that the client can't take what it got for the whole."""
+        """Reset the stream, so that the client cannot mistake a partial response for a complete one."""
         if self._closed:
             return
         self.was_cut = True
         self._connection.reset(self.id, Reset.FAILED if self._exchange else Reset.CANCELLED)
         self._close()
-        # Later, because it may be the exchange itself that cuts.
+        # Notify the exchange later, because it may be the caller.
         self._context.clock.callLater(0, self._tell_exchange)
 
     def exchange_ended(self) -> None:
-        """The exchange is over; what is queued still goes out."""
+        """Handle the end of the exchange. Queued data is still sent."""
         exchange, self._exchange = self._exchange, None
         if exchange is not None:
             exchange.body.discard()
@@ -309,13 +312,13 @@ class Stream(Framed):
 
     @property
     def is_over(self) -> bool:
-        """Whether neither an exchange nor a queue needs it any more."""
+        """Whether the exchange has ended and nothing remains to be sent."""
         return self._closed and self._exchange is None
 
-    # Its turns.
+    # Output scheduling.
 
     def take_turn(self) -> bool:
-        """Send some of the queue; whether it can have another turn."""
+        """Send up to :data:`QUANTUM_BYTES` from the queue, and return whether the stream can send more."""
         if self._closed or self._sent_whole or not self.begun:
             return False
         self._send_fields()
@@ -356,7 +359,7 @@ class Stream(Framed):
         self._make_room()
 
     def credit_came(self) -> None:
-        """The client takes more."""
+        """Unblock the stream because its send window has reopened."""
         self.is_waiting = False
         self._write_timer.stop()
 
