@@ -1,9 +1,9 @@
 """
-Evaluates the conditions of requests (RFC 9110, section 13): what a reader has already, what a writer insists on.
+Evaluation of conditional requests (RFC 9110, section 13), for cache validation and write preconditions.
 
-An entity tag of CallFS is always strong, so the strong comparison is equality of the texts, and the weak one is
-equality after a leading ``W/`` is taken off. A header that is no list of tags is no excuse to write: it is kept
-as a tag that equals none, or refused.
+CallFS entity tags are always strong. Strong comparison is therefore string equality, and weak comparison is
+equality after removing a leading ``W/``. A malformed list of entity tags never permits a write: it is either
+rejected or treated as a tag that matches nothing.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ class Reading(enum.Enum):
 
 def entity_tags(header: str) -> tuple[str, ...] | None:
     """
-    The entity tags of a list, each with its quotes and its ``W/`` if any; ``("*",)`` for ``*``.
+    Parse a list of entity tags, keeping their quotes and any ``W/`` prefix. ``*`` yields ``("*",)``.
 
-    :return: ``None`` when the header is neither.
+    :return: ``None`` if the header is malformed.
     """
     text = header.strip(" \t,")
     if text == "*":
@@ -58,10 +58,10 @@ def entity_tags(header: str) -> tuple[str, ...] | None:
 
 def for_writing(headers: Mapping[str, str]) -> Preconditions:
     """
-    Read the preconditions of a request that changes something.
+    Parse the preconditions of a mutating request.
 
-    :param headers: by lower-case name.
-    :raises BadRequest: ``If-None-Match`` is no list of entity tags: without it the request would overwrite.
+    :param headers: the request headers, by lowercase name.
+    :raises BadRequest: ``If-None-Match`` is malformed. Ignoring it would let the request overwrite a file.
     """
     if _CONDITIONS.isdisjoint(headers) and "if" not in headers:
         return NO_PRECONDITIONS
@@ -77,7 +77,7 @@ def for_writing(headers: Mapping[str, str]) -> Preconditions:
         lock_tokens=lock_tokens(headers),
         if_match=None if if_match is None else entity_tags(if_match) or (if_match,),
         if_none_match=None if unwanted is None else tuple(_weak(tag) for tag in unwanted),
-        # RFC 9110, section 13.1.4: to be ignored beside If-Match, and when it is no valid date.
+        # RFC 9110, section 13.1.4: ignore this header if If-Match is present or the date is invalid.
         if_unmodified_since=None
         if if_match is not None or if_unmodified_since is None
         else parse_http_date(if_unmodified_since),
@@ -85,30 +85,30 @@ def for_writing(headers: Mapping[str, str]) -> Preconditions:
 
 
 def lock_tokens(headers: Mapping[str, str]) -> tuple[str, ...]:
-    """The locks that the client says it knows of, in ``If`` (RFC 4918, section 10.4)."""
+    """Return the lock tokens submitted in the ``If`` header (RFC 4918, section 10.4)."""
     return tuple(_LOCK_TOKEN.findall(headers["if"])) if "if" in headers else ()
 
 
 def is_conditional(headers: Mapping[str, str]) -> bool:
     """
-    Whether a GET has a condition.
+    Return whether a GET request is conditional.
 
-    :param headers: by lower-case name.
+    :param headers: the request headers, by lowercase name.
     """
     return not _CONDITIONS.isdisjoint(headers)
 
 
 def for_reading(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> Reading:
     """
-    Decide a GET or HEAD of something that is there, in the order of RFC 9110, section 13.2.2.
+    Evaluate the preconditions of a GET or HEAD for an existing resource (RFC 9110, section 13.2.2).
 
-    :param headers: by lower-case name.
-    :param etag: the strong entity tag, ``None`` where there is none.
-    :param modified_at: the instant that ``Last-Modified`` shows, ``None`` where there is none.
-    :raises PreconditionFailed: ``If-Match`` or ``If-Unmodified-Since`` doesn't hold.
+    :param headers: the request headers, by lowercase name.
+    :param etag: the strong entity tag, or ``None`` if there is none.
+    :param modified_at: the ``Last-Modified`` timestamp, or ``None`` if there is none.
+    :raises PreconditionFailed: ``If-Match`` or ``If-Unmodified-Since`` evaluates to false.
     """
     if not _still_wanted(headers, etag, modified_at):
-        raise PreconditionFailed("the file has changed since: If-Match or If-Unmodified-Since doesn't hold")
+        raise PreconditionFailed("the file has changed: the If-Match or If-Unmodified-Since precondition failed")
     return Reading.NOT_MODIFIED if _known_already(headers, etag, modified_at) else Reading.SEND
 
 
@@ -134,9 +134,9 @@ def _known_already(headers: Mapping[str, str], etag: str | None, modified_at: in
 
 def range_applies(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
     """
-    Whether ``If-Range``, if there is one, lets ``Range`` count (RFC 9110, section 13.1.5).
+    Return whether ``Range`` applies, given any ``If-Range`` header (RFC 9110, section 13.1.5).
 
-    :param modified_at: as for :func:`for_reading`. A date counts only when it is exactly that of ``Last-Modified``.
+    :param modified_at: see :func:`evaluate_read`. A date matches only if it equals ``Last-Modified`` exactly.
     """
     header = headers.get("if-range")
     if header is None:

@@ -1,4 +1,4 @@
-"""Writes and reads instants: RFC 3339 in JSON and ``X-CallFS-MTime``, HTTP dates in the headers of HTTP."""
+"""Timestamp formats: RFC 3339 for JSON and ``X-CallFS-MTime``, and HTTP dates for standard headers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SECOND = 1_000_000
 _DAY_SECONDS = 86_400
 _TWO_DIGITS = tuple(f"{number:02}" for number in range(60))
 
-# The standard library reads both formats, and much else that isn't one of them.
+# The standard library parses both formats, but also accepts much that is invalid.
 _RFC3339 = re.compile(
     r"\d{4}-\d\d-\d\d[Tt](?!24)\d\d:\d\d:\d\d(?:\.\d+)?(?:[Zz]|[+-]\d\d:[0-5]\d)",
     re.ASCII,
@@ -30,12 +30,12 @@ _FIRST, _LAST = ((end.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND for end in (
 
 
 def has_date(instant: int) -> bool:
-    """Whether an instant is within the years 1 to 9999: no other can be written."""
+    """Return whether a timestamp is in the years 1 to 9999, the only range that can be formatted."""
     return _FIRST <= instant <= _LAST
 
 
 def rfc3339(instant: int) -> str:
-    """Write an instant in UTC with microseconds, as ``2026-01-31T08:15:00.000000Z``; sorts as it reads."""
+    """Format a timestamp in UTC, such as ``2026-01-31T08:15:00.000000Z``. The strings sort chronologically."""
     second, microsecond = divmod(instant, SECOND)
     day, second = divmod(second, _DAY_SECONDS)
     return f"{_day(day)[0]}T{_time(second)}.{microsecond:06}Z"
@@ -43,9 +43,9 @@ def rfc3339(instant: int) -> str:
 
 def parse_rfc3339(text: str) -> int | None:
     """
-    Read an RFC 3339 date and time, its fraction cut to microseconds.
+    Parse an RFC 3339 date-time, truncating its fraction to microseconds.
 
-    :return: ``None`` when it isn't one, or isn't between the years 1 and 9999.
+    :return: ``None`` if the text is invalid or outside the years 1 to 9999.
     """
     if _RFC3339.fullmatch(text) is None:
         return None
@@ -56,7 +56,7 @@ def parse_rfc3339(text: str) -> int | None:
 
 
 def http_date(instant: int) -> str:
-    """Write an instant, cut to the second, as an IMF-fixdate (RFC 9110, section 5.6.7)."""
+    """Format a timestamp, truncated to the second, as an IMF-fixdate (RFC 9110, section 5.6.7)."""
     return _http_date(instant // SECOND)
 
 
@@ -68,7 +68,7 @@ def _http_date(second: int) -> str:
 
 @lru_cache(1024)
 def _day(day: int) -> tuple[str, str]:
-    """A day, counted from 1970, in both formats: listings have many instants and few days."""
+    """Format a day since 1970 in both formats. It is cached because a listing's timestamps span few days."""
     moment = _EPOCH + timedelta(days=day)
     return moment.isoformat()[:10], format_datetime(moment, usegmt=True)[:16]
 
@@ -80,21 +80,21 @@ def _time(second: int) -> str:
 
 def parse_http_date(text: str) -> int | None:
     """
-    Read an HTTP date in any of its three forms (RFC 9110, section 5.6.7).
+    Parse an HTTP date in any of its three formats (RFC 9110, section 5.6.7).
 
-    Of the form with a two-digit year, 69 to 99 are in the 20th century, as POSIX has it for ``%y``.
+    Two-digit years from 69 to 99 are in the 20th century, as for ``%y`` in POSIX.
 
-    :return: ``None`` when it isn't one.
+    :return: ``None`` if the text is invalid.
     """
     match = _HTTP_DATE.fullmatch(text.strip(" \t"))
     found = None if match is None else parsedate(match[0])
     if match is None or found is None:
         return None
     year, month, day, hour, minute, second = found[:6]
-    # The library takes the years 1 to 99 for short ones, however many digits they have.
+    # parsedate treats the years 1 to 99 as two-digit years, even if they are written with four digits.
     year = int(match[1] or match[2] or year)
     try:
-        # A leap second counts as the one before.
+        # Treat a leap second as the preceding second.
         moment = datetime(year, month, day, hour, minute, 59 if second == 60 else second, tzinfo=UTC)
     except ValueError:
         return None
@@ -102,5 +102,5 @@ def parse_http_date(text: str) -> int | None:
 
 
 def whole_seconds(instant: int) -> int:
-    """Cut an instant to the second, as an HTTP date shows it."""
+    """Truncate a timestamp to the one-second resolution of an HTTP date."""
     return instant - instant % SECOND

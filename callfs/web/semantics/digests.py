@@ -1,9 +1,9 @@
 """
-Reads and writes digests in headers: ``Content-Digest`` and ``Repr-Digest`` (RFC 9530), and ``Content-MD5``.
+The digest headers ``Content-Digest`` and ``Repr-Digest`` (RFC 9530), and ``Content-MD5``.
 
-The two of RFC 9530 are dictionaries of structured fields (RFC 8941) with byte sequences as values. An algorithm
-that isn't known is ignored, as the RFC wants it; one that is known and can't be read is refused, because a client
-that announces a digest relies on it.
+The RFC 9530 headers are structured field dictionaries (RFC 8941) whose values are byte sequences. Unknown
+algorithms are ignored, as the RFC specifies. A malformed digest for a known algorithm is rejected, because a client
+that sends a digest relies on it being verified.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _BARE_ITEM = (
 )
 _PARAMETERS = rf"(?:;[ ]*[a-z*][a-z0-9_.*-]*(?:=(?:{_BARE_ITEM}))?)*"
 _ITEM = rf"(?:{_BARE_ITEM}){_PARAMETERS}"
-# The blanks between the items are needed, in the format and so that no header makes the match take long.
+# The grammar requires spaces between items, and requiring them also prevents catastrophic backtracking.
 _INNER_LIST = rf"\([ ]*(?:{_ITEM}(?:[ ]+{_ITEM})*[ ]*)?\){_PARAMETERS}"
 _MEMBER = re.compile(rf"([a-z*][a-z0-9_.*-]*)(?:=({_BARE_ITEM}|{_INNER_LIST}))?{_PARAMETERS}", re.ASCII)
 _COMMA = re.compile(r"[ \t]*,[ \t]*")
@@ -31,11 +31,11 @@ _COMMA = re.compile(r"[ \t]*,[ \t]*")
 
 def expected(headers: Mapping[str, str]) -> tuple[tuple[str, bytes], ...]:
     """
-    Return all digests that the request announces for its body.
+    Return all digests that the request declares for its body.
 
-    :param headers: by lower-case name.
-    :return: algorithms, as ``hashlib`` calls them, with the digests.
-    :raises BadRequest: a header is malformed, or a digest hasn't the length of its algorithm.
+    :param headers: the request headers, by lowercase name.
+    :return: pairs of ``hashlib`` algorithm name and digest.
+    :raises BadRequest: a header is malformed, or a digest has the wrong length for its algorithm.
     """
     if "content-digest" not in headers and "repr-digest" not in headers and "content-md5" not in headers:
         return ()
@@ -60,7 +60,7 @@ def _known(name: str, header: str) -> Iterator[tuple[str, bytes]]:
 
 
 def _dictionary(name: str, header: str) -> dict[str, str | None]:
-    """Key and serialised value of each member; the last of a key counts (RFC 8941, section 3.2)."""
+    """Return each member's serialized value by key. The last duplicate wins (RFC 8941, section 3.2)."""
     members: dict[str, str | None] = {}
     text = header.strip(" \t")
     position = 0
@@ -92,10 +92,10 @@ _HEADERS = {"content-digest": "Content-Digest", "repr-digest": "Repr-Digest", "c
 
 
 def _malformed(name: str) -> BadRequest:
-    example = "the MD5 in base64" if name == "content-md5" else "for example sha-256=:<base64>:"
-    return BadRequest(f"{_HEADERS[name]} can't be read; it should be {example}")
+    example = "the MD5 digest in base64" if name == "content-md5" else "a value such as sha-256=:<base64>:"
+    return BadRequest(f"{_HEADERS[name]} is malformed; expected {example}")
 
 
 def repr_digest(sha256: bytes) -> str:
-    """The value of ``Repr-Digest`` for content with this SHA-256."""
+    """Return the ``Repr-Digest`` value for content with this SHA-256."""
     return f"sha-256=:{base64.b64encode(sha256).decode('ascii')}:"

@@ -1,10 +1,12 @@
 """
-Reads ``Range`` headers, and frames several ranges in one body (RFC 9110, section 14).
+Range requests (RFC 9110, section 14): parsing ``Range`` and framing multipart responses.
 
-- malformed, another unit, more than :data:`MAX_RANGES`, or more bytes in all than the file has: the whole file;
-- an empty file: all of it, because clients that always ask for a range take 416 for an error;
-- no range that lies in the file: 416;
-- one: its bytes under ``Content-Range``; several: ``multipart/byteranges``, in the order asked for.
+- The whole file is sent if the header is malformed, uses another unit, has more than :data:`MAX_RANGES` ranges, or
+  requests more bytes in total than the file has.
+- An empty file is always sent whole, because clients that always request a range treat 416 as an error.
+- The response is 416 if no range is satisfiable.
+- A single range is sent with ``Content-Range``. Multiple ranges are sent as ``multipart/byteranges``, in the order
+  requested.
 """
 
 from __future__ import annotations
@@ -26,10 +28,10 @@ def select(header: str | None, size: int) -> tuple[ByteRange, ...] | None:
     """
     Return the ranges to send.
 
-    :param header: the value of ``Range``, or ``None`` without one.
-    :param size: bytes of the file.
-    :return: at least one range, each within the file and not empty; ``None`` for the whole file.
-    :raises RangeNotSatisfiable: the header is well formed and nothing of the file is asked for.
+    :param header: the ``Range`` value, or ``None`` if the header is absent.
+    :param size: the file size in bytes.
+    :return: one or more non-empty ranges within the file, or ``None`` to send the whole file.
+    :raises RangeNotSatisfiable: the header is well-formed but no range overlaps the file.
     """
     specs = None if header is None else _parse(header)
     if specs is None or size == 0:
@@ -38,19 +40,19 @@ def select(header: str | None, size: int) -> tuple[ByteRange, ...] | None:
     if not ranges:
         raise RangeNotSatisfiable(f"no part of the range lies in the file, which has {size} bytes", size=size)
     if len(ranges) > MAX_RANGES or sum(found.length for found in ranges) > size:
-        return None  # a small request must not make a large answer (RFC 9110, section 17.15)
+        return None  # prevent response amplification (RFC 9110, section 17.15)
     return ranges
 
 
 def _parse(header: str) -> list[tuple[int | None, int | None]] | None:
-    """The (first, last) of each range, ``(None, n)`` for a suffix; ``None`` if anything is malformed."""
+    """Return ``(first, last)`` for each range, or ``(None, n)`` for a suffix. Return ``None`` if malformed."""
     unit, equals, text = header.partition("=")
     if not equals or unit.strip(" \t").lower() != "bytes":
         return None
     specs: list[tuple[int | None, int | None]] = []
     for element in text.split(","):
         if not (stripped := element.strip(" \t")):
-            continue  # empty list elements are to be ignored (RFC 9110, section 5.6.1.2)
+            continue  # ignore empty list elements (RFC 9110, section 5.6.1.2)
         match = _SPEC.fullmatch(stripped)
         if match is None:
             return None
@@ -62,7 +64,7 @@ def _parse(header: str) -> list[tuple[int | None, int | None]] | None:
 
 
 def _number(digits: str) -> int | None:
-    """A number of any length; one beyond every file is as good as the largest offset."""
+    """Parse a number of any length, clamping values beyond any file size to the maximum offset."""
     if not digits:
         return None
     significant = digits.lstrip("0") or "0"
@@ -78,7 +80,7 @@ def _resolve(first: int | None, last: int | None, size: int) -> ByteRange | None
 
 
 def content_range(part: ByteRange, size: int) -> str:
-    """The value of ``Content-Range`` for a part of a file of ``size`` bytes."""
+    """Return the ``Content-Range`` value for a range of a file of ``size`` bytes."""
     return f"bytes {part.start}-{part.end - 1}/{size}"
 
 
@@ -86,10 +88,10 @@ def multipart(
     ranges: Sequence[ByteRange], size: int, content_type: str, boundary: str
 ) -> tuple[bytes | ByteRange, ...]:
     """
-    Frame several ranges as ``multipart/byteranges`` (RFC 9110, section 14.6).
+    Frame multiple ranges as ``multipart/byteranges`` (RFC 9110, section 14.6).
 
-    :param boundary: at most 70 characters that the file is sure not to have after a line end and ``--``.
-    :return: the pieces of the body, framing as bytes between the ranges.
+    :param boundary: at most 70 characters that never follow a line break and ``--`` in the file.
+    :return: the parts of the body: the ranges, interleaved with framing bytes.
     """
     pieces: list[bytes | ByteRange] = []
     line_end = ""

@@ -1,6 +1,4 @@
-"""
-Builds the headers of a file or directory, and its entry in a listing; reads ``Accept``.
-"""
+"""The response headers and listing entry of a file or directory, and content negotiation with ``Accept``."""
 
 from __future__ import annotations
 
@@ -32,19 +30,19 @@ MAX_CONTENT_TYPE_CHARACTERS = 255
 
 _NAME = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _QUOTED = r'"(?:[\t !#-\[\]-~]|\\[\t -~])*"'
-# Each blank can be matched in one way only, so that no header makes the match take long.
+# Whitespace can match in only one way, which prevents catastrophic backtracking.
 _MEDIA_TYPE = re.compile(rf"{_NAME}/{_NAME}(?:[ \t]*;(?:[ \t]*{_NAME}=(?:{_NAME}|{_QUOTED}))?)*[ \t]*", re.ASCII)
-_ATTR_CHARS = "!#$&+-.^_`|~"  # besides letters and digits what RFC 8187 leaves as it is
-_PATH_CHARS = "/-._~!$&'()*+,;=:@"  # what RFC 3986 allows in a path
+_ATTR_CHARS = "!#$&+-.^_`|~"  # RFC 8187 attr-char, apart from letters and digits
+_PATH_CHARS = "/-._~!$&'()*+,;=:@"  # the characters that RFC 3986 allows in a path
 _NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
 
 
-# Some clients decode what looks like percent-encoding, and all disagree on what a backslash means.
+# Some clients decode anything that looks like percent-encoding, and clients disagree about backslashes.
 _NOT_PLAIN = re.compile(r'[^ -~]|["\\]|%(?=[0-9A-Fa-f]{2})')
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """An inode in a listing; the last four are ``null`` for a directory."""
+    """An entry in a directory listing. The last four fields are ``null`` for a directory."""
 
     name: str
     path: str
@@ -61,9 +59,9 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
 def entry(inode: Inode, instance_id: str) -> Entry:
     """
-    The entry of an inode.
+    Return the listing entry for an inode.
 
-    :param instance_id: this node, named for bytes that are on no node's own disk.
+    :param instance_id: this node's ID, which is reported for content that is not stored on a single node's disk.
     """
     place = placed(inode, instance_id)
     return Entry(
@@ -82,7 +80,7 @@ def entry(inode: Inode, instance_id: str) -> Entry:
 
 
 def placed(inode: Inode, instance_id: str) -> tuple[str, str] | None:
-    """Backend and instance of a file's bytes; ``None`` for a directory."""
+    """Return the backend and instance ID of a file's content, or ``None`` for a directory."""
     if inode.blob is None:
         return None
     match inode.blob.placement:
@@ -97,20 +95,21 @@ def placed(inode: Inode, instance_id: str) -> tuple[str, str] | None:
 
 
 def mode_text(mode: int) -> str:
-    """Permission bits as four octal digits, ``0644``."""
+    """Format permission bits as four octal digits, such as ``0644``."""
     return f"{mode:04o}"
 
 
 def content_type_of(inode: Inode) -> str:
-    """What a file is served as."""
+    """Return the media type that a file is served with."""
     return inode.content_type or DEFAULT_CONTENT_TYPE
 
 
 def storable_content_type(text: str | None) -> str | None:
     """
-    A media type as it may be stored and served again (RFC 9110, section 8.3.1).
+    Validate a media type so that it can be stored and served later (RFC 9110, section 8.3.1).
 
-    :return: ``None`` for what is no media type, or longer than :data:`MAX_CONTENT_TYPE_CHARACTERS`.
+    :return: the trimmed media type, or ``None`` if it is invalid or longer than
+        :data:`MAX_CONTENT_TYPE_CHARACTERS`.
     """
     if text is None:
         return None
@@ -121,13 +120,13 @@ def storable_content_type(text: str | None) -> str | None:
 
 
 KEPT_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control")
-"""Besides the content type: what an upload says of the file, and every download repeats."""
+"""The upload headers, other than ``Content-Type``, that are stored with a file and sent with every download."""
 _KEPT_NAMES = frozenset(name.lower() for name in KEPT_HEADERS)
 MOST_KEPT_CHARACTERS = 1024
 
 
 def kept_headers(request: Mapping[str, str]) -> dict[str, str] | None:
-    """Those headers of an upload that are kept with the file; what can't be served again is none of them."""
+    """Return the upload headers to store with the file, omitting any that could not be served later."""
     if _KEPT_NAMES.isdisjoint(request):
         return None
     found = {name.lower(): request.get(name.lower(), "").strip() for name in KEPT_HEADERS}
@@ -135,20 +134,22 @@ def kept_headers(request: Mapping[str, str]) -> dict[str, str] | None:
 
 
 def servable(value: str) -> bool:
-    """Whether a text may stand in a header that is sent later."""
+    """Return whether a string is safe to send later as a header value."""
     return len(value) <= MOST_KEPT_CHARACTERS and value.isascii() and value.isprintable()
 
 
 def modified_at(inode: Inode) -> int:
     """
-    The instant of ``Last-Modified``: the mtime, but of one that was set into the future the time of that change,
-    because the header must not lie after the answer (RFC 9110, section 8.8.2.1).
+    Return the ``Last-Modified`` timestamp.
+
+    This is the mtime, or the ctime if the mtime was set to a future time, because ``Last-Modified`` must not be
+    later than the response (RFC 9110, section 8.8.2.1).
     """
     return min(inode.mtime, inode.ctime)
 
 
 def common_headers(inode: Inode) -> dict[str, str]:
-    """What every answer about a file or directory says of it."""
+    """Return the headers included in every response about a file or directory."""
     return {
         "X-CallFS-Type": inode.type.value,
         "X-CallFS-Size": str(inode.size),
@@ -159,12 +160,12 @@ def common_headers(inode: Inode) -> dict[str, str]:
 
 
 def validators(inode: Inode) -> dict[str, str]:
-    """``ETag`` and ``Last-Modified`` of a file: what a 304 repeats."""
+    """Return a file's ``ETag`` and ``Last-Modified`` headers, which a 304 response repeats."""
     return {"ETag": inode.etag or '""', "Last-Modified": http_date(modified_at(inode))}
 
 
 def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
-    """All headers of a file's representation but the length, which the transport knows."""
+    """Return all of a file's representation headers except ``Content-Length``, which the transport sets."""
     headers = {"Content-Type": content_type_of(inode), "Accept-Ranges": "bytes"}
     kept = inode.headers or {}
     headers |= {name: kept[name.lower()] for name in KEPT_HEADERS if name.lower() in kept}
@@ -177,7 +178,7 @@ def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
 
 
 def tolerance_header(inode: Inode) -> dict[str, str]:
-    """How many nodes may be lost, for a file in shards on their disks; else nothing."""
+    """Return the header that reports how many node failures an erasure-coded file tolerates, if applicable."""
     if inode.blob is None or not isinstance(inode.blob.placement, ErasurePlacement):
         return {}
     nodes = tolerance(inode.blob.shards, inode.blob.placement.data_shards)
@@ -186,9 +187,10 @@ def tolerance_header(inode: Inode) -> dict[str, str]:
 
 def attachment(name: str) -> str:
     """
-    The value of ``Content-Disposition`` that saves a file under its name (RFC 6266, RFC 8187).
+    Return the ``Content-Disposition`` value that saves a file under its name (RFC 6266, RFC 8187).
 
-    Clients that don't know the second form, such as ``curl -OJ``, take the first: the name as far as ASCII has it.
+    Clients that do not support ``filename*``, such as ``curl -OJ``, use ``filename``, which is an ASCII
+    approximation of the name.
     """
     bare = "".join(sign for sign in unicodedata.normalize("NFKD", name) if not unicodedata.combining(sign))
     plain = _NOT_PLAIN.sub("_", bare)
@@ -196,17 +198,17 @@ def attachment(name: str) -> str:
 
 
 def file_location(path: str) -> str:
-    """The URL path of a file."""
+    """Return the URL path of a file."""
     return f"/v1/files{quote(path, safe=_PATH_CHARS) if _NEEDS_QUOTING.search(path) else path}"
 
 
 def shard_location(path: str, index: int) -> str:
-    """The URL path of a shard."""
+    """Return the URL path of a shard."""
     return f"/v1/shards{quote(path, safe=_PATH_CHARS)}/{index}"
 
 
 def location(inode: Inode) -> str:
-    """The URL path of a file or directory."""
+    """Return the URL path of a file or directory."""
     return file_location(inode.path) + ("/" if inode.is_directory and inode.path != paths.ROOT else "")
 
 
@@ -214,7 +216,7 @@ _encoder = msgspec.json.Encoder()
 
 
 def encoded(inodes: Iterable[Inode], instance_id: str) -> list[bytes]:
-    """The entries of inodes, each as JSON without a line end in it."""
+    """Encode the listing entry of each inode as a single line of JSON."""
     return [_encoder.encode(entry(inode, instance_id)) for inode in inodes]
 
 
@@ -223,9 +225,9 @@ _WEIGHT = re.compile(r"[ \t]*q=([01](?:\.[0-9]{0,3})?)[ \t]*", re.IGNORECASE)
 
 def prefers(accept: str | None, wanted: str, default: str) -> bool:
     """
-    Whether ``Accept`` names ``wanted``, with a weight above 0 and not below that of ``default``.
+    Return whether ``Accept`` lists ``wanted`` with a nonzero weight at least as high as that of ``default``.
 
-    :param accept: the header's value, ``None`` without one. A wildcard asks for the default.
+    :param accept: the header value, or ``None`` if the header is absent. A wildcard selects the default.
     """
     weights = _weights(accept or "")
     return weights.get(wanted, 0.0) > 0 and weights[wanted] >= weights.get(default, 0.0)

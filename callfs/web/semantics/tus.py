@@ -1,6 +1,4 @@
-"""
-Reads and writes the headers of tus 1.0, the protocol of uploads that can be resumed (https://tus.io).
-"""
+"""Parsing and formatting of headers for tus 1.0, the resumable upload protocol (https://tus.io)."""
 
 from __future__ import annotations
 
@@ -25,7 +23,7 @@ _NUMBER = re.compile(r"[0-9]{1,18}")
 
 
 def capabilities(max_bytes: int) -> dict[str, str]:
-    """What an answer to OPTIONS says of the server."""
+    """Return the headers that describe the server in an OPTIONS response."""
     return {
         "Tus-Resumable": VERSION,
         "Tus-Version": VERSION,
@@ -37,9 +35,9 @@ def capabilities(max_bytes: int) -> dict[str, str]:
 
 def number(name: str, text: str | None) -> int:
     """
-    Read a header that is a number of bytes.
+    Parse a header whose value is a byte count.
 
-    :raises BadRequest: it is missing, or none.
+    :raises BadRequest: the header is missing or is not a number.
     """
     if text is None or _NUMBER.fullmatch(text.strip(" \t")) is None:
         raise BadRequest(f"{name} must be a number of bytes")
@@ -48,25 +46,25 @@ def number(name: str, text: str | None) -> int:
 
 def announced_length(headers: Mapping[str, str]) -> int | None:
     """
-    How long a new upload will be; ``None`` where the client says it later.
+    Return the length of a new upload, or ``None`` if the client defers it.
 
-    :raises BadRequest: it says neither, or both.
+    :raises BadRequest: the request has neither or both of ``Upload-Length`` and ``Upload-Defer-Length``.
     """
     length, deferred = headers.get("upload-length"), headers.get("upload-defer-length")
     if deferred is None:
         return number("Upload-Length", length)
     if deferred.strip(" \t") != "1" or length is not None:
         raise BadRequest(
-            "either Upload-Length says how long the upload is, or Upload-Defer-Length: 1 that it comes later"
+            "send either Upload-Length with the size of the upload, or Upload-Defer-Length: 1 to specify it later"
         )
     return None
 
 
 def checksum(text: str | None) -> ExpectedDigest | None:
     """
-    Read ``Upload-Checksum``.
+    Parse ``Upload-Checksum``.
 
-    :raises BadRequest: it can't be read, or the algorithm isn't known.
+    :raises BadRequest: the header is malformed, or the algorithm is unsupported.
     """
     if text is None:
         return None
@@ -81,9 +79,9 @@ def checksum(text: str | None) -> ExpectedDigest | None:
 
 def metadata(text: str | None) -> dict[str, str]:
     """
-    Read ``Upload-Metadata``: keys, each with a value in base64 behind it. Empty values count as absent.
+    Parse ``Upload-Metadata``, a list of keys with base64 values. Empty values are treated as absent.
 
-    :raises BadRequest: it can't be read.
+    :raises BadRequest: the header is malformed.
     """
     found: dict[str, str] = {}
     for pair in (text or "").split(","):
@@ -95,7 +93,7 @@ def metadata(text: str | None) -> dict[str, str]:
         except (binascii.Error, ValueError):
             raise BadRequest(f"Upload-Metadata: the value of {key[:64]!r} isn't UTF-8 text in base64") from None
         if _KEY.fullmatch(key) is None:
-            raise BadRequest("Upload-Metadata: a key has only ASCII characters, and no comma")
+            raise BadRequest("Upload-Metadata: keys must be ASCII and must not contain commas")
         if decoded:
             found[key] = decoded
     return found
@@ -103,33 +101,33 @@ def metadata(text: str | None) -> dict[str, str]:
 
 def path_of(said: Mapping[str, str]) -> str:
     """
-    Where the file shall be: ``path``, or ``directory`` with ``relativePath``, ``filename`` or ``name``.
+    Return the destination: ``path``, or ``directory`` plus ``relativePath``, ``filename`` or ``name``.
 
-    :raises BadRequest: none of them is there, or it names a directory.
+    :raises BadRequest: none of these fields is present, or the path refers to a directory.
     :raises callfs.errors.InvalidPath: see :func:`callfs.paths.canonical`.
     """
     whole = said.get("path")
     if whole is None:
         relative = said.get("relativePath", "null").lstrip("/")
-        # Uppy sends every field as text, also one that has no value.
+        # Uppy sends every field as a string, so a field without a value arrives as "null".
         name = (relative if relative != "null" else "") or said.get("filename") or said.get("name")
         if not name:
             raise BadRequest(
-                "Upload-Metadata must say where the file shall be: path, the whole path in base64; or filename, "
-                "and the folder in directory"
+                "Upload-Metadata must specify the destination, in base64: either path (the full path), or "
+                "filename and directory"
             )
         whole = f"{said.get('directory', '')}/{name}"
     path = paths.canonical(whole)
     if path == paths.ROOT or paths.says_directory(whole):
-        raise BadRequest("an upload makes a file, but its path ends like a directory")
+        raise BadRequest("an upload creates a file, but its path refers to a directory")
     return path
 
 
 def instant(text: str | None) -> int | None:
     """
-    Read ``mtime``: RFC 3339, or milliseconds since 1970 as JavaScript counts them.
+    Parse ``mtime``, which is an RFC 3339 date-time or, as in JavaScript, milliseconds since 1970.
 
-    :raises BadRequest: it is neither.
+    :raises BadRequest: the value is in neither format.
     """
     if text is None:
         return None

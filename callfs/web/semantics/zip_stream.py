@@ -1,9 +1,9 @@
 """
-Writes a ZIP archive from its beginning to its end, for a client that gets it while it is being made.
+A streaming ZIP writer, which lets a client download an archive while it is being generated.
 
-The standard library's ``zipfile`` could do it, but keeps half a kilobyte of memory for each file until the end.
-Here it is what the archive's directory takes when it is compressed. Files are stored as they are, with their
-checksum behind them (APPNOTE.TXT, sections 4.3 to 4.5).
+The standard library's ``zipfile`` can also stream, but holds half a kilobyte per file in memory until the end. This
+writer holds only the central directory, in compressed form. Files are stored uncompressed, each followed by a data
+descriptor with its checksum (APPNOTE.TXT, sections 4.3 to 4.5).
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ _OLDEST_READER, _READER_64 = 20, 45
 _MADE_ON_UNIX = 3 << 8
 _UTF_8, _CHECKSUM_BEHIND = 0x800, 0x8
 _IN_64_BITS, _COUNT_IN_64_BITS = 0xFFFF_FFFF, 0xFFFF
-"""In the place of a number that stands elsewhere, in 64 bits."""
+"""Sentinel values indicating that the real value is in a ZIP64 field."""
 _FOLDER, _FILE, _DOS_FOLDER = 0o040000, 0o100000, 0x10
 _PIECE_BYTES = 256 * 1024
 
 
 class ZipStream:
     """
-    An archive. Each method returns what comes next in it.
+    A ZIP archive being written. Each method returns the next bytes of the archive.
 
-    A file is begun, its content added in pieces, and ended, before the next one begins.
+    To add a file, call :meth:`begin`, then :meth:`add` for each chunk, then :meth:`end`, before starting the next.
 
-    :param begins_at: how much stands before it in the same file.
+    :param start_offset: the number of bytes that precede the archive in the same file.
     """
 
     def __init__(self, begins_at: int = 0) -> None:
@@ -49,10 +49,10 @@ class ZipStream:
 
     def folder(self, name: str, mode: int, changed_at: float) -> bytes:
         """
-        Add a folder.
+        Add a directory.
 
-        :param name: with ``/`` between its parts and at its end.
-        :param changed_at: seconds since 1970.
+        :param name: the path in the archive, with ``/`` as the separator and a trailing ``/``.
+        :param mtime: the modification time, in seconds since 1970.
         """
         entry = _Entry(name.encode(), (_FOLDER | mode) << 16 | _DOS_FOLDER, changed_at, 0, self._offset)
         self._list(entry, 0, 0)
@@ -60,28 +60,28 @@ class ZipStream:
 
     def begin(self, name: str, mode: int, changed_at: float, size: int) -> bytes:
         """
-        Begin a file; parameters as for :meth:`folder`.
+        Begin a file. The other parameters are those of :meth:`add_directory`.
 
-        :param size: as far as it is known.
+        :param size: the expected size in bytes, if known.
         """
         entry = _Entry(name.encode(), (_FILE | mode) << 16, changed_at, size, self._offset, _CHECKSUM_BEHIND)
         self._entry, self._size, self._checksum = entry, 0, 0
         return self._written(entry.header())
 
     def add(self, data: bytes) -> bytes:
-        """Add to the content."""
+        """Append content to the current file."""
         self._size += len(data)
         self._checksum = zlib.crc32(data, self._checksum)
         return self._written(data)
 
     def end(self) -> bytes:
-        """End the file."""
+        """End the current file."""
         self._list(self._entry, self._size, self._checksum)
         form = _DESCRIPTOR_64 if self._entry.is_large else _DESCRIPTOR
         return self._written(form.pack(b"PK\7\10", self._checksum, self._size, self._size))
 
     def finish(self) -> Iterator[bytes]:
-        """End the archive with its directory: without that no program takes it for whole."""
+        """Yield the central directory and end records, without which readers reject the archive as incomplete."""
         self._directory.append(self._compressor.flush())
         unpacked = zlib.decompressobj()
         for piece in self._directory:
@@ -116,7 +116,7 @@ class ZipStream:
 
 
 class _Entry:
-    """What is said of a file or folder, before its content and in the directory."""
+    """The metadata of a file or directory, for its local header and its central directory record."""
 
     def __init__(
         self, name: bytes, attributes: int, changed_at: float, size: int, offset: int, flags: int = 0
@@ -126,12 +126,12 @@ class _Entry:
         self._offset = offset
         self._flags = flags | _UTF_8
         self._times = _dos_time(changed_at)
-        # The format's own time has no zone: this one is in UTC (Info-ZIP's extended timestamp).
+        # DOS timestamps have no time zone, so add Info-ZIP's extended timestamp, which is in UTC.
         self._more = _TIME.pack(0x5455, 5, 1, int(changed_at)) if 0 <= changed_at < 1 << 31 else b""
         self.is_large = size >= _IN_64_BITS
 
     def header(self) -> bytes:
-        """What stands before the content."""
+        """Return the local file header."""
         more, sizes, version = self._more, 0, _OLDEST_READER
         if self.is_large:
             more, sizes, version = struct.pack("<HHQQ", 1, 16, 0, 0) + more, _IN_64_BITS, _READER_64
@@ -140,7 +140,7 @@ class _Entry:
         return head + self._name + more
 
     def listed(self, size: int, checksum: int) -> bytes:
-        """The entry in the directory."""
+        """Return the central directory record."""
         large = [size, size] if size >= _IN_64_BITS else []
         large += [self._offset] if self._offset >= _IN_64_BITS else []
         more = (struct.pack(f"<HH{len(large)}Q", 1, 8 * len(large), *large) if large else b"") + self._more
@@ -168,7 +168,7 @@ class _Entry:
 
 
 def _dos_time(changed_at: float) -> tuple[int, int]:
-    """Time and date in 16 bits each, in steps of two seconds, from 1980 to 2107."""
+    """Return the 16-bit DOS time and date, which have a two-second resolution and cover 1980 to 2107."""
     oldest, newest = datetime(1980, 1, 1, tzinfo=UTC), datetime(2107, 12, 31, tzinfo=UTC)
     at = datetime.fromtimestamp(min(max(changed_at, oldest.timestamp()), newest.timestamp()), UTC)
     return at.hour << 11 | at.minute << 5 | at.second // 2, (at.year - 1980) << 9 | at.month << 5 | at.day
