@@ -1,13 +1,13 @@
 """
-Transfers files over WebSockets.
+File transfers over WebSockets.
 
-===================  ==================================
-``transfers.py``     Opens and counts the transfers
-``handshake.py``     Checks what a handshake asks for
-``connection.py``    Speaks WebSocket on one connection
-``download.py``      Sends a file
-``upload.py``        Stores a file
-``backpressure.py``  Tells a writer when there is room
-``close_codes.py``   The close code of each error
-===================  ==================================
+===================  ============================================
+``transfers.py``     Accepting, tracking and stopping transfers
+``handshake.py``     Validation of the opening handshake
+``connection.py``    The WebSocket protocol on one connection
+``download.py``      Sending a file
+``upload.py``        Storing a file
+``backpressure.py``  Back-pressure for writers
+``close_codes.py``   Mapping of errors to close codes
+===================  ============================================
 """

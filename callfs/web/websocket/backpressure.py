@@ -1,4 +1,4 @@
-"""Tells a coroutine that writes to a transport when there is room."""
+"""Back-pressure for a coroutine that writes to a transport."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from callfs.runtime.deferreds import Signal
 @implementer(IPushProducer)
 class Outflow:
     """
-    Knows whether a transport's buffer is full, as its streaming producer.
+    A push producer that tracks whether a transport's buffer is full.
 
-    :param filled: called when the buffer is full.
-    :param emptied: called when it is empty again, before those who wait.
+    :param on_full: called when the buffer fills up.
+    :param on_drained: called when the buffer is empty again, before any waiters are woken.
     """
 
     def __init__(self, filled: Callable[[], None], emptied: Callable[[], None]) -> None:
@@ -28,30 +28,32 @@ class Outflow:
         self._closed = False
 
     def room(self) -> Deferred[None] | None:
-        """Fires when there is room, or never will be because the connection is gone; ``None`` when there is."""
+        """
+        Return a Deferred that fires when the buffer drains or the connection closes, or ``None`` if not blocked.
+        """
         if not self.is_full or self._closed:
             return None
         return self._room.wait()
 
     def close(self) -> None:
-        """The connection is gone: nobody is kept waiting."""
+        """Wake all waiters, because the connection has closed."""
         self._closed = True
         self._room.fire()
 
-    # For the transport.
+    # Methods called by the transport.
 
     def pauseProducing(self) -> None:
-        """The buffer is full."""
+        """Mark the buffer as full."""
         if not self.is_full:
             self.is_full = True
             self._filled()
 
     def resumeProducing(self) -> None:
-        """The buffer is empty."""
+        """Mark the buffer as empty and wake all waiters."""
         if self.is_full:
             self.is_full = False
             self._emptied()
             self._room.fire()
 
     def stopProducing(self) -> None:
-        """The connection is lost; whoever writes is told so otherwise."""
+        """Do nothing. The writer learns of the lost connection from the protocol."""

@@ -1,4 +1,4 @@
-"""Gives each error its WebSocket close code (RFC 6455, section 7.4.1), in one table."""
+"""Mapping of errors to WebSocket close codes (RFC 6455, section 7.4.1)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TOO_BIG = 1009
 INTERNAL = 1011
 
 MAX_REASON_BYTES = 123
-"""A control frame has at most 125 bytes, two of which are the code (RFC 6455, section 5.5)."""
+"""A control frame's payload is at most 125 bytes, of which the close code takes two (RFC 6455, section 5.5)."""
 
 _CODES: Mapping[str, int] = MappingProxyType(
     {
@@ -33,15 +33,15 @@ _CODES: Mapping[str, int] = MappingProxyType(
 
 
 def close_code(error: CallFSError) -> int:
-    """The close code that stands for an error; :data:`INTERNAL` for whatever isn't the client's to mend."""
+    """Return the close code for an error, or :data:`INTERNAL_ERROR` if the client cannot fix the problem."""
     return _CODES.get(error.code, INTERNAL)
 
 
 def close_reason(error: CallFSError) -> str:
-    """What a close frame says of an error: the code that HTTP has for it too, and as much of the text as fits."""
+    """Return the close reason for an error: the same error code as in HTTP, and as much of the message as fits."""
     return fitting(f"{error.code}: {error.message}")
 
 
 def fitting(text: str) -> str:
-    """As much of ``text`` as a close frame holds, cut between characters."""
+    """Truncate ``text`` at a character boundary to fit in a close frame."""
     return text.encode("utf-8")[:MAX_REASON_BYTES].decode("utf-8", "ignore")

@@ -1,18 +1,18 @@
 """
-Speaks WebSocket on one connection: Autobahn's protocol with the rules of a transfer.
+One WebSocket connection: Autobahn's protocol, adapted for file transfers.
 
-Autobahn parses and builds the frames. Here is what it leaves open or does otherwise than a transfer needs: a
-message's bytes are passed on as they come instead of being collected, the client's close frame is answered when the
-transfer says so, and the limits of time are those of the site.
+Autobahn parses and builds the frames. This module changes three things. Message data is streamed instead of being
+buffered, the reply to the client's Close frame is delayed until the transfer finishes, and the site's timeouts
+apply.
 
-============  ==================================  ==========================================================
-state         what arrives                        ends with
-============  ==================================  ==========================================================
-open          goes to the transfer                :meth:`TransferConnection.finish`, a violation, the client's
-                                                  close frame, a lost connection
-close held    thrown away                         :meth:`TransferConnection.finish`, which answers the frame
-closing       parsed for the answer to our close  the answer, or the limit of time
-============  ==================================  ==========================================================
+=============  ===============================  ==========================================================
+State          Incoming data                    Ends with
+=============  ===============================  ==========================================================
+open           passed to the transfer           :meth:`TransferConnection.finish`, a protocol violation,
+                                                the client's Close frame, or the loss of the connection
+close pending  discarded                        :meth:`TransferConnection.finish`, which sends the reply
+closing        parsed for the client's Close    the client's Close frame, or a timeout
+=============  ===============================  ==========================================================
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from callfs.web.websocket.handshake import VERSION, Opening
 MAX_MESSAGE_BYTES = 1024 * 1024
 
 _READ_BYTES = 16 * 1024
-"""Read at once: of the shortest messages that is 2,300, which take some 60 ms to parse."""
+"""The read size. It holds 2,300 of the shortest possible messages, which take about 60 ms to parse."""
 
 _HEAD_END = b"\r\n\r\n"
 _CUSTOM_CODES = range(3000, 5000)
@@ -47,12 +47,12 @@ _CUSTOM_CODES = range(3000, 5000)
 @dataclass(frozen=True, kw_only=True)
 class ConnectionLimits:
     """
-    How long the client may be waited for.
+    The timeouts of a WebSocket connection.
 
-    :param read_timeout_seconds: while it sends nothing of what it is to send.
-    :param write_timeout_seconds: while it takes nothing of what it was sent.
-    :param slowest_reader: see :class:`callfs.web.http.idle_timer.ReaderTimer`, in bytes a second.
-    :param linger_seconds: while it doesn't answer the close frame that refused it.
+    :param read_timeout_seconds: how long to wait for a client that sends nothing while data is expected.
+    :param write_timeout_seconds: how long to wait for a client that reads nothing.
+    :param min_read_rate: in bytes per second; see :class:`callfs.web.http.idle_timer.SlowReaderTimer`.
+    :param linger_seconds: how long to wait for the client's reply to a Close frame that reported an error.
     """
 
     read_timeout_seconds: float = 30.0
@@ -62,45 +62,46 @@ class ConnectionLimits:
 
 
 class Transfer(Protocol):
-    """What a connection is for."""
+    """The upload or download that runs on a connection."""
 
     def start(self, connection: TransferConnection) -> None:
-        """The handshake is done."""
+        """Start the transfer after the handshake has completed."""
 
     def received(self, data: bytes) -> None:
-        """Some of a message, not empty."""
+        """Handle a non-empty fragment of a message."""
 
     def message_ended(self) -> None:
-        """The message that was received last is complete."""
+        """Handle the end of the current message."""
 
     def close_received(self, code: int | None, inside_message: bool) -> None:
-        """The client closes, and gets its answer from :meth:`TransferConnection.finish`."""
+        """Handle the client's Close frame. The transfer must reply by calling :meth:`TransferConnection.finish`."""
 
     def silent(self) -> None:
-        """The client was waited for too long."""
+        """Handle the expiry of the read timeout."""
 
     def input_ended(self) -> None:
-        """Nothing will be received any more; something may still be sent."""
+        """Handle a half-close by the client. Sending may still be possible."""
 
     def broken_off(self) -> None:
-        """The connection is closing or gone."""
+        """Handle the connection closing or being lost."""
 
     def stop_idle(self) -> None:
-        """The server stops, and the client hasn't moved for a while."""
+        """End a stalled transfer because the server is stopping."""
 
 
 @implementer(IHalfCloseableProtocol)
 class TransferConnection(WebSocketServerProtocol):
     """
-    The server's side of one WebSocket.
+    The server side of one WebSocket.
 
-    :param headers: for the 101, besides those of the handshake.
+    :param headers: extra headers for the 101 response.
     """
 
-    # A reactor's transports have more than one interface says.
+    # Reactor transports provide more methods than any single interface declares.
     transport: Any
 
-    # Autobahn warns of whatever a client does wrong; that is the client's affair and in the access event.
+    # Suppress Autobahn's warnings about client errors, which are not server problems and appear in the access
+    # event.
     log = tx.make_logger(level="error")  # type: ignore[no-untyped-call]
 
     def __init__(
@@ -116,10 +117,10 @@ class TransferConnection(WebSocketServerProtocol):
         self.bytes_sent = 0
         self._flushed = 0
         self.opened: Deferred[None] = Deferred()
-        """Fires when the handshake is done, just before the transfer starts."""
+        """Fires when the handshake completes, just before the transfer starts."""
 
         self.ended: Deferred[None] = Deferred()
-        """Fires when the connection is gone."""
+        """Fires when the connection is lost."""
 
         self._opening = opening
         self._headers = headers
@@ -137,7 +138,7 @@ class TransferConnection(WebSocketServerProtocol):
         self._input_timer = IdleTimer(clock, transfer.silent)
         self._output_timer = ReaderTimer(clock, self._stalled, self._taken, limits.slowest_reader)
 
-    # The connection begins and ends.
+    # Connection lifecycle.
 
     def connectionMade(self) -> None:
         self._socket = socket_below(self.transport)
@@ -155,7 +156,9 @@ class TransferConnection(WebSocketServerProtocol):
         self.ended.callback(None)
 
     def readConnectionLost(self) -> None:
-        """For Twisted: the client sends nothing more, no close frame either, but may still read."""
+        """
+        Handle a half-close by the client. It will send nothing more, not even a Close frame, but may still read.
+        """
         self._input_ended = True
         if not self.is_live:
             self.dropConnection()
@@ -163,12 +166,14 @@ class TransferConnection(WebSocketServerProtocol):
             self._transfer.input_ended()
 
     def writeConnectionLost(self) -> None:
-        """For Twisted."""
+        """Ignore Twisted's notification that the sending side has closed."""
 
     def dataReceived(self, data: bytes) -> None:
         """
-        For Twisted; first comes the head of the request, which has been checked and is replaced by what Autobahn
-        needs of it: what it would refuse it would answer in a way of its own, and it has no need of the key.
+        Pass incoming data to Autobahn, replacing the initial request head with a minimal one.
+
+        The real head has already been validated. Autobahn would reject some heads with its own error format, and it
+        does not need to see the API key.
         """
         if self._head is not None:
             self._head += data
@@ -181,44 +186,46 @@ class TransferConnection(WebSocketServerProtocol):
             super().dataReceived(data)
 
     def onConnect(self, request: Any) -> tuple[str | None, dict[str, str]]:
-        """For Autobahn: the subprotocol and the headers of the 101."""
+        """Return the subprotocol and headers for Autobahn's 101 response."""
         return self._opening.subprotocol, dict(self._headers)
 
     def onOpen(self) -> None:
-        """For Autobahn."""
+        """Start the transfer once Autobahn has completed the handshake."""
         self.opened.callback(None)
         self._transfer.start(self)
 
-    # What arrives.
+    # Input, mostly Autobahn callbacks.
 
     def onMessageBegin(self, isBinary: bool) -> None:
-        """For Autobahn."""
+        """Reset the message size."""
         self._message_bytes = 0
 
     def onMessageFrameBegin(self, length: int) -> None:
-        """For Autobahn: refuse what is too long before any of it is here."""
+        """Reject an oversized message before its payload arrives."""
         self._message_bytes += length
         if self._message_bytes > MAX_MESSAGE_BYTES:
             self.finish(TOO_BIG, f"a message may have at most {MAX_MESSAGE_BYTES} bytes")
 
     def onMessageFrameData(self, payload: bytes) -> None:
-        """For Autobahn."""
+        """Pass payload data to the transfer."""
         if self.is_live and payload:
             self.bytes_received += len(payload)
             self._transfer.received(payload)
 
     def onMessageFrameEnd(self) -> None:
-        """For Autobahn."""
+        """Do nothing, because frames are not buffered."""
 
     def onMessageEnd(self) -> None:
-        """For Autobahn."""
+        """Notify the transfer that a message is complete."""
         if self.is_live:
             self._transfer.message_ended()
 
     def onPing(self, payload: bytes) -> None:
         """
-        For Autobahn: answer, but the latest alone when the client doesn't read (RFC 6455, section 5.5.3), so that
-        answers don't pile up.
+        Reply to a Ping.
+
+        While the client is not reading, only the latest Ping is answered, so that Pongs cannot pile up (RFC 6455,
+        section 5.5.3).
         """
         if self._outflow.is_full:
             self._pong = payload
@@ -226,7 +233,7 @@ class TransferConnection(WebSocketServerProtocol):
             self.sendPong(payload)  # type: ignore[no-untyped-call]
 
     def onCloseFrame(self, code: int | None, reasonRaw: bytes | None) -> bool | None:
-        """For Autobahn: keep a valid close frame until :meth:`finish`; nothing counts that follows it."""
+        """Delay the reply to a valid Close frame until :meth:`finish`, and ignore any data that follows it."""
         if not self.is_live or not self._is_valid_close(code, reasonRaw):
             return super().onCloseFrame(code, reasonRaw)  # type: ignore[arg-type]
         self._close_held = True
@@ -237,7 +244,7 @@ class TransferConnection(WebSocketServerProtocol):
         return True
 
     def _is_valid_close(self, code: int | None, reason: bytes | None) -> bool:
-        """RFC 6455, sections 5.5.1 and 7.4."""
+        """Return whether a Close frame's code and reason are valid (RFC 6455, sections 5.5.1 and 7.4)."""
         if code is not None and code not in self.CLOSE_STATUS_CODES_ALLOWED and code not in _CUSTOM_CODES:
             return False
         try:
@@ -246,11 +253,11 @@ class TransferConnection(WebSocketServerProtocol):
             return False
         return True
 
-    # What the transfer calls.
+    # Methods called by the transfer.
 
     @property
     def is_live(self) -> bool:
-        """Whether :meth:`finish` has still to be called: nobody has closed, or the client alone has."""
+        """Whether the server has not sent a Close frame yet, so that :meth:`finish` still has to be called."""
         is_live: bool = self.state == self.STATE_OPEN
         return is_live
 
@@ -258,7 +265,7 @@ class TransferConnection(WebSocketServerProtocol):
         """
         Send a binary message.
 
-        :return: fires when there is room for more; ``None`` when there is.
+        :return: a Deferred that fires when more data can be written, or ``None`` if it already can.
         """
         if self.is_live and not self._close_held:
             self.bytes_sent += len(message)
@@ -266,14 +273,14 @@ class TransferConnection(WebSocketServerProtocol):
         return self._outflow.room()
 
     def send_text(self, text: str) -> None:
-        """Send a text message, unless the client closed: then it would be against the protocol."""
+        """Send a text message, unless the client has sent a Close frame, after which the protocol forbids it."""
         if self.is_live and not self._close_held:
             message = text.encode("utf-8")
             self.bytes_sent += len(message)
             self.sendMessage(message)  # type: ignore[no-untyped-call]
 
     def wait_for_client(self, waiting: bool) -> None:
-        """Whether the client is the one waited for: the read timeout runs just then."""
+        """Set whether the transfer is waiting for data from the client. The read timeout runs only while it is."""
         self._expecting = waiting and self.is_live and not self._close_held
         if self._expecting:
             self._input_timer.start(self._limits.read_timeout_seconds)
@@ -282,24 +289,24 @@ class TransferConnection(WebSocketServerProtocol):
 
     @property
     def waits_for_client(self) -> bool:
-        """Whether the client is the one waited for, to send or to take something."""
+        """Whether the transfer is waiting for the client to send or read data."""
         return self._expecting or self._outflow.is_full
 
     def pause_reading(self) -> None:
-        """Enough for now."""
+        """Stop reading from the client."""
         if not self._input_ended:
             self.transport.pauseProducing()
 
     def resume_reading(self) -> None:
-        """There is room again."""
+        """Resume reading from the client."""
         if not self._input_ended:
             self.transport.resumeProducing()
 
     def finish(self, code: int, reason: str = "") -> None:
         """
-        Send a close frame: our own, or the answer to the client's. Does nothing when one was sent.
+        Send a Close frame, either to start the closing handshake or as a reply. Do nothing if one was sent.
 
-        :param reason: cut to what a close frame holds.
+        :param reason: the close reason, which is truncated to fit the frame.
         """
         if not self.is_live:
             return
@@ -312,7 +319,7 @@ class TransferConnection(WebSocketServerProtocol):
             self.dropConnection()
 
     def cut(self) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
         self.transport.abortConnection()
 
     # Closing.
@@ -320,7 +327,7 @@ class TransferConnection(WebSocketServerProtocol):
     def sendCloseFrame(
         self, code: int | None = None, reasonUtf8: bytes | None = None, isReply: bool = False
     ) -> None:
-        """Every close frame goes through here, Autobahn's own about violations of the protocol included."""
+        """Send a Close frame and stop the transfer. Autobahn also calls this for protocol violations."""
         was_open = self.is_live
         super().sendCloseFrame(code, reasonUtf8, isReply)
         if not was_open:
@@ -335,19 +342,19 @@ class TransferConnection(WebSocketServerProtocol):
 
     def dropConnection(self, abort: bool = False) -> None:
         """
-        For Autobahn: what was written goes out first.
+        Close the TCP connection after flushing pending output, ignoring ``abort``.
 
-        Its own way, to reset a connection that was closed in good order, could destroy what the client hasn't read.
+        Autobahn would reset a cleanly closed connection, which could destroy data that the client has not read.
         """
         self._dropping = True
         super().dropConnection(abort=False)
 
     def _stalled(self) -> None:
         """
-        The client takes nothing, or doesn't answer our close frame.
+        Handle a client that has stopped reading or has not replied to our Close frame.
 
-        In the latter case it may still have to read what is on its side: such a connection ends without a reset, if
-        it can.
+        In the second case the client may still have buffered data to read, so the connection is closed without a
+        reset if possible.
         """
         if self.is_live or self._outflow.is_full or self._dropping:
             self.cut()
@@ -370,16 +377,16 @@ class TransferConnection(WebSocketServerProtocol):
             self.sendPong(pong)  # type: ignore[no-untyped-call]
 
     def _taken(self) -> int:
-        """Bytes that the client's system took; without a TCP socket those that the transport got rid of."""
+        """Return the bytes acknowledged by the client or, without a TCP socket, flushed by the transport."""
         acknowledged = None if self._socket is None else bytes_acked(self._socket)
         return self._flushed if acknowledged is None else acknowledged
 
     def traffic(self) -> tuple[int, int]:
-        """Bytes of messages received and sent."""
+        """Return the number of message bytes received and sent."""
         return self.bytes_received, self.bytes_sent
 
     def progress(self) -> tuple[int, int, int]:
-        """What changes as the transfer moves."""
+        """Return counters that change whenever the transfer makes progress."""
         return self.bytes_received, self.bytes_sent, self._taken()
 
 

@@ -1,4 +1,4 @@
-"""Sends a file over a WebSocket: its bytes in binary messages, then a close with 1000."""
+"""WebSocket downloads: the file is sent as binary messages, followed by a Close frame with code 1000."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ _log = Logger()
 @dataclass(frozen=True, kw_only=True)
 class DownloadSource:
     """
-    The file to be read.
+    The file to download.
 
-    :param offset: the first byte wanted.
+    :param offset: the offset of the first byte to send.
     """
 
     principal: Principal
@@ -37,18 +37,18 @@ class DownloadSource:
 
 
 class DownloadTransfer:
-    """Sends as fast as the client takes. What the client sends meanwhile, other than a close frame, is ignored."""
+    """A download that sends as fast as the client reads. Messages from the client are ignored, except Close."""
 
     def __init__(self, filesystem: Filesystem, source: DownloadSource) -> None:
         self.done: Deferred[None] = Deferred()
-        """Fires when nothing of the file is held any more."""
+        """Fires when the file has been released."""
 
         self._filesystem = filesystem
         self._source = source
         self._connection: TransferConnection | None = None
         self._work: Deferred[None] | None = None
 
-    # For the connection.
+    # Implementation of callfs.web.websocket.connection.Transfer.
 
     def start(self, connection: TransferConnection) -> None:
         self._connection = connection
@@ -58,20 +58,20 @@ class DownloadTransfer:
             self._work = work
 
     def received(self, data: bytes) -> None:
-        """See :class:`callfs.web.websocket.connection.Transfer`."""
+        """Ignore data from the client."""
 
     def message_ended(self) -> None:
-        """See :class:`callfs.web.websocket.connection.Transfer`."""
+        """Ignore the end of a message from the client."""
 
     def close_received(self, code: int | None, inside_message: bool) -> None:
-        """See :class:`callfs.web.websocket.connection.Transfer`: the client has enough."""
+        """End the download early at the client's request."""
         self._finish(NORMAL, "")
 
     def silent(self) -> None:
-        """See :class:`callfs.web.websocket.connection.Transfer`: nothing is expected of the client."""
+        """Do nothing, because a download expects no data from the client."""
 
     def input_ended(self) -> None:
-        """See :class:`callfs.web.websocket.connection.Transfer`: nothing is expected of the client."""
+        """Do nothing, because a download expects no data from the client."""
 
     def broken_off(self) -> None:
         work, self._work = self._work, None
@@ -90,13 +90,13 @@ class DownloadTransfer:
         if self._connection is not None:
             self._connection.finish(code, reason)
 
-    # The engine's side.
+    # Reading from the file system.
 
     async def _run(self, connection: TransferConnection) -> None:
         try:
             await self._transfer(connection)
         except CancelledError:
-            # The connection is closing or gone, and nobody waits for the rest.
+            # The connection is closing or lost, so the rest of the file is not needed.
             return
         except CallFSError as error:
             ending = error
@@ -116,13 +116,15 @@ class DownloadTransfer:
         try:
             size = opened.inode.size
             if source.offset > size:
-                raise RangeNotSatisfiable(f"the file has {size} bytes: nothing is at offset {source.offset}", size)
+                raise RangeNotSatisfiable(
+                    f"offset {source.offset} is beyond the end of the file, which has {size} bytes", size
+                )
             await _send(connection, opened.reader, source.offset, size)
         finally:
             opened.reader.close()
 
     def _lost_track(self, failure: Failure) -> None:
-        """A fault in this module: nothing may stay open because of it."""
+        """Log an unexpected failure and abort the connection, so that a bug in this module cannot leak it."""
         _log.failure("download {request_id} failed", failure, request_id=self._source.request_id)
         if self._connection is not None:
             self._connection.cut()

@@ -1,4 +1,4 @@
-"""Checks WebSocket handshakes, and reads what they ask for (RFC 6455, sections 4.2 and 10.2)."""
+"""Validation and parsing of the WebSocket opening handshake (RFC 6455, sections 4.2 and 10.2)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _NO_OTHERS = CrossOrigin()
 
 
 class Mode(enum.Enum):
-    """Which way the bytes go."""
+    """The direction of a transfer."""
 
     DOWNLOAD = "download"
     UPLOAD = "upload"
@@ -44,23 +44,27 @@ ENTRY = RouteEntry(
     "websocket",
     "",
     (
-        Parameter("mode", "What to do.", text(enum=["download", "upload"], default="download")),
-        Parameter("offset", "Where a download starts.", integer(minimum=0)),
-        Parameter("size", "Bytes of an upload: it is committed when they are there.", integer(minimum=0)),
+        Parameter("mode", "The direction of the transfer.", text(enum=["download", "upload"], default="download")),
+        Parameter("offset", "The byte offset at which a download starts.", integer(minimum=0)),
+        Parameter(
+            "size",
+            "The size of an upload in bytes. The upload is committed once this many have arrived.",
+            integer(minimum=0),
+        ),
     ),
 )
-"""What the API's description says of WebSockets, which aren't among the routes: an upgrade leaves HTTP."""
+"""The WebSocket's entry in the API description. It is not an ordinary route, because an upgrade leaves HTTP."""
 
 
 @dataclass(frozen=True)
 class Opening:
     """
-    A handshake that is in order.
+    A validated opening handshake.
 
-    :param nonce: ``Sec-WebSocket-Key``, as it came.
-    :param subprotocol: the one to be echoed, if any.
-    :param offset: of a download: the first byte wanted.
-    :param size: of an upload: the bytes announced, ``None`` when the client's close tells the end.
+    :param nonce: the ``Sec-WebSocket-Key`` value as received.
+    :param subprotocol: the subprotocol to echo, if any.
+    :param offset: for a download, the offset of the first byte to send.
+    :param size: for an upload, the declared size in bytes, or ``None`` if the client's Close frame marks the end.
     """
 
     nonce: str
@@ -72,13 +76,13 @@ class Opening:
 
 def authorization(headers: Mapping[str, str]) -> str | None:
     """
-    The credentials of a handshake, in the words of an ``Authorization`` header.
+    Return the credentials of a handshake, formatted as an ``Authorization`` header value.
 
-    That header counts if there is one. A browser can't send it with a WebSocket, so the key may come as the
-    subprotocol ``callfs.bearer.<base64url of the key>`` instead.
+    An actual ``Authorization`` header takes precedence. Browsers cannot set it on a WebSocket, so the key may
+    instead be sent as the subprotocol ``callfs.bearer.<base64url of the key>``.
 
-    :param headers: of the request, by lower-case name.
-    :return: ``None`` without any; what can't be read becomes credentials that nobody has.
+    :param headers: the request headers, by lowercase name.
+    :return: ``None`` if there are no credentials. Malformed credentials yield a value that never authenticates.
     """
     header = headers.get("authorization")
     if header is not None:
@@ -111,24 +115,24 @@ def opening(
     cross_origin: CrossOrigin = _NO_OTHERS,
 ) -> Opening:
     """
-    Check a handshake.
+    Validate and parse an opening handshake.
 
-    :param headers: of the request, by lower-case name.
-    :param parameters: the query, decoded.
+    :param headers: the request headers, by lowercase name.
+    :param parameters: the decoded query parameters.
     :param host: the request's host, with its port if it has one.
-    :param directory_expected: the path ended like a directory.
-    :param cross_origin: which pages of other hosts may ask.
-    :raises callfs.errors.BadRequest: malformed, another version than 13, or parameters that can't be used.
-    :raises callfs.errors.PermissionDenied: a browser's page of another host asks.
+    :param directory_expected: whether the path had a trailing slash or was empty.
+    :param cross_origin: the CORS policy, which lists the other origins that may connect.
+    :raises callfs.errors.BadRequest: the handshake is malformed, its version is not 13, or a parameter is invalid.
+    :raises callfs.errors.PermissionDenied: the request comes from an origin that is not allowed.
     """
     _check_origin(headers.get("origin"), host, cross_origin)
     if headers.get("sec-websocket-version") != VERSION:
-        raise BadRequest("the WebSocket protocol is spoken here in version 13: send Sec-WebSocket-Version: 13")
+        raise BadRequest("only WebSocket version 13 is supported: send Sec-WebSocket-Version: 13")
     nonce = headers.get("sec-websocket-key", "")
     if _NONCE.fullmatch(nonce) is None:
         raise BadRequest("Sec-WebSocket-Key must be 16 bytes in base64")
     if directory_expected:
-        raise BadRequest("a WebSocket transfers a file, but the path ends like a directory")
+        raise BadRequest("a WebSocket transfers a file, but the path refers to a directory")
     subprotocol = SUBPROTOCOL if SUBPROTOCOL in _subprotocols(headers) else None
     mode = _mode(parameters.get("mode"))
     offset, size = parameters.get("offset"), parameters.get("size")
@@ -153,9 +157,7 @@ def _number(name: str, text: str) -> int:
 
 
 def _check_origin(origin: str | None, host: str, cross_origin: CrossOrigin) -> None:
-    """
-    RFC 6455, section 10.2. The scheme isn't compared: a proxy may end TLS before this server.
-    """
+    """Reject a disallowed origin (RFC 6455, section 10.2). The scheme is ignored, as a proxy may terminate TLS."""
     if origin is None or cross_origin.allows(origin):
         return
     match = _ORIGIN.fullmatch(origin)

@@ -1,4 +1,4 @@
-"""Opens and counts the file transfers of ``GET /v1/files/ws/{path}`` with an upgrade."""
+"""The manager of file transfers started by a WebSocket upgrade of ``GET /v1/files/ws/{path}``."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from callfs.web.websocket.upload import UploadTarget, UploadTransfer
 _log = Logger()
 
 STOP_CHECK_SECONDS = 1.0
-"""While the server stops: who hasn't moved for so long is idle."""
+"""During shutdown, a transfer that makes no progress for this long is considered idle."""
 
 
 @dataclass(eq=False)
 class _Open:
-    """A transfer under way, and how far it was when it was last looked at."""
+    """An active transfer, with its progress at the last check."""
 
     transfer: UploadTransfer | DownloadTransfer
     connection: TransferConnection
@@ -44,17 +44,17 @@ _NO_OTHERS = CrossOrigin()
 
 class WebSocketTransfers:
     """
-    Decides on handshakes and keeps the transfers that came of them.
+    The handler that accepts WebSocket handshakes and tracks the resulting transfers.
 
-    It provides :class:`callfs.web.http.context.UpgradeRoute`.
+    It implements :class:`callfs.web.http.context.UpgradeRoute`.
 
-    :param filesystem: where the files are.
-    :param max_upload_bytes: over it an upload ends with 1009.
-    :param limits: how long clients are waited for.
-    :param clock: measures that.
-    :param most_open: how many transfers there may be at once; asked for each handshake.
-    :param transport_security: what ``Strict-Transport-Security`` says over TLS; empty: it isn't sent.
-    :param cross_origin: which pages of other origins may ask.
+    :param filesystem: the file system to read from and write to.
+    :param max_upload_bytes: the maximum upload size. A larger upload is closed with code 1009.
+    :param limits: the connection timeouts.
+    :param clock: the clock used for timeouts.
+    :param max_transfers: returns the maximum number of concurrent transfers. It is called for each handshake.
+    :param transport_security: the ``Strict-Transport-Security`` value sent over TLS, or empty to omit it.
+    :param cross_origin: the CORS policy, which lists the other origins that may connect.
     """
 
     entry = ENTRY
@@ -85,21 +85,21 @@ class WebSocketTransfers:
         self._check: IDelayedCall | None = None
 
     def authorization(self, headers: Mapping[str, str]) -> str | None:
-        """The credentials of a handshake; see :func:`callfs.web.websocket.handshake.authorization`."""
+        """Return the credentials of a handshake; see :func:`callfs.web.websocket.handshake.authorization`."""
         return authorization(headers)
 
     def changes(self, parameters: Mapping[str, str]) -> bool:
-        """Whether it isn't surely a download: with ``mod=upload`` a client would lose what it sends."""
+        """Return true unless a download is explicit, since a typo such as ``mod=upload`` would lose the upload."""
         return parameters.get("mode") != Mode.DOWNLOAD.value
 
     async def upgrade(self, request: Request) -> Upgraded:
         """
-        Decide on a handshake.
+        Accept or reject a handshake.
 
-        :param request: authenticated.
-        :raises callfs.errors.BadRequest: malformed, or parameters that can't be used.
-        :raises callfs.errors.PermissionDenied: a page of another host asks.
-        :raises callfs.errors.ServiceUnavailable: the server is stopping, or has as many transfers as it may.
+        :param request: the authenticated request.
+        :raises callfs.errors.BadRequest: the handshake is malformed, or a parameter is invalid.
+        :raises callfs.errors.PermissionDenied: the request comes from an origin that is not allowed.
+        :raises callfs.errors.ServiceUnavailable: the server is stopping or has reached its transfer limit.
         """
         wanted = opening(
             request.headers, request.parameters, request.host, request.directory_expected, self._cross_origin
@@ -129,15 +129,15 @@ class WebSocketTransfers:
         return UploadTransfer(self._filesystem, target)
 
     def _headers(self, request: Request) -> dict[str, str]:
-        """What every response carries, the 101 too."""
+        """Return the headers that every response carries, including the 101."""
         fields = static_fields(Policy.OWN, self._transport_security if request.secure else "")
         return {**dict(fields), "X-Request-ID": request.request_id}
 
-    # The transfers under way.
+    # Active transfers.
 
     @property
     def open_transfers(self) -> int:
-        """How many there are; one ends when its connection is gone and the engine is done with it."""
+        """The number of transfers. Each counts until its connection is lost and its file operation has finished."""
         return len(self._open)
 
     def _begun(self, transfer: _Open) -> None:
@@ -160,9 +160,10 @@ class WebSocketTransfers:
 
     def stop(self) -> Deferred[None]:
         """
-        Begin no more transfers, and end those that don't move with 1001; others go on.
+        Stop accepting transfers and close stalled ones with code 1001. The others continue.
 
-        :return: fires when none is left. What moves too slowly for the caller's patience ends with :meth:`cut`.
+        :return: a Deferred that fires when no transfers remain. The caller can :meth:`abort` any that take too
+            long.
         """
         if not self._open:
             self._stopped = succeed(None)
@@ -172,7 +173,7 @@ class WebSocketTransfers:
         return self._stopped
 
     def cut(self) -> None:
-        """End all connections at once; what is complete already is stored all the same."""
+        """Close all connections immediately. Uploads that are already complete are still stored."""
         for transfer in tuple(self._open):
             transfer.connection.cut()
 
@@ -194,10 +195,10 @@ class WebSocketTransfers:
 
 def _autobahn_factory(clock: IReactorTime) -> Any:
     """
-    The options of Autobahn.
+    Build and configure Autobahn's factory.
 
-    Its own time limits are off: they know nothing of a commit under way or a slow reader. Compression isn't
-    accepted: it would need 300 KiB a connection and let a small message become a large one.
+    Autobahn's timeouts are disabled, because they do not allow for a pending commit or a slow reader. Compression
+    is declined, because it needs 300 KiB per connection and lets a small message expand into a large one.
     """
     factory = WebSocketServerFactory(reactor=clock, server="")
     factory.setProtocolOptions(

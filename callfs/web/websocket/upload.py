@@ -1,4 +1,4 @@
-"""Stores a file from a WebSocket: its messages one after the other are the new content."""
+"""WebSocket uploads: the concatenated messages become the file's new content."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _log = Logger()
 @dataclass(frozen=True, kw_only=True)
 class UploadTarget:
     """
-    The file to be written.
+    The file to write.
 
-    :param size: bytes announced; ``None`` when the client's close tells the end.
-    :param max_size: bytes that are allowed.
+    :param size: the declared size in bytes, or ``None`` if the client's Close frame marks the end.
+    :param max_size: the maximum allowed size in bytes.
     """
 
     principal: Principal
@@ -37,15 +37,16 @@ class UploadTarget:
 
 class UploadTransfer:
     """
-    Feeds messages to the file system.
+    An upload that streams messages to the file system.
 
-    The content is complete, and from then on stored whatever becomes of the connection, at the end of the message
-    that brings the last byte announced; without an announcement, at a close frame with 1000 between two messages.
+    With a declared size, the content is complete at the end of the message that contains the last byte. Without
+    one, it is complete when a Close frame with code 1000 arrives between messages. Complete content is stored even
+    if the connection then fails.
     """
 
     def __init__(self, filesystem: Filesystem, target: UploadTarget) -> None:
         self.done: Deferred[None] = Deferred()
-        """Fires when the engine is done with it."""
+        """Fires when the file system has finished with the upload."""
 
         self._filesystem = filesystem
         self._target = target
@@ -53,19 +54,19 @@ class UploadTransfer:
         self._connection: TransferConnection | None = None
         self._refused = False
 
-    # For the connection.
+    # Implementation of callfs.web.websocket.connection.Transfer.
 
     def start(self, connection: TransferConnection) -> None:
         self._connection = connection
         Deferred.fromCoroutine(self._store(connection)).addErrback(self._lost_track).chainDeferred(self.done)
 
     def received(self, data: bytes) -> None:
-        """See :class:`callfs.web.websocket.connection.Transfer`; what follows the last byte is ignored."""
+        """Append data to the upload. Data is ignored once the upload is complete or rejected."""
         if self._body.complete or self._refused:
             return
         size = self._target.size
         if size is not None and self._body.bytes_received + len(data) > size:
-            self._refuse(PayloadTooLarge(f"there are more than the {size} bytes announced; nothing was stored"))
+            self._refuse(PayloadTooLarge(f"received more than the declared {size} bytes; nothing was stored"))
         else:
             self._body.received(data, False)
 
@@ -77,12 +78,12 @@ class UploadTransfer:
         if code == NORMAL and self._target.size is None and not inside_message:
             self._body.received(b"", True)
         elif code != NORMAL:
-            self._refuse(BadRequest("nothing was stored: only a close with 1000 completes an upload"))
+            self._refuse(BadRequest("nothing was stored: only close code 1000 completes an upload"))
         else:
             self._refuse(BadRequest("nothing was stored: the upload was closed before it was complete"))
 
     def silent(self) -> None:
-        self._refuse(RequestTimeout("nothing came for too long; nothing was stored"))
+        self._refuse(RequestTimeout("timed out waiting for data; nothing was stored"))
 
     def input_ended(self) -> None:
         self._refuse(BadRequest("the connection ended before the upload was complete"))
@@ -96,17 +97,17 @@ class UploadTransfer:
         self._refuse(ServiceUnavailable("the server is stopping; nothing was stored"))
 
     def _refuse(self, error: CallFSError) -> None:
-        """Tell the engine, unless the content is complete: then it is too late."""
+        """Fail the upload. This has no effect once the content is complete."""
         self._refused = True
         self._body.fail(error)
 
-    # For the body.
+    # Implementation of callfs.web.http.request_body.BodySource.
 
     def taken(self, count: int) -> None:
-        """See :class:`callfs.web.http.request_body.BodySource`: TCP alone holds a WebSocket's client back."""
+        """Do nothing. Only TCP flow control throttles a WebSocket client."""
 
     def ask_for_body(self) -> None:
-        """See :class:`callfs.web.http.request_body.BodySource`: a WebSocket's client sends without being asked."""
+        """Do nothing. A WebSocket client sends without being asked."""
 
     def pause_body(self) -> None:
         if self._connection is not None:
@@ -120,7 +121,7 @@ class UploadTransfer:
         if self._connection is not None:
             self._connection.wait_for_client(waiting)
 
-    # The engine's side.
+    # Writing to the file system.
 
     async def _store(self, connection: TransferConnection) -> None:
         target = self._target
@@ -142,7 +143,7 @@ class UploadTransfer:
             connection.finish(NORMAL)
 
     def _lost_track(self, failure: Failure) -> None:
-        """A fault in this module: nothing may stay open because of it."""
+        """Log an unexpected failure and abort the connection, so that a bug in this module cannot leak it."""
         _log.failure("upload {request_id} failed", failure, request_id=self._target.request_id)
         if self._connection is not None:
             self._connection.cut()
