@@ -1,14 +1,14 @@
 """
-WebDAV (RFC 4918) at ``/dav/``: the same tree with the same rights, as file managers mount it.
+WebDAV (RFC 4918) at ``/dav/``, which lets file managers mount the same tree with the same permissions.
 
-- ``resource``: the methods that the API doesn't have, and what is different from it
-- ``properties``: what PROPFIND says of a file, and what PROPPATCH keeps
-- ``listing``: the entries of a PROPFIND, page by page
-- ``requested``: finds what a request is about, and checks its conditions
+- ``resource``: the WebDAV methods, and the differences from the REST API
+- ``properties``: the properties that PROPFIND returns and PROPPATCH stores
+- ``listing``: paginated PROPFIND responses
+- ``resolver``: resolution of a request's target and destination, and its preconditions
 - ``locks``: LOCK and UNLOCK
-- ``request_xml``: reads the XML of requests, within limits
-- ``headers``: ``Depth``, ``Destination``, ``Overwrite``
-- ``if_header``: the conditions of ``If``
-- ``names``: names that differ in their Unicode normal form alone
-- ``copy_tree``: copies folders
+- ``request_xml``: parsing of XML request bodies, with size limits
+- ``headers``: the ``Depth``, ``Destination`` and ``Overwrite`` headers
+- ``if_header``: the ``If`` header
+- ``names``: lookup of names that differ only in Unicode normalization form
+- ``copy_tree``: recursive copies
 """

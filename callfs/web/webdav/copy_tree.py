@@ -1,4 +1,4 @@
-"""Copies files and folders on the server."""
+"""Server-side copies of files and directories."""
 
 from __future__ import annotations
 
@@ -22,14 +22,15 @@ async def copy_tree(
     alone: bool,
 ) -> None:
     """
-    Copy a file, or a folder with what is in it.
+    Copy a file, or a directory and its contents.
 
-    A folder is copied under another name beside its place, and gets there in one step when it is whole: nobody sees
-    half of it, and what it replaces goes only then. Until then it is closed to others.
+    A directory is copied under a temporary name next to the destination, and is renamed into place atomically once
+    complete. A partial copy is therefore never visible, and an existing destination is removed only at that point.
+    Until then, other users cannot access the copy.
 
-    :param known: the locks that the client knows of.
-    :param replace: something is at the destination, and may go.
-    :param alone: of a folder, copy nothing that is in it.
+    :param preconditions: the lock tokens that the client submitted.
+    :param replace: whether the destination exists and may be replaced.
+    :param shallow: whether to copy a directory without its contents.
     """
     if not (source.is_directory or replace):
         await _copy_file(filesystem, principal, source, destination, known)
@@ -60,7 +61,7 @@ async def _copy_folder(
     known: Preconditions,
     alone: bool,
 ) -> None:
-    """Copy what is in a folder, and its properties, to one that is there."""
+    """Copy a directory's contents and properties into an existing directory."""
     if properties := _properties(source):
         await _change(filesystem, principal, destination, known, AttributeChanges(headers=properties))
     after: str | None = None if alone else ""

@@ -1,4 +1,4 @@
-"""Reads the headers that WebDAV has of its own (RFC 4918, section 10)."""
+"""Parsing of the WebDAV request headers (RFC 4918, section 10)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from callfs.web.messages import Request
 PREFIX = "/dav"
 PATTERN = f"{PREFIX}/{{path}}"
 URL_CHARS = "/-._~!$'()*+,;=:@"
-"""What stands in the path of a URL as it is, and has no meaning in XML."""
+"""The characters that need no escaping in a URL path or in XML."""
 XML_TYPE = "application/xml; charset=utf-8"
 XML = '<?xml version="1.0" encoding="utf-8"?>'
 INFINITY = "infinity"
@@ -24,7 +24,7 @@ OPTIONS: Mapping[str, str] = MappingProxyType(
         "MS-Author-Via": "DAV",
     }
 )
-"""What OPTIONS says here. Windows asks at ``/`` first, and remembers a refusal until it is restarted."""
+"""The OPTIONS headers. Windows queries ``/`` first, and caches a failure until it is restarted."""
 
 
 class ForeignDestination(Exception):
@@ -33,10 +33,10 @@ class ForeignDestination(Exception):
 
 def depth(request: Request, *allowed: str) -> str:
     """
-    The value of ``Depth``.
+    Return the value of the ``Depth`` header.
 
-    :param allowed: the values that the method takes, the default first.
-    :raises BadRequest: another one.
+    :param allowed: the values that the method accepts, starting with the default.
+    :raises BadRequest: the header has any other value.
     """
     value = (request.header("depth") or allowed[0]).strip().lower()
     if value not in allowed:
@@ -46,7 +46,7 @@ def depth(request: Request, *allowed: str) -> str:
 
 def overwrites(request: Request) -> bool:
     """
-    Whether what is at the destination may go.
+    Return whether an existing destination may be replaced.
 
     :raises BadRequest: ``Overwrite`` is neither ``T`` nor ``F``.
     """
@@ -58,30 +58,30 @@ def overwrites(request: Request) -> bool:
 
 def destination(request: Request, external_url: str) -> tuple[str, bool]:
     """
-    The path that ``Destination`` names, and whether it says "folder" with a slash at its end.
+    Return the path in the ``Destination`` header, and whether it has a trailing slash.
 
-    :param external_url: the base of the URLs that clients see, or empty.
-    :raises BadRequest: there is none, or it leads out of the mounted tree.
-    :raises ForeignDestination: it is on another server.
+    :param external_url: the public base URL, or empty.
+    :raises BadRequest: the header is missing, or points outside the WebDAV tree.
+    :raises ForeignDestination: the destination is on another server.
     :raises callfs.errors.InvalidPath: see :func:`callfs.paths.from_url`.
     """
     value = (request.header("destination") or "").strip()
     if not value:
-        raise BadRequest("the header Destination is missing")
+        raise BadRequest("the Destination header is missing")
     return path_of_url(value, request, external_url)
 
 
 def path_of_url(url: str, request: Request, external_url: str) -> tuple[str, bool]:
-    """The path that a URL, or a path of one, names on this server; errors as :func:`destination`."""
+    """Resolve a URL or absolute path on this server. The result and errors are those of :func:`destination`."""
     try:
         parts, own = urlsplit(url), urlsplit(f"//{request.host}")
     except ValueError:
-        raise BadRequest("the destination, or the request's Host, isn't a URL's") from None
+        raise BadRequest("the destination URL or the request's Host header is malformed") from None
     if "#" in url or "?" in url:
-        # Such a sign in a name that wasn't encoded: what stands before it is another file.
-        raise BadRequest("the destination has a ? or #: in a name they are written %3F and %23")
+        # The client failed to encode this character in a name. Truncating there would target a different file.
+        raise BadRequest("the destination contains ? or #: in a name, encode them as %3F and %23")
     external = urlsplit(external_url)
-    # Whatever a proxy calls this server: it is always one of its own files that is meant in the end.
+    # Accepting a proxy's name for this server is safe, because the path always resolves to a local file.
     known = {own.hostname, external.hostname, request.header("x-forwarded-host")}
     if parts.netloc and parts.hostname not in known:
         raise ForeignDestination

@@ -1,5 +1,8 @@
 """
-Evaluates ``If`` (RFC 4918, section 10.4): lists of lock tokens and entity tags, of which one must hold as a whole.
+Evaluation of the ``If`` header (RFC 4918, section 10.4).
+
+The header contains lists of conditions on lock tokens and entity tags. It is true if all conditions in at least one
+list are true.
 """
 
 from __future__ import annotations
@@ -12,10 +15,10 @@ from callfs.errors import BadRequest
 
 MAX_CONDITIONS = 100
 
-# Blanks that were matched stay so (``*+``): several rows of them would share a long one in too many ways.
+# The possessive quantifier prevents catastrophic backtracking between adjacent whitespace patterns.
 _BLANK = r"[ \t]*+"
 _TAG = r'(?:W/)?"[^"]*"'
-# Windows leaves the angle brackets of a token out.
+# Windows omits the angle brackets around a lock token.
 _CONDITION = re.compile(
     rf"{_BLANK}(not\b)?{_BLANK}(?:<([^<>\s]+)>|\[({_TAG})\]|([a-z]+:[^\s<>()]+))", re.IGNORECASE
 )
@@ -26,11 +29,11 @@ _CLOSING = re.compile(rf"{_BLANK}\){_BLANK}")
 @dataclass(frozen=True)
 class Condition:
     """
-    One condition.
+    A condition on either a lock token or an entity tag.
 
-    :param negated: it must not hold.
-    :param token: a lock token; or else
-    :param etag: an entity tag.
+    :param negated: whether the condition is preceded by ``Not``.
+    :param token: the lock token, or empty if ``etag`` is set.
+    :param etag: the entity tag, or empty if ``token`` is set.
     """
 
     negated: bool
@@ -41,9 +44,9 @@ class Condition:
 @dataclass(frozen=True)
 class ConditionList:
     """
-    Conditions that have to hold together.
+    A list of conditions that must all be true.
 
-    :param resource: the URL that they are about; empty for that of the request.
+    :param resource: the URL that the conditions apply to, or empty for the request URL.
     """
 
     resource: str
@@ -52,7 +55,7 @@ class ConditionList:
 
 @dataclass(frozen=True)
 class State:
-    """What is so of a resource: its entity tag, if any, and the tokens of the locks on it."""
+    """The state of a resource: its entity tag, if any, and the tokens of its locks."""
 
     etag: str | None
     tokens: frozenset[str] = frozenset()
@@ -60,9 +63,9 @@ class State:
 
 def parse(header: str) -> tuple[ConditionList, ...]:
     """
-    Read the header.
+    Parse an ``If`` header.
 
-    :raises BadRequest: it can't be understood; without it the request might change what it must not.
+    :raises BadRequest: the header is malformed. Ignoring it could allow a change that the client meant to prevent.
     """
     lists: list[ConditionList] = []
     resource, position = "", 0
@@ -79,7 +82,7 @@ def parse(header: str) -> tuple[ConditionList, ...]:
 
 
 def _conditions(header: str, position: int) -> tuple[tuple[Condition, ...], int]:
-    """The conditions of one list, and where it ends."""
+    """Parse one list, and return its conditions and end position."""
     conditions: list[Condition] = []
     while (match := _CONDITION.match(header, position)) is not None and len(conditions) < MAX_CONDITIONS:
         conditions.append(Condition(match[1] is not None, token=match[2] or match[4] or "", etag=match[3] or ""))
@@ -91,19 +94,19 @@ def _conditions(header: str, position: int) -> tuple[tuple[Condition, ...], int]
 
 
 def _unreadable() -> BadRequest:
-    return BadRequest('the header If can\'t be understood; (<token> ["etag"]) is its form')
+    return BadRequest('the If header is malformed; the expected form is (<token> ["etag"])')
 
 
 def tokens(lists: Iterable[ConditionList]) -> tuple[str, ...]:
-    """All lock tokens that the client names: by that it says that it knows of them."""
+    """Return all lock tokens in the header. Mentioning a token counts as submitting it."""
     return tuple(dict.fromkeys(each.token for one in lists for each in one.conditions if each.token))
 
 
 def holds(lists: Iterable[ConditionList], states: Mapping[str, State]) -> bool:
     """
-    Whether one of the lists holds.
+    Return whether at least one list is true.
 
-    :param states: of every resource that is named, by its URL as it stands there.
+    :param states: the state of every resource mentioned, keyed by its URL as written in the header.
     """
     return any(
         all(_is_so(condition, states[each.resource]) is not condition.negated for condition in each.conditions)

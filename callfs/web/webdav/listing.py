@@ -1,4 +1,4 @@
-"""Answers PROPFIND: one file or folder, or with ``Depth`` what is in it, page by page."""
+"""PROPFIND responses for a file or directory and, depending on ``Depth``, its paginated contents."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LOCK_DISCOVERY, SUPPORTED_LOCK = "{DAV:}lockdiscovery", "{DAV:}supportedlock"
 _NOTHING: Mapping[str, Value] = MappingProxyType({})
 PAGE_ENTRIES = 500
 MOST_AT_ONCE = 10_000
-"""Entries of a whole tree in one answer; clients that want more ask folder by folder."""
+"""The maximum number of entries for ``Depth: infinity``. Larger trees must be listed one directory at a time."""
 _MOST_BYTES_AT_ONCE = 16 * 1024 * 1024
 _PIECE_CHARACTERS = 256 * 1024
 _XML = {"Content-Type": headers.XML_TYPE}
@@ -32,16 +32,16 @@ _END = b"</D:multistatus>"
 
 
 def multistatus(responses: bytes) -> Response:
-    """An answer with what became of each of several things."""
+    """Return a 207 (Multi-Status) response that contains the given ``response`` elements."""
     return Response(status=207, headers=_XML, body=_BEGIN + responses + _END)
 
 
 async def above(request: Request, base_path: str) -> Response:
-    """Say of ``/`` that it has a folder ``dav``."""
+    """Respond to a PROPFIND of ``/``, listing ``dav`` as its only member."""
     depth = headers.depth(request, headers.INFINITY, "0", "1")
     selection = await _selection(request, base_path)
     mounted = selection.response(ROOT_INODE)
-    # The folder that holds it is one like any other, but for its URL.
+    # The server root has the same properties as the WebDAV root, apart from its URL.
     top = mounted.replace(f"{headers.PREFIX}/</D:href>", "/</D:href>", 1)
     return multistatus((top if depth == "0" else top + mounted).encode())
 
@@ -55,16 +55,16 @@ async def propfind(
     room: tuple[int, int] | None = None,
 ) -> Response:
     """
-    Answer for what was found at the path of the request.
+    Respond to a PROPFIND of the inode found at the request path.
 
-    :param now: an instant.
-    :param base_path: what stands before ``/dav`` in the URLs that clients see.
-    :param room: bytes that are free on this node's disk and those that are taken, if known.
+    :param now: the current timestamp.
+    :param base_path: the prefix that precedes ``/dav`` in public URLs.
+    :param disk_space: the free and used bytes on this node's disk, if known.
     """
     depth = headers.depth(request, headers.INFINITY, "0", "1")
     locks = await filesystem.locks()
     free, used = (None, None) if room is None else map(str, room)
-    # The room on a disk (RFC 4331) is a property of folders.
+    # Quota properties (RFC 4331) apply only to directories.
     further: dict[str, Value] = {
         "{DAV:}quota-available-bytes": lambda inode: free if inode.is_directory else None,
         "{DAV:}quota-used-bytes": lambda inode: used if inode.is_directory else None,
@@ -107,13 +107,13 @@ async def _whole_tree(
 async def _pages(
     filesystem: Filesystem, request: Request, first: Page, selection: Selection, own: bytes
 ) -> AsyncIterator[bytes]:
-    """All entries of a folder; an error in the middle leaves the document without its end, so a client notices."""
+    """Stream a directory listing. An error midway leaves the XML unterminated, so the client can detect it."""
     yield _BEGIN + own
     page, coming = first, None
     try:
         while True:
             if page.after is not None:
-                # It is read while this page is written.
+                # Prefetch the next page while this one is being sent.
                 coming = Deferred.fromCoroutine(
                     filesystem.list_page(
                         request.principal, first.directory.path, after=page.after, limit=PAGE_ENTRIES
@@ -126,14 +126,14 @@ async def _pages(
             page = await coming
     finally:
         if coming is not None:
-            # Where the client has gone nobody waits for it any more.
+            # If the client disconnected, the prefetch is no longer needed.
             coming.addErrback(lambda _: None)
             coming.cancel()
     yield _END
 
 
 def _entries(selection: Selection, entries: Sequence[Inode]) -> Iterator[bytes]:
-    """What is said of entries, in pieces: how much that is of each, its properties and the question decide."""
+    """Yield ``response`` elements in chunks of bounded size. Entry sizes vary with the properties requested."""
     waiting, characters = [], 0
     for inode in entries:
         response = selection.response(inode)
@@ -148,9 +148,9 @@ def _entries(selection: Selection, entries: Sequence[Inode]) -> Iterator[bytes]:
 
 async def _selection(request: Request, base_path: str, further: Mapping[str, Value] = _NOTHING) -> Selection:
     """
-    What a PROPFIND asks for; all properties without a body.
+    Parse the property selection of a PROPFIND. An empty body selects all properties.
 
-    :raises BadRequest: the body can't be understood.
+    :raises BadRequest: the body is malformed.
     """
     body = await request.body.read(MAX_XML_BYTES)
     minimal = "return=minimal" in (request.header("prefer") or "") or request.header("brief") == "t"
@@ -158,11 +158,11 @@ async def _selection(request: Request, base_path: str, further: Mapping[str, Val
         return Selection(None, base_path=base_path)
     root = parse(body)
     if root.name != "{DAV:}propfind":
-        raise BadRequest("the body isn't a propfind")
+        raise BadRequest("the request body must be a propfind element")
     if (properties := root.first("{DAV:}prop")) is not None:
         names = [each.name if each.name.startswith("{") else "{}" + each.name for each in properties.elements()]
         return Selection(names, further=further, base_path=base_path, minimal=minimal)
     names_only = root.first("{DAV:}propname") is not None
     if not names_only and root.first("{DAV:}allprop") is None:
-        raise BadRequest("a propfind has prop, allprop or propname in it")
+        raise BadRequest("propfind must contain prop, allprop or propname")
     return Selection(None, names_only=names_only, base_path=base_path)

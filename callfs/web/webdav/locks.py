@@ -1,4 +1,4 @@
-"""Serves LOCK and UNLOCK, and shows locks as properties."""
+"""The LOCK and UNLOCK methods, and the lock properties."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from callfs.web.webdav.request_xml import MAX_XML_BYTES, parse, write
 from callfs.web.webdav.requested import Requested
 
 LONGEST_SECONDS = 3600
-"""Of a lock that isn't refreshed, also where the client asks for one without end."""
+"""The maximum lifetime of a lock that is not refreshed, even if the client requests an infinite timeout."""
 MOST_OWNER_CHARACTERS = 1000
 
 _SECONDS = re.compile(r"Second-(\d{1,10})", re.IGNORECASE)
@@ -35,10 +35,10 @@ SUPPORTED = "".join(
 
 class LockResource:
     """
-    Locks and unlocks files and folders.
+    The resource that locks and unlocks files and directories.
 
-    :param now: the wall clock, an instant.
-    :param external_url: the base of the URLs that clients see, or empty.
+    :param now: returns the current wall-clock timestamp.
+    :param external_url: the public base URL, or empty.
     """
 
     router = Klein()
@@ -51,7 +51,7 @@ class LockResource:
 
     @route(router, PATTERN, methods=("LOCK",), access=Access.MOUNT)
     async def lock(self, request: Request) -> Response:
-        """Lock something, an empty file where nothing is yet; or without a body let a lock last longer."""
+        """Lock a resource, creating an empty file if it does not exist. Without a body, refresh a lock."""
         body = await request.body.read(MAX_XML_BYTES)
         inode = await self._requested.found(request)
         seconds = _timeout(request.header("timeout"))
@@ -59,7 +59,9 @@ class LockResource:
             path = request.path if inode is None else inode.path
             tokens = conditional.lock_tokens(request.headers)
             if not tokens:
-                raise BadRequest("name the lock that shall last longer in If, or send a lockinfo for a new one")
+                raise BadRequest(
+                    "to refresh a lock, send its token in the If header; to create one, send a lockinfo body"
+                )
             return self._answer(await self._filesystem.refresh_lock(request.principal, path, tokens, seconds))
         exclusive, owner = _lock_info(body)
         deep = headers.depth(request, headers.INFINITY, "0") == headers.INFINITY
@@ -84,7 +86,7 @@ class LockResource:
         return (await self._filesystem.put_file(request.principal, path, upload)).inode
 
     async def _remove(self, request: Request, made: Inode) -> None:
-        """Take away what was made for a lock that is refused, unless others have written to it or locked it."""
+        """Remove the empty file created for a failed LOCK, unless someone else has written to it or locked it."""
         assert made.etag is not None
         as_made = Preconditions(if_match=(made.etag,), lock_tokens=conditional.lock_tokens(request.headers))
         with suppress(CallFSError):
@@ -92,10 +94,10 @@ class LockResource:
 
     @route(router, PATTERN, methods=("UNLOCK",), access=Access.MOUNT)
     async def unlock(self, request: Request) -> Response:
-        """End a lock."""
+        """Release a lock."""
         match = _TOKEN.fullmatch(request.header("lock-token") or "")
         if match is None:
-            raise BadRequest("the header Lock-Token must name the lock, as <urn:uuid:…>")
+            raise BadRequest("the Lock-Token header must contain the lock token, as <urn:uuid:…>")
         inode = await self._requested.existing(request)
         await self._filesystem.unlock(request.principal, inode.path, match[1])
         return Response(status=204)
@@ -110,7 +112,7 @@ class LockResource:
 
 
 def active_locks(inode: Inode, locks: Sequence[WriteLock], now: int, base_path: str) -> str:
-    """The locks on a file or folder, as the property ``lockdiscovery`` has them."""
+    """Return the value of the ``lockdiscovery`` property for a file or directory."""
     return "".join(_active(lock, now, base_path) for lock in locks_on(inode, locks))
 
 
@@ -127,19 +129,19 @@ def _active(lock: WriteLock, now: int, base_path: str) -> str:
 
 
 def _timeout(header: str | None) -> int:
-    """How long a lock lasts: the first of the client's wishes that is a number."""
+    """Return the lock timeout: the first numeric value in the ``Timeout`` header, clamped to the maximum."""
     match = _SECONDS.search(header or "")
     return LONGEST_SECONDS if match is None else max(1, min(int(match[1]), LONGEST_SECONDS))
 
 
 def _lock_info(body: bytes) -> tuple[bool, str]:
-    """Whether a new lock is exclusive, and the client's words on itself."""
+    """Parse ``lockinfo``, and return whether the lock is exclusive and the serialized ``owner`` element."""
     root = parse(body)
     scope, kind = root.first("{DAV:}lockscope"), root.first("{DAV:}locktype")
     if root.name != "{DAV:}lockinfo" or scope is None:
-        raise BadRequest("the body isn't a lockinfo with a lockscope")
+        raise BadRequest("the request body must be a lockinfo element with a lockscope")
     if kind is None or kind.first("{DAV:}write") is None:
-        raise PreconditionFailed("there are locks for writing alone")
+        raise PreconditionFailed("only write locks are supported")
     owner = root.first("{DAV:}owner")
     written = "" if owner is None else write(owner)
     return scope.first("{DAV:}shared") is None, written if len(written) <= MOST_OWNER_CHARACTERS else ""

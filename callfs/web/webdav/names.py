@@ -1,7 +1,7 @@
 """
-Finds names that differ in their Unicode normal form alone.
+Lookup of names that differ only in their Unicode normalization form.
 
-macOS sends decomposed names, everything else composed ones, and to people they are the same.
+macOS sends decomposed (NFD) names and other systems send composed (NFC) names, but both look the same to users.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from callfs.model import Inode, Principal
 
 
 def spellings(path: str) -> Iterator[str]:
-    """A path as it is, composed, and decomposed; each once."""
+    """Yield the path as given, then its NFC and NFD forms, without duplicates."""
     yield path
     if path.isascii():
         return
@@ -28,7 +28,7 @@ def spellings(path: str) -> Iterator[str]:
 
 
 async def find(filesystem: Filesystem, principal: Principal, path: str) -> Inode | None:
-    """What is at a path in one of its spellings; ``None`` where nothing is."""
+    """Return the inode at any normalization form of a path, or ``None`` if there is none."""
     for spelling in spellings(path):
         try:
             return await filesystem.stat(principal, spelling)
@@ -38,5 +38,5 @@ async def find(filesystem: Filesystem, principal: Principal, path: str) -> Inode
 
 
 def new_name(parent: Inode, path: str) -> str:
-    """The path of something new in a directory that was found: composed, as most write it."""
+    """Return the path for a new entry in ``parent``, with its name in NFC, the most common form."""
     return paths.join(parent.path, unicodedata.normalize("NFC", paths.name(path)))

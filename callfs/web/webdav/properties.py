@@ -1,8 +1,9 @@
 """
-Writes the properties of files and folders, and decides which of them a client may set.
+Serialization of WebDAV properties, and the rules for which ones a client may set.
 
-Those that a client invented are kept with the file, beside its headers and under names that no header can have. In
-answers an entry takes little: Windows shows a folder as empty whose listing is longer than a megabyte.
+Dead (client-defined) properties are stored with the file's headers, under names that are not valid header names.
+The XML for each entry is kept compact, because Windows shows a directory as empty if its listing exceeds one
+megabyte.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from callfs.web.webdav.request_xml import XML_NAMESPACE, split_name
 DAV = "{DAV:}"
 _PREFIXES = MappingProxyType({"DAV:": "D", XML_NAMESPACE: "xml"})
 LAST_MODIFIED = f"{DAV}lastmodified"
-"""Sets the time of a file, in seconds since 1970: a habit of ownCloud's clients, rclone among them."""
+"""The property that sets a file's mtime in seconds since 1970, used by ownCloud clients including rclone."""
 MOST_KEPT_BYTES = 32 * 1024
-"""Of all the invented properties of one file."""
+"""The maximum total size of one file's dead properties."""
 
 OK, FORBIDDEN, NOT_FOUND, FAILED_DEPENDENCY, NO_ROOM = (
     "200 OK",
@@ -39,7 +40,7 @@ OK, FORBIDDEN, NOT_FOUND, FAILED_DEPENDENCY, NO_ROOM = (
 
 
 Value = Callable[[Inode], str | None]
-"""Writes the value of a property; ``None`` where the file or folder doesn't have it."""
+"""A function that returns a property's serialized value, or ``None`` if the inode lacks the property."""
 
 
 def _resource_type(inode: Inode) -> str:
@@ -59,22 +60,22 @@ _LIVE: Mapping[str, Value] = MappingProxyType(
 _RESOURCE_TYPE = f"{DAV}resourcetype"
 _TO_QUOTE = re.compile(f"[^A-Za-z0-9{re.escape(URL_CHARS)}]+")
 _Form = tuple[str, Sequence[Value]]
-"""A ``response`` element with ``%s`` in the places of its URL and then of these values."""
+"""A ``response`` element with ``%s`` placeholders for the URL and then for each of the values."""
 
 
 class Selection:
     """
-    Writes the properties that a PROPFIND asks for.
+    The properties requested by a PROPFIND, and their serialization.
 
-    Which ones a file has without any of its own goes for all such files, and so for folders: their elements are put
-    together once, with places for the values.
+    All files without stored headers or dead properties have the same set of properties, as do all such directories.
+    Their ``response`` element is therefore built once per inode type, as a template.
 
-    :param names: of the properties; ``None``: all that there are.
-    :param names_only: write no values.
-    :param further: gives the values, by their names, of properties that aren't the inode's alone; all are asked for
-        by name.
-    :param base_path: what stands before ``/dav`` in the URLs that clients see.
-    :param minimal: don't say what isn't there.
+    :param names: the requested property names, or ``None`` for all properties.
+    :param names_only: whether to omit the values.
+    :param extra: getters, by name, for properties that depend on more than the inode. These are returned only when
+        requested by name.
+    :param base_path: the prefix that precedes ``/dav`` in public URLs.
+    :param minimal: whether to omit missing properties instead of reporting them as 404.
     """
 
     def __init__(
@@ -95,7 +96,7 @@ class Selection:
         self._forms: dict[InodeType, _Form] = {}
 
     def response(self, inode: Inode) -> str:
-        """The ``response`` element of a file or folder."""
+        """Return the ``response`` element for a file or directory."""
         if inode.headers:
             text, values = self._form(inode)
         else:
@@ -126,12 +127,12 @@ class Selection:
 
 
 def _as_it_is(text: str) -> str:
-    """A text for a form, in which ``%s`` is the place of a value."""
+    """Escape ``%`` so that the text appears literally in a template."""
     return text.replace("%", "%%")
 
 
 _quote = lru_cache(256)(quote)
-"""The names in a folder have mostly the same few signs that have to be quoted."""
+"""Cached, because the names in a directory mostly contain the same few characters that need quoting."""
 
 
 def _quoted(match: re.Match[str]) -> str:
@@ -139,8 +140,8 @@ def _quoted(match: re.Match[str]) -> str:
 
 
 def href(inode: Inode) -> str:
-    """The end of the URL of a file or folder, after ``/dav``."""
-    # Nothing that XML has a meaning for is left in it.
+    """Return the part of an inode's URL that follows ``/dav``."""
+    # The quoted path contains no characters that need XML escaping.
     path = _TO_QUOTE.sub(_quoted, inode.path)
     return f"{path}/" if inode.type is InodeType.DIRECTORY and path != paths.ROOT else path
 
@@ -153,7 +154,7 @@ def _propstat(properties: Sequence[str], status: str) -> str:
 
 
 def changed(url: str, outcomes: Mapping[str, str]) -> str:
-    """The ``response`` element of a PROPPATCH: each property's name with what became of it."""
+    """Return the ``response`` element for a PROPPATCH, with the status of each property."""
     by_status: dict[str, list[str]] = {}
     for name, status in outcomes.items():
         by_status.setdefault(status, []).append(empty_element(name))
@@ -162,7 +163,7 @@ def changed(url: str, outcomes: Mapping[str, str]) -> str:
 
 
 def empty_element(name: str) -> str:
-    """An element without anything in it."""
+    """Return an empty element with the given name."""
     namespace, local = split_name(name)
     if namespace in _PREFIXES:
         return f"<{_PREFIXES[namespace]}:{local}/>"
@@ -170,12 +171,12 @@ def empty_element(name: str) -> str:
 
 
 def is_protected(name: str) -> bool:
-    """Whether a client may not set a property: those of WebDAV itself say what is so."""
+    """Return whether a property is protected from changes by clients, as live ``DAV:`` properties are."""
     return name.startswith(DAV) and name != LAST_MODIFIED
 
 
 def kept_bytes(properties: Mapping[str, str], names: Iterable[str]) -> int:
-    """How much room properties take."""
+    """Return the total size of the named properties in bytes."""
     return sum(len(name.encode()) + len(properties[name].encode()) for name in names)
 
 

@@ -1,8 +1,8 @@
 """
-Reads the XML of requests, and writes what of it is kept.
+Parsing of XML request bodies, and serialization of the elements that are stored.
 
-Names are in the form ``{namespace}name``. A document type is refused, whatever it says: nothing in WebDAV needs
-one, and the known ways to make a small document large, or to have files read, all do.
+Names use Clark notation, ``{namespace}name``. Any document type declaration is rejected. WebDAV never needs one,
+and the known entity expansion and external entity attacks all do.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ XML_NAMESPACE = "http://www.w3.org/XML/1998/namespace"
 @dataclass(slots=True)
 class Element:
     """
-    An element.
+    An XML element.
 
-    :param content: texts and elements, in their order.
+    :param content: the text and child elements, in document order.
     """
 
     name: str
@@ -34,20 +34,20 @@ class Element:
     content: list[str | Element] = field(default_factory=list)
 
     def elements(self) -> Iterator[Element]:
-        """The elements in it."""
+        """Iterate over the child elements."""
         return (each for each in self.content if isinstance(each, Element))
 
     def first(self, name: str) -> Element | None:
-        """The first element in it that has this name."""
+        """Return the first child element with the given name, or ``None``."""
         return next((each for each in self.elements() if each.name == name), None)
 
     def text(self) -> str:
-        """The text in it, without that of elements in it."""
+        """Return the element's own text, excluding that of its children."""
         return "".join(each for each in self.content if isinstance(each, str))
 
 
 class _Reader:
-    """Builds elements from what the parser finds."""
+    """A builder that turns expat events into a tree of elements."""
 
     def __init__(self) -> None:
         self.root: Element | None = None
@@ -73,14 +73,14 @@ class _Reader:
 
     @staticmethod
     def document_type(*_: object) -> None:
-        raise BadRequest("the XML has a document type, which isn't taken here")
+        raise BadRequest("the XML has a document type declaration, which is not allowed")
 
 
 def parse(data: bytes) -> Element:
     """
-    Parse a document.
+    Parse an XML document.
 
-    :raises BadRequest: it isn't well-formed, has a document type, or is over a limit.
+    :raises BadRequest: the document is not well-formed, has a document type declaration, or exceeds a limit.
     """
     reader = _Reader()
     parser = expat.ParserCreate(namespace_separator=_SEPARATOR)
@@ -94,20 +94,20 @@ def parse(data: bytes) -> Element:
     except expat.ExpatError as error:
         raise BadRequest(f"the body isn't XML: {error}") from None
     except (LookupError, ValueError):
-        raise BadRequest("the body isn't XML: its encoding isn't known") from None
+        raise BadRequest("the body isn't XML: unknown encoding") from None
     assert reader.root is not None
     return reader.root
 
 
 def write(element: Element, outer: str = "") -> str:
     """
-    Write an element, with the namespaces that it needs.
+    Serialize an element with the namespace declarations that it needs.
 
-    :param outer: the default namespace where it will stand.
+    :param default_namespace: the default namespace in effect where the element will appear.
     """
     namespace, name = split_name(element.name)
     if namespace == XML_NAMESPACE:
-        # Its prefix is known everywhere, and no other may stand for it.
+        # The xml prefix is predeclared, and no other prefix may be bound to its namespace.
         name, namespace = f"xml:{name}", outer
     parts = [f"<{name}"]
     if namespace != outer:
@@ -127,7 +127,7 @@ def write(element: Element, outer: str = "") -> str:
 
 
 def split_name(name: str) -> tuple[str, str]:
-    """The namespace, perhaps empty, and the name in it."""
+    """Split a name into its namespace, which may be empty, and its local name."""
     if not name.startswith("{"):
         return "", name
     namespace, _, local = name[1:].rpartition("}")

@@ -1,4 +1,4 @@
-"""Finds what a request of WebDAV is about, and checks the conditions that it comes with."""
+"""Resolution of a WebDAV request's target and destination, and evaluation of its preconditions."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from callfs.web.webdav import headers, if_header, names
 
 class Requested:
     """
-    Looks paths up for the methods of WebDAV.
+    The path resolver shared by the WebDAV methods.
 
-    :param external_url: the base of the URLs that clients see, or empty.
+    :param external_url: the public base URL, or empty.
     """
 
     def __init__(self, filesystem: Filesystem, external_url: str) -> None:
@@ -25,39 +25,39 @@ class Requested:
         self._external_url = external_url
 
     async def found(self, request: Request) -> Inode | None:
-        """What is at the path of the request, in any spelling; ``None`` where nothing is."""
+        """Return the inode at any normalization form of the request path, or ``None`` if there is none."""
         return await names.find(self._filesystem, request.principal, request.path)
 
     async def existing(self, request: Request) -> Inode:
         """
-        What is at the path of the request.
+        Return the inode at the request path.
 
-        :raises FileNotFound: nothing is.
+        :raises FileNotFound: the path does not exist.
         """
         inode = await self.found(request)
         if inode is None:
-            raise FileNotFound(f"there is nothing at {request.path}")
+            raise FileNotFound(f"{request.path} does not exist")
         return inode
 
     async def new_path(self, request: Request, path: str) -> str:
         """
-        Where something new goes.
+        Return the path at which to create a new resource.
 
-        :raises Conflict: there is no such folder; it isn't made.
+        :raises Conflict: the parent directory does not exist. It is never created implicitly.
         """
         parent = await names.find(self._filesystem, request.principal, paths.parent(path))
         if parent is None or not parent.is_directory:
-            raise Conflict(f"there is no folder {paths.parent(path)}")
+            raise Conflict(f"the parent directory {paths.parent(path)} does not exist")
         return names.new_name(parent, path)
 
     async def place_of_file(self, request: Request) -> tuple[str, str | None]:
         """
-        Where a file is written, in a folder that is there; and what :meth:`check_conditions` says.
+        Return the path that a PUT writes to, and the result of :meth:`check_conditions`.
 
-        :raises Conflict: there is no such folder.
+        :raises Conflict: the parent directory does not exist.
         """
         if request.path.isascii() and request.header("if") is None:
-            # The name has one spelling, and the write itself finds out what is there.
+            # An ASCII name has only one normalization form, and the write itself detects an existing file.
             return await self.new_path(request, request.path), None
         existing = await self.found(request)
         path = await self.new_path(request, request.path) if existing is None else existing.path
@@ -65,38 +65,38 @@ class Requested:
 
     async def destination(self, request: Request, source: Inode) -> tuple[str, bool]:
         """
-        The path that MOVE and COPY lead to, and whether something there has to go.
+        Return the destination path of a MOVE or COPY, and whether an existing resource must be replaced.
 
-        :raises headers.ForeignDestination: it is on another server.
-        :raises PermissionDenied: source and destination are the same, or one is in the other.
-        :raises PreconditionFailed: something is there, and may not go.
+        :raises headers.ForeignDestination: the destination is on another server.
+        :raises PermissionDenied: the source and destination are the same, or one contains the other.
+        :raises PreconditionFailed: the destination exists and ``Overwrite`` is ``F``.
         """
         path, _ = headers.destination(request, self._external_url)
         if paths.ROOT in (path, source.path):
             raise PermissionDenied("the root can't be moved, copied or replaced")
         there = await names.find(self._filesystem, request.principal, path)
         if there is None:
-            # Where a new name goes is known once its folder is found, which may be spelled in another way.
+            # The final path is known only after resolving the parent, which may use another normalization form.
             new = path if paths.is_within(path, source.path) else await self.new_path(request, path)
             if paths.is_within(new, source.path):
-                raise PermissionDenied("a folder can't be put into itself")
+                raise PermissionDenied("a directory cannot be moved or copied into itself")
             return new, False
         if there.id == source.id and path != source.path:
-            # Another spelling of the same name: a rename like any other.
+            # The destination is another normalization form of the source, so this is an ordinary rename.
             return path, False
         if paths.is_within(there.path, source.path) or paths.is_within(source.path, there.path):
-            raise PermissionDenied("source and destination are the same, or one is in the other")
+            raise PermissionDenied("the source and destination are the same, or one contains the other")
         if not headers.overwrites(request):
-            raise PreconditionFailed("something is at the destination, and Overwrite is F")
+            raise PreconditionFailed("the destination exists and Overwrite is F")
         return there.path, True
 
     async def check_conditions(self, request: Request, inode: Inode | None) -> str | None:
         """
-        Check the header ``If``.
+        Evaluate the ``If`` header.
 
-        :param inode: what is at the path of the request.
-        :return: its entity tag where one was asked for: it has to be so at the end, too.
-        :raises PreconditionFailed: none of its lists holds.
+        :param inode: the inode at the request path, or ``None`` if there is none.
+        :return: the inode's entity tag if the header tested it. The tag must still match when the change commits.
+        :raises PreconditionFailed: none of the header's lists is true.
         """
         header = request.header("if")
         if header is None:
@@ -108,7 +108,7 @@ class Requested:
         for url in {each.resource for each in lists if each.resource}:
             states[url] = await self._state_at(request, url, locks)
         if not if_header.holds(lists, states):
-            raise PreconditionFailed("the condition in If doesn't hold")
+            raise PreconditionFailed("the precondition in the If header failed")
         asked = any(each.etag for one in lists if not one.resource for each in one.conditions)
         return own.etag if asked else None
 

@@ -1,8 +1,9 @@
 """
-Serves the tree to file managers: ``/dav/{path}``.
+The WebDAV routes under ``/dav/{path}``.
 
-Reading and writing files is what ``/v1/files`` does. Different are, as RFC 4918 wants it: a missing parent is a
-conflict and never made, DELETE takes a folder with all that is in it, and a folder is found without a slash.
+Files are read and written as in ``/v1/files``, with three differences required by RFC 4918. A missing parent
+directory is a conflict and is never created, DELETE is always recursive, and a directory can be addressed without a
+trailing slash.
 """
 
 from __future__ import annotations
@@ -51,12 +52,12 @@ _SECOND = 1_000_000
 
 class WebdavResource:
     """
-    The methods of WebDAV.
+    The resource that implements the WebDAV methods, apart from locking.
 
-    :param files: reads and writes files.
-    :param now: the wall clock, an instant.
-    :param room: bytes that are free on this node's disk and those that are taken, if known.
-    :param external_url: the base of the URLs that clients see, or empty.
+    :param files: the REST resource used to read and write files.
+    :param now: returns the current wall-clock timestamp.
+    :param disk_space: returns the free and used bytes on this node's disk, if known.
+    :param external_url: the public base URL, or empty.
     """
 
     router = Klein()
@@ -79,18 +80,18 @@ class WebdavResource:
 
     @route(router, "/", methods=("PROPFIND",), access=Access.MOUNT)
     async def above(self, request: Request) -> Response:
-        """One folder, ``dav``: Windows and the file managers of Linux ask here first."""
+        """List the server root, which contains only ``dav``. Windows and Linux file managers query it first."""
         return await listing.above(request, self._base_path)
 
     @route(router, PATTERN, methods=("PROPFIND",), access=Access.MOUNT)
     async def find_properties(self, request: Request) -> Response:
-        """The properties of a file or folder, and with ``Depth`` of what is in it."""
+        """Return the properties of a file or directory and, depending on ``Depth``, of its contents."""
         inode = await self._requested.existing(request)
         return await listing.propfind(self._filesystem, request, inode, self._now(), self._base_path, self._room())
 
     @route(router, PATTERN, methods=("GET", "HEAD"), access=Access.MOUNT)
     async def read(self, request: Request) -> Response:
-        """A file's content."""
+        """Return a file's content."""
         try:
             return await self._files.read(replace(request, directory_expected=False))
         except FileNotFound:
@@ -101,13 +102,13 @@ class WebdavResource:
 
     @route(router, PATTERN, methods=("PUT",), access=Access.MOUNT)
     async def put(self, request: Request) -> Response:
-        """Create a file in a folder that is there, or replace its content."""
+        """Create a file in an existing directory, or replace its content."""
         path, relied_on = await self._requested.place_of_file(request)
         wanted = replace(request, path=path, headers=_with_condition(request, relied_on), directory_expected=False)
         try:
             written = await self._files.put(wanted)
         except NotAFile:
-            raise MethodNotAllowed("a folder is there", ("PROPFIND", "DELETE", "MOVE", "COPY")) from None
+            raise MethodNotAllowed("the path is a directory", ("PROPFIND", "DELETE", "MOVE", "COPY")) from None
         answer = {name: value for name, value in written.headers.items() if name != "Location"}
         if (mtime := _seconds(request.header("x-oc-mtime"))) is not None:
             await self._set_mtime(request, path, mtime, written.headers["ETag"])
@@ -115,7 +116,7 @@ class WebdavResource:
         return replace(written, status=201 if written.status == 201 else 204, headers=answer)
 
     async def _set_mtime(self, request: Request, path: str, mtime: int, etag: str) -> None:
-        """Set the time of what was just written, unless it is replaced already."""
+        """Set the mtime of the file just written, unless it has already been replaced."""
         try:
             await self._change(request, path, AttributeChanges(mtime=mtime), (etag,))
         except (PreconditionFailed, FileNotFound):
@@ -123,7 +124,7 @@ class WebdavResource:
 
     @route(router, PATTERN, methods=("DELETE",), access=Access.MOUNT)
     async def delete(self, request: Request) -> Response:
-        """Delete a file, or a folder with all that is in it."""
+        """Delete a file, or a directory and all its contents."""
         inode = await self._requested.existing(request)
         headers.depth(request, headers.INFINITY, *(() if inode.is_directory else ("0",)))
         relied_on = await self._requested.check_conditions(request, inode)
@@ -134,9 +135,9 @@ class WebdavResource:
 
     @route(router, PATTERN, methods=("MKCOL",), access=Access.MOUNT)
     async def make_folder(self, request: Request) -> Response:
-        """Make a folder in one that is there."""
+        """Create a directory inside an existing one."""
         if request.body.declared_length != 0:
-            raise UnsupportedMediaType("a folder is made without a body")
+            raise UnsupportedMediaType("MKCOL does not accept a request body")
         existing = await self._requested.found(request)
         await self._requested.check_conditions(request, existing)
         if existing is None:
@@ -144,11 +145,11 @@ class WebdavResource:
             known = conditional.for_writing(request.headers)
             if (await self._filesystem.create_directory(request.principal, path, known)).created:
                 return Response(status=201)
-        raise MethodNotAllowed("something is there already", ("PROPFIND", "DELETE", "MOVE", "COPY"))
+        raise MethodNotAllowed("the path already exists", ("PROPFIND", "DELETE", "MOVE", "COPY"))
 
     @route(router, PATTERN, methods=("MOVE",), access=Access.MOUNT)
     async def move(self, request: Request) -> Response:
-        """Rename or move a file or folder; what is at the destination goes in the same step."""
+        """Rename or move a file or directory, atomically replacing any existing destination."""
         source = await self._requested.existing(request)
         headers.depth(request, headers.INFINITY, *(() if source.is_directory else ("0",)))
         try:
@@ -169,7 +170,7 @@ class WebdavResource:
 
     @route(router, PATTERN, methods=("COPY",), access=Access.MOUNT)
     async def copy(self, request: Request) -> Response:
-        """Copy a file or folder on the server."""
+        """Copy a file or directory on the server."""
         source = await self._requested.existing(request)
         depth = headers.depth(request, headers.INFINITY, "0")
         try:
@@ -185,13 +186,13 @@ class WebdavResource:
 
     @route(router, PATTERN, methods=("PROPPATCH",), access=Access.MOUNT)
     async def change_properties(self, request: Request) -> Response:
-        """Set and remove properties: all that are asked for, or none."""
+        """Set and remove properties atomically."""
         inode = await self._requested.existing(request)
         relied_on = await self._requested.check_conditions(request, inode)
         body = await request.body.read(MAX_XML_BYTES)
         root = parse(body)
         if root.name != "{DAV:}propertyupdate":
-            raise BadRequest("the body isn't a propertyupdate")
+            raise BadRequest("the request body must be a propertyupdate element")
         wanted = _property_changes(root)
         outcomes = _outcomes(inode, wanted)
         if all(status == OK for status in outcomes.values()):
@@ -211,7 +212,7 @@ class WebdavResource:
 
 
 def _with_condition(request: Request, relied_on: str | None) -> Mapping[str, str]:
-    """The headers, with the entity tag that ``If`` was found to hold for: it has to be the same at the change."""
+    """Return the request headers plus ``If-Match`` for the tag that ``If`` tested, so the write rechecks it."""
     return request.headers if relied_on is None else {"if-match": relied_on, **request.headers}
 
 
@@ -223,12 +224,12 @@ def _elsewhere() -> Response:
     return Response(
         status=502,
         headers={"Content-Type": "text/plain; charset=utf-8"},
-        body=b"the destination is on another server; only this one's files can be reached\n",
+        body=b"the destination is on another server; only destinations on this server are supported\n",
     )
 
 
 def _seconds(text: str | None) -> int | None:
-    """An instant from seconds since 1970, perhaps with a fraction; ``None`` for what no date can show."""
+    """Parse possibly fractional seconds since 1970 into a timestamp. Return ``None`` if invalid or out of range."""
     try:
         instant = None if text is None else int(float(text) * _SECOND)
         return instant if instant is None or rfc3339(instant) else None
@@ -237,7 +238,7 @@ def _seconds(text: str | None) -> int | None:
 
 
 def _property_changes(root: Element) -> dict[str, str]:
-    """What a PROPPATCH sets, in its order; an empty text removes a property."""
+    """Return the changes of a PROPPATCH in document order. An empty value removes a property."""
     changes: dict[str, str] = {}
     for instruction in root.elements():
         properties = instruction.first("{DAV:}prop")
@@ -251,7 +252,7 @@ def _property_changes(root: Element) -> dict[str, str]:
             else:
                 changes[_property_name(each)] = write(each)
     if not changes:
-        raise BadRequest("no property is set or removed")
+        raise BadRequest("propertyupdate must set or remove at least one property")
     return changes
 
 
@@ -260,7 +261,7 @@ def _property_name(element: Element) -> str:
 
 
 def _outcomes(inode: Inode, wanted: Mapping[str, str]) -> dict[str, str]:
-    """What becomes of each change: where one is refused, all the others fail with it (RFC 4918, section 9.2)."""
+    """Return the status of each change. If one is rejected, all the others fail too (RFC 4918, section 9.2)."""
     refused = {name: FORBIDDEN for name in wanted if is_protected(name)}
     if LAST_MODIFIED in wanted and _seconds(wanted[LAST_MODIFIED]) is None:
         refused[LAST_MODIFIED] = FORBIDDEN
