@@ -1,27 +1,29 @@
 """
-The Raft consensus algorithm as a pure core: no I/O, no clock, and no random numbers but those it is given.
+The Raft consensus algorithm as a deterministic core without I/O, a clock, or its own source of randomness.
+
+References such as "thesis 3.4" are to sections of Diego Ongaro's Raft dissertation.
 
 ===========================  ============================================================================
-``core.py``                  The interface to the driver: messages, ticks and proposals in, ``Ready`` out
-``types.py``                 The values that go in and come out, and the settings
-``messages.py``              The messages between nodes, and log entries
-``state.py``                 The state that all parts share
-``log.py``                   The log in memory
-``durability.py``            What is durable, and the messages that wait for it
-``roles.py``                 Follower, candidate, leader, and the transitions between them
-``dispatch.py``              What each message does to each role, as tables
-``message_handlers.py``      Handles messages by those tables
-``election.py``              The timer; votes asked for, given and counted
-``quorum.py``                Majorities
-``follower_replication.py``  The follower's side of replication
-``replication.py``           The leader's side of replication
-``progress.py``              How far each follower is
-``read_index.py``            Linearizable reads
-``membership.py``            The members, and changes of them
+``core.py``                  The driver's interface: messages, ticks and proposals in, ``Ready`` out
+``types.py``                 Input and output types, and the settings
+``messages.py``              Messages between nodes, and log entries
+``state.py``                 The state shared by all components
+``log.py``                   The in-memory log
+``durability.py``            Pending writes, and the messages that wait for them
+``roles.py``                 Transitions between follower, candidate and leader
+``dispatch.py``              Tables that map a message and a role to an action
+``message_handlers.py``      Message handling, driven by those tables
+``election.py``              The election timer; requesting, granting and counting votes
+``quorum.py``                Quorum calculations
+``follower_replication.py``  The follower's side of log replication
+``replication.py``           The leader's side of log replication
+``progress.py``              Per-follower replication progress
+``read_index.py``            Linearizable reads (ReadIndex)
+``membership.py``            Cluster membership and single-server changes
 ``membership_changes.py``    The leader's side of membership changes
 ``leadership_transfer.py``   Leadership transfer
-``proposal_limits.py``       Limits on proposals
-``errors.py``                Why a proposal is refused
+``proposal_limits.py``       Size limits on proposals
+``errors.py``                Reasons for rejecting a proposal
 ===========================  ============================================================================
 """
 

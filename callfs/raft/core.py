@@ -1,18 +1,18 @@
 """
 The Raft core of one node: a state machine without I/O.
 
-The driver feeds it (messages, ticks, proposals, reads, "that is durable now") and afterwards takes
-:meth:`Core.ready` until it is ``None``, doing what it says. Nothing goes out by itself: everything that one turn of
-the reactor brings in is answered by one batch of entries, messages and one write.
+The driver feeds in messages, ticks, proposals, reads and completed writes. It then calls :meth:`Core.ready` and
+handles the result until that is ``None``. The core produces output only through that method, so all inputs of one
+reactor iteration result in one batch of entries and messages, and one write.
 
 ::
 
     core.step(sender, message); core.propose(data); core.tick(); ...
     while (ready := core.ready()) is not None:
-        send ready.messages           # at once
+        send ready.messages           # immediately
         store ready.write             # in a thread, in order; then core.persisted(write.number)
         apply ready.committed         # in order; then core.applied(index)
-        serve ready.reads             # from the own state, now
+        serve ready.reads             # from the local state machine, immediately
 """
 
 from __future__ import annotations
@@ -45,19 +45,25 @@ from callfs.raft.types import (
 
 class Core:
     """
-    Runs Raft for one node (etcd's ``RawNode``).
+    The Raft state machine of one node (etcd's ``RawNode``).
 
-    :param node_id: this node.
-    :param disk_id: the random identity of this node's disk.
-    :param saved: what was durable; the default of :class:`callfs.raft.types.PersistedState` on a fresh disk.
-    :param settings: ticks and limits.
-    :param random: a source of random numbers; with the same seed and inputs a run is the same.
-    :raises ValueError: ``saved`` contradicts itself, for instance has a gap.
+    :param node_id: this node's ID.
+    :param disk_id: the random ID of this node's disk.
+    :param saved: the state loaded from stable storage, or a default :class:`callfs.raft.types.PersistedState` for a
+        new disk.
+    :param settings: timeouts in ticks, and size limits.
+    :param random: the source of randomness. The same seed and inputs produce the same run.
+    :raises ValueError: ``saved`` is inconsistent, for example because its log has a gap.
 
-    The rules whose loss a simulation must notice are methods of the parts that these attributes name, so that a
-    subclass can break each one from outside: ``Election.uses_pre_vote`` (PreVote), ``Replication.own_match`` (a
-    leader counts its log only when durable), ``Replication.may_commit`` (only entries of the own term are committed
-    by counting), ``Reads.ask`` (ReadIndex). The fifth, that votes survive a restart, is the storage's.
+    The ``*_type`` class attributes exist for mutation testing. A subclass can replace a component to break one
+    rule, and the simulation must detect it:
+
+    - ``Election.uses_pre_vote``: PreVote.
+    - ``Replication.own_match``: a leader counts only the durable part of its own log.
+    - ``Replication.may_commit``: only entries of the current term are committed by counting replicas.
+    - ``Reads.request``: ReadIndex.
+
+    The fifth rule, that votes survive a restart, is the responsibility of the storage layer.
     """
 
     election_type: type[Election] = Election
@@ -87,42 +93,44 @@ class Core:
 
     @property
     def role(self) -> Role:
-        """The node's present role."""
+        """The node's current role."""
         return self._state.role
 
     @property
     def term(self) -> int:
-        """The newest term that this node knows."""
+        """The latest term this node has seen."""
         return self._state.term
 
     @property
     def leader(self) -> str | None:
-        """The leader of that term, if known; this node itself while it leads."""
+        """The ID of the current term's leader, if known. On the leader, this is the node's own ID."""
         return self._state.leader
 
     @property
     def commit_index(self) -> int:
-        """The last entry known to be committed."""
+        """The index of the last entry known to be committed."""
         return self._state.commit
 
     @property
     def applied_index(self) -> int:
-        """The last entry that the driver reported as applied."""
+        """The index of the last entry that the driver reported as applied."""
         return self._state.applied
 
     @property
     def last_index(self) -> int:
-        """The last entry in memory, durable or not."""
+        """The index of the last entry in the in-memory log, whether or not it is durable."""
         return self._state.log.last_index
 
     @property
     def membership(self) -> Membership:
-        """The membership in force: the last one in the log, committed or not."""
+        """The current membership: the latest one in the log, whether or not it is committed."""
         return self._state.membership
 
     @property
     def committed_version(self) -> int:
-        """The newest version that all members know for good: the membership that says so is committed."""
+        """
+        The highest version that all members support according to the committed membership. It never decreases.
+        """
         return self._state.committed.version
 
     # -- inputs
@@ -132,23 +140,25 @@ class Core:
         self._roles.tick()
 
     def step(self, sender: Sender, message: Message) -> None:
-        """Process a message from a peer. It raises nothing, whatever the message says."""
+        """Process a message from a peer. Invalid messages are ignored and never raise an exception."""
         self._handlers.step(sender, message)
 
     def propose(self, data: bytes) -> Position | Refusal:
         """
-        Append a command (leader only). It goes out with the next :meth:`ready`, together with others.
+        Append a command to the log (leader only). The next :meth:`ready` sends it, batched with other entries.
 
-        :returns: where it is; or ``NOT_LEADER``, ``TRANSFERRING``, ``BUSY``, ``TOO_LARGE``, ``UNWRITABLE``.
+        :returns: the entry's position, or ``NOT_LEADER``, ``TRANSFERRING``, ``BUSY``, ``TOO_LARGE`` or
+            ``UNWRITABLE``.
         """
         taken = self.propose_all((data,))
         return taken.refusal or Position(taken.term, taken.index)
 
     def propose_all(self, commands: Sequence[bytes]) -> ProposeResult:
         """
-        Append commands (leader only), one after the other until one is refused.
+        Append commands in order until one is rejected (leader only).
 
-        :returns: where those are that were taken, and why the next one wasn't, as :meth:`propose` says it.
+        :returns: the positions of the accepted commands, and the reason the next one was rejected (see
+            :meth:`propose`).
         """
         state = self._state
         count, refusal = 0, self._refuses_writes()
@@ -161,33 +171,33 @@ class Core:
 
     def propose_membership(self, change: MembershipChange) -> Position | Refusal:
         """
-        Change the membership by one node (leader only, thesis 4.1).
+        Propose a single-server membership change (leader only, thesis 4.1).
 
-        :returns: where the new membership is; or besides what :meth:`propose` may say: ``NOT_YET``,
+        :returns: the position of the membership entry, any refusal that :meth:`propose` can return, or ``NOT_YET``,
             ``CHANGE_PENDING``, ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN``,
-            ``LAST_VOTER``, ``TOO_OLD``, ``WITHOUT_MAJORITY``.
+            ``LAST_VOTER``, ``TOO_OLD`` or ``WITHOUT_MAJORITY``.
         """
         return self._refuses_writes() or self._roles.changes.propose(change)
 
     def read(self, token: int) -> None:
         """
-        Ask for a linearizable read on this node, whatever its role (ReadIndex, thesis 6.4).
+        Request a linearizable read on this node, in any role (ReadIndex, thesis 6.4).
 
-        The token comes back in ``Ready.reads`` once this node's state contains everything that was committed when
-        it was asked, or in ``Ready.failed_reads`` when there was no answer within two election timeouts or the
-        leadership was lost. Reads that wait share one round.
+        The token is returned in ``Ready.reads`` once this node has applied everything that was committed at the
+        time of the request. It is returned in ``Ready.failed_reads`` if no response arrives within two election
+        timeouts, or if this node loses leadership. Pending reads share one heartbeat round.
         """
         self._reads.ask(token)
 
     def transfer_leadership(self, to: str | None) -> Refusal | None:
         """
-        Transfer the leadership (leader only, thesis 3.10); no proposals are accepted meanwhile.
+        Start a leadership transfer (leader only, thesis 3.10). Proposals are rejected while it is in progress.
 
-        It is given up after an election timeout. Done when the standing says so.
+        The transfer is aborted after an election timeout. Completion is reported through ``Ready.soft_state``.
 
-        :param to: a voter; ``None`` for the one that is furthest.
-        :returns: ``None`` when it is under way (or this node was asked for itself); or ``NOT_LEADER``,
-            ``UNKNOWN_MEMBER``, ``NOT_A_VOTER``, ``UNREACHABLE``.
+        :param to: the target voter, or ``None`` for the most up-to-date one.
+        :returns: ``None`` if the transfer is in progress or the target is this node. Otherwise ``NOT_LEADER``,
+            ``UNKNOWN_MEMBER``, ``NOT_A_VOTER`` or ``UNREACHABLE``.
         """
         if self._state.role is not Role.LEADER:
             return Refusal.NOT_LEADER
@@ -195,41 +205,44 @@ class Core:
 
     def campaign(self) -> None:
         """
-        Start an election now, not when the timer expires; for a cluster's first node. A node that can't lead
-        ignores it.
+        Start an election without waiting for the election timeout.
+
+        This is intended for the first node of a cluster. It has no effect on a node that cannot become leader.
         """
         if self._state.role is not Role.LEADER:
             self._roles.campaign()
 
     def set_writable(self, writable: bool) -> None:
         """
-        Tell the core whether this node's disk has room. Without room the node refuses proposals, doesn't campaign,
-        and transfers the leadership as soon as another voter is up to date; until then it leads on, so that reads
-        are served.
+        Report whether this node's disk has free space.
 
-        It still takes what a leader sends: on a disk that is nearly full it goes in, and on one that is full the
-        write stays due, to be tried again, and nothing is promised before.
+        A node without free space rejects proposals and does not campaign. If it is the leader, it transfers
+        leadership as soon as another voter is up to date, and keeps serving reads until then.
+
+        The node still accepts entries from a leader. On a nearly full disk the write succeeds. On a full disk the
+        write stays pending and is retried, and the entries are not acknowledged until it completes.
         """
         self._state.writable = writable
         if not writable and self._state.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
             self._roles.become_follower(self._state.term, None)
 
-    # -- reports
+    # -- reports from the driver
 
     def persisted(self, number: int) -> None:
-        """Report that all writes up to that number are durable."""
+        """Report that all writes up to and including ``number`` are durable."""
         self._state.outbox.extend(self._state.durability.persisted(number))
         self._roles.persisted()
 
     def applied(self, index: int) -> None:
-        """Report that the state machine contains all entries up to that index."""
+        """Report that the state machine has applied all entries up to ``index``."""
         self._state.applied = max(self._state.applied, min(index, self._applying_index))
 
     def compact(self, checkpointed: int) -> None:
         """
-        Cut the log: the state up to that index is durable.
+        Compact the log, given that the state machine is durable up to index ``checkpointed``.
 
-        What is spared for slow followers stays (``keep_entries``, ``max_log_bytes``). The cut comes as a write.
+        Some entries are retained for slow followers (see ``keep_entries`` and ``max_log_bytes``). The compaction
+        reaches the storage layer in the next write.
         """
         state, settings = self._state, self._state.settings
         index = min(checkpointed, state.applied, state.durability.index)
@@ -238,13 +251,13 @@ class Core:
         if index > state.log.point_index:
             state.cut(index)
 
-    # -- snapshots, sending
+    # -- sending snapshots
 
     def snapshot_meta(self, index: int) -> SnapshotMeta:
         """
-        Describe a snapshot that contains everything up to ``index``.
+        Return the metadata for a snapshot whose last included entry is ``index``.
 
-        :raises ValueError: the log doesn't reach there or was cut after it.
+        :raises ValueError: ``index`` is beyond the end of the log or before the compaction point.
         """
         return self._state.point_at(index)
 
@@ -255,15 +268,15 @@ class Core:
             progress.snapshot_ended(min(index, self._state.log.last_index))
 
     def snapshot_failed(self, to: str) -> None:
-        """Report that a snapshot didn't reach the peer; it is asked for again when the peer is heard from."""
+        """Report that sending a snapshot failed. Another is requested once the peer responds again."""
         progress = self._replication.peers.get(to)
         if progress is not None:
             progress.snapshot_ended(None)
 
-    # -- snapshots, receiving
+    # -- receiving snapshots
 
     def wants_snapshot(self, meta: SnapshotMeta) -> bool:
-        """Whether a snapshot would bring this node forward; to be asked before fetching it."""
+        """Return whether the snapshot would advance this node. Call this before receiving the snapshot."""
         state = self._state
         if state.log.term_at(meta.index) == meta.term:
             state.commit = max(state.commit, meta.index)
@@ -274,12 +287,13 @@ class Core:
 
     def begin_installation(self, meta: SnapshotMeta) -> bool:
         """
-        Get ready for a snapshot that is here, complete and durable, and is about to replace this node's state.
+        Prepare to replace the state machine with a snapshot that has been fully received and is durable.
 
-        From ``True`` on nothing is handed out for applying until one of the next two is called; what was handed out
-        before has to be applied before the states are exchanged.
+        If this returns ``True``, no committed entries are handed out until :meth:`snapshot_installed` or
+        :meth:`installation_failed` is called. The driver must apply the entries it already has before it replaces
+        the state.
 
-        :returns: ``False`` when it is of no use any more, or another is being installed.
+        :returns: ``False`` if the snapshot is no longer needed, or another one is being installed.
         """
         if self._installing or not self.wants_snapshot(meta):
             return False
@@ -287,7 +301,7 @@ class Core:
         return True
 
     def snapshot_installed(self, meta: SnapshotMeta) -> None:
-        """Report that the snapshot is in force, durably. The log goes on from there, and the leader is told."""
+        """Report that the snapshot is durably installed. The log continues from it, and the leader is notified."""
         state = self._state
         self._installing = False
         if meta.index <= state.applied:
@@ -303,21 +317,20 @@ class Core:
         self._roles.state_installed(meta.index)
 
     def installation_failed(self) -> None:
-        """Report that the old state is still in force."""
+        """Report that installing the snapshot failed and the previous state is still in use."""
         self._installing = False
 
     # -- outputs
 
     def ready(self) -> Ready | None:
-        """
-        Return what is to be done now, or ``None``. Call it after every batch of inputs until it returns ``None``.
-        """
+        """Return the pending work, or ``None``. After each batch of inputs, call this until it returns ``None``."""
         state = self._state
         self._reads.flush()
         committed = self._take_committed()
         snapshots: tuple[str, ...] = ()
         if state.role is Role.LEADER:
-            # What is applied may bring proposals, which take the commit index along: else it goes out next.
+            # Applying entries may trigger new proposals, whose appends carry the commit index. If it does not, the
+            # next call sends the commit index separately.
             snapshots = self._replication.send_appends(tell_commit=not committed)
         write = state.durability.take(state.log, state.hard_state)
         state.outbox.extend(state.durability.take_persisted_messages())
@@ -338,7 +351,7 @@ class Core:
         )
 
     def status(self) -> Status:
-        """Return the state of this node for people and metrics."""
+        """Return this node's status for operators and metrics."""
         state = self._state
         return Status(
             node_id=state.node_id,
@@ -369,9 +382,9 @@ class Core:
 
     def _take_committed(self) -> tuple[Entry, ...]:
         """
-        Return the entries to apply next: they are committed, and durable on this node too.
+        Return the next entries to apply. They are both committed and durable on this node.
 
-        So the state is never ahead of this node's own log, whatever is lost in a crash.
+        The state machine is therefore never ahead of the local log, even after a crash.
         """
         state, limit = self._state, self._state.settings.max_apply_bytes
         stop = min(state.commit, state.durability.index)

@@ -1,4 +1,4 @@
-"""Tables of the protocol: what each message does to each role, and what an older or newer term means."""
+"""Protocol tables: the action for each message type and role, and the handling of older and newer terms."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from callfs.raft.types import Role
 
 
 class MessageAction(enum.Enum):
-    """What a node does with a message of its own term."""
+    """The action a node takes for a message of its current term."""
 
     IGNORE = enum.auto()
     APPEND = enum.auto()
@@ -38,28 +38,30 @@ class MessageAction(enum.Enum):
 
 
 class OnNewerTerm(enum.Enum):
-    """What a node does first with a message of a newer term."""
+    """The first step a node takes for a message with a newer term."""
 
     FOLLOW_SENDER = enum.auto()
-    """Follow the sender: it leads that term."""
+    """Become a follower of the sender, which is the leader of that term."""
     BECOME_FOLLOWER = enum.auto()
-    """Become a follower in that term, of a leader that isn't known yet."""
+    """Become a follower in that term, with no known leader."""
     BECOME_FOLLOWER_UNLESS_LED = enum.auto()
-    """The same, but ignore the message while there is a leader (CheckQuorum, thesis 4.2.3, 6.2)."""
+    """
+    Like ``BECOME_FOLLOWER``, but ignore the message if there is an active leader (CheckQuorum, thesis 4.2.3, 6.2).
+    """
     KEEP_TERM_UNLESS_LED = enum.auto()
-    """Keep the own term, and ignore the message while there is a leader (PreVote, thesis 9.6)."""
+    """Keep the current term, and ignore the message if there is an active leader (PreVote, thesis 9.6)."""
     KEEP_TERM = enum.auto()
-    """Keep the own term: a granted PreVote is about a term that may never begin."""
+    """Keep the current term, because a granted PreVote refers to a term that may never begin."""
 
 
 class OnOlderTerm(enum.Enum):
-    """How a node answers a message of an older term."""
+    """A node's response to a message with an older term."""
 
     IGNORE = enum.auto()
     SEND_TERM = enum.auto()
-    """Answer with the newer term, so that an old leader steps down."""
+    """Respond with the current term, so that the stale leader steps down."""
     REJECT_VOTE = enum.auto()
-    """Refuse the vote, and say the newer term."""
+    """Reject the vote request, and report the current term."""
 
 
 def _in_every_role(action: MessageAction) -> Mapping[Role, MessageAction]:
@@ -87,7 +89,7 @@ HANDLERS: Mapping[type[Message], Mapping[Role, MessageAction]] = {
 
 
 def newer_term(message: Message) -> OnNewerTerm:
-    """Look up what to do first with a message of a newer term."""
+    """Return the first step to take for a message with a newer term."""
     match message:
         case VoteResponse(pre_vote=True, granted=True):
             return OnNewerTerm.KEEP_TERM
@@ -102,7 +104,7 @@ def newer_term(message: Message) -> OnNewerTerm:
 
 
 def older_term(message: Message) -> OnOlderTerm:
-    """Look up the answer to a message of an older term."""
+    """Return how to respond to a message with an older term."""
     match message:
         case Append() | Heartbeat():
             return OnOlderTerm.SEND_TERM

@@ -1,4 +1,4 @@
-"""What of the log and the hard state is durable, and the messages that wait for it (etcd's ``unstable``)."""
+"""Tracks which log entries and hard state are durable, and holds dependent messages (etcd's ``unstable``)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ UNLIMITED = 2**62
 
 
 class _Pending(msgspec.Struct):
-    """A write that isn't reported as durable yet. ``index`` falls when its entries are replaced."""
+    """A write that has not been reported as durable yet. ``index`` decreases if its entries are overwritten."""
 
     number: int
     index: int
@@ -24,12 +24,13 @@ class _Pending(msgspec.Struct):
 
 class Durability:
     """
-    Hands out writes, and holds messages back until what they say is durable.
+    A tracker that issues writes and holds back messages until the state they report is durable.
 
-    Writes become durable in order. An entry that is replaced while its write is under way never counts as durable,
-    though the write is: what is durable of a log is what was written *and* is still in memory.
+    Writes become durable in order. An entry counts as durable only if it was written *and* is still in the
+    in-memory log. An entry that is overwritten while its write is in flight therefore never counts, even after the
+    write completes.
 
-    :param index: the log is durable up to it.
+    :param index: the index of the last durable entry.
     :param term_and_vote: the durable term and vote.
     """
 
@@ -46,13 +47,14 @@ class Durability:
         self._discard_log = False
 
     def send_after_persist(self, to: str, message: Message) -> None:
-        """Send a message once everything that is in memory now is durable."""
+        """Queue a message to be sent once the current in-memory state is durable."""
         self._messages.append(Outgoing(to, message))
 
     def acknowledge(self, to: str, response: AppendResponse) -> None:
         """
-        Answer an append once it is durable. Of several answers in one turn only the one with the highest match goes
-        out.
+        Queue an append response to be sent once the entries are durable.
+
+        Of the responses queued in one batch, only the one with the highest match index is sent.
         """
         before = self._append_response
         if before is not None and before.to == to and isinstance(before.message, AppendResponse):
@@ -62,26 +64,26 @@ class Durability:
         self._append_response = Outgoing(to, response)
 
     def replaced(self, index: int) -> None:
-        """Note that the entries from ``index`` on were replaced, so what was written of them doesn't count."""
+        """Record that the entries from ``index`` on were overwritten, so earlier writes of them no longer count."""
         self.index = min(self.index, index - 1)
         self._writing_index = min(self._writing_index, index - 1)
         for pending in self._pending:
             pending.index = min(pending.index, index - 1)
 
     def cut(self, point: SnapshotMeta) -> None:
-        """Note that the log was cut there; the state that contains the rest is durable."""
+        """Record that the log was compacted up to ``point``. The state machine is durable up to that index."""
         self._cut_point = point
         self.index = max(self.index, point.index)
         self._writing_index = max(self._writing_index, point.index)
 
     def restarted(self, point: SnapshotMeta) -> None:
-        """Note that the log starts again, empty, after a durable state."""
+        """Record that the log was discarded and now continues from the durable snapshot at ``point``."""
         self._cut_point, self._discard_log = point, True
         self.replaced(point.index + 1)
         self.index = self._writing_index = point.index
 
     def take(self, log: Log, hard_state: HardState) -> Write | None:
-        """Return what has to be written now, if anything; the messages held so far wait for it."""
+        """Return the next write, if there is one. Messages queued so far are held until it is durable."""
         term_and_vote = (hard_state.term, hard_state.vote)
         entries = log.slice(self._writing_index + 1, log.last_index, UNLIMITED)
         if not entries and term_and_vote == self._writing_vote and self._cut_point is None:
@@ -100,7 +102,7 @@ class Durability:
         return write
 
     def take_persisted_messages(self) -> list[Outgoing]:
-        """Return the held messages if nothing is being written; otherwise they wait for the last write."""
+        """Return the queued messages if no write is pending. Otherwise attach them to the last pending write."""
         if self._append_response is not None:
             self._messages.append(self._append_response)
             self._append_response = None
@@ -112,9 +114,9 @@ class Durability:
 
     def persisted(self, number: int) -> list[Outgoing]:
         """
-        Note that writes up to that number are durable, and return the messages that may go out now.
+        Record that all writes up to ``number`` are durable, and return the messages that can now be sent.
 
-        An answer about entries that were replaced meanwhile is dropped: what it says isn't so any more.
+        A response that acknowledges entries which have since been overwritten is stale and is dropped.
         """
         messages: list[Outgoing] = []
         while self._pending and self._pending[0].number <= number:

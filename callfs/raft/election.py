@@ -1,4 +1,4 @@
-"""Elections: the timer, and the votes given and counted (thesis 3.4, 3.6, 4.2.3, 6.2, 9.6)."""
+"""Leader election: the election timer, and granting and counting votes (thesis 3.4, 3.6, 4.2.3, 6.2, 9.6)."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from callfs.raft.types import RandomSource, Role, Settings
 
 class ElectionTimer:
     """
-    Counts ticks up to a random limit, drawn anew for each election so that split votes are rare (thesis 3.4).
+    A tick counter whose timeout is randomized for each election, which makes split votes rare (thesis 3.4).
 
-    :param settings: the limit is ``election_ticks`` up to twice as many.
+    :param settings: the timeout is at least ``election_ticks`` and less than twice that.
     """
 
     def __init__(self, settings: Settings, random: RandomSource) -> None:
@@ -22,16 +22,16 @@ class ElectionTimer:
         self.reset()
 
     def restart(self) -> None:
-        """Count from zero to the same limit: the leader was heard from."""
+        """Restart the timer with the same timeout, after a message from the leader."""
         self._elapsed = 0
 
     def reset(self) -> None:
-        """Count from zero to a new limit."""
+        """Restart the timer with a new random timeout."""
         self._elapsed = 0
         self._limit = self._random.randrange(self._shortest, 2 * self._shortest)
 
     def tick(self) -> bool:
-        """Count one tick; true when the limit is reached, and the timer is reset."""
+        """Advance by one tick and return whether the timeout expired. If it did, reset the timer."""
         self._elapsed += 1
         if self._elapsed < self._limit:
             return False
@@ -41,9 +41,9 @@ class ElectionTimer:
 
 class Election:
     """
-    Asks for votes, counts them, and decides on the votes of this node.
+    The component that requests and counts votes, and decides how this node votes.
 
-    :param state: shared by all parts of the core.
+    :param state: the state shared by all components of the core.
     """
 
     def __init__(self, state: RaftState) -> None:
@@ -52,16 +52,20 @@ class Election:
         self._forced = False
 
     def uses_pre_vote(self) -> bool:
-        """Whether a PreVote round comes first, so that a node that can't win disturbs no leader (thesis 9.6)."""
+        """
+        Return whether to hold a PreVote round, so that a node that cannot win disrupts no leader (thesis 9.6).
+        """
         return True
 
     def may_campaign(self) -> bool:
         """
-        Whether this node may stand: it is a voter, on the disk that it joined with, and has room for a leader's
-        entries.
+        Return whether this node may campaign.
 
-        One whose own removal is in its log, but not known to be committed, goes on (4.2.2, figure 4.6): if its log
-        is the longest no other node can be elected. It doesn't count itself then.
+        The node must be a voter, run on the disk it joined with, and have free space for a leader's entries.
+
+        A node whose own removal is in its log but not known to be committed still campaigns (thesis 4.2.2, figure
+        4.6), because no other node can be elected if its log is the longest. It does not count its own vote in that
+        case.
         """
         state, history = self._state, self._state.history
         memberships = [history.current] if history.index <= state.commit else [history.current, state.committed]
@@ -69,7 +73,7 @@ class Election:
         return votes and state.writable and not state.removed
 
     def pre_vote_round(self) -> Outcome:
-        """Ask the voters whether they would vote for this node in the next term; no term changes."""
+        """Ask the voters whether they would vote for this node in the next term. No node changes its term."""
         self._votes = {self._state.node_id: True}
         for peer in self._other_voters():
             self._state.send(peer, self._request(self._state.term + 1, pre_vote=True))
@@ -77,10 +81,11 @@ class Election:
 
     def request_votes(self, *, forced: bool) -> None:
         """
-        Ask for votes in this node's term, in which it has voted for itself.
+        Request votes for the current term, in which this node has voted for itself.
 
-        The requests go out once the term and that vote are durable: a candidate that forgot them could stand again
-        in the same term with a shorter log, and count votes that were given to the longer one.
+        The requests are sent only once the term and that vote are durable. A candidate that lost them in a crash
+        could campaign again in the same term with a shorter log, and count votes that were granted to the longer
+        log.
         """
         self._votes = {}
         self._forced = forced
@@ -88,12 +93,12 @@ class Election:
             self._state.send_after_persist(peer, self._request(self._state.term, pre_vote=False))
 
     def count_own_vote(self) -> Outcome:
-        """Count this node's own vote, which is durable now."""
+        """Count this node's own vote, which has become durable."""
         self._votes[self._state.node_id] = True
         return self.outcome()
 
     def answered(self, sender: Sender, response: VoteResponse) -> Outcome:
-        """Count a vote. One from another disk than the voter joined with is ignored."""
+        """Count a vote. Ignore it if the voter is not running on the disk it joined with."""
         state = self._state
         in_pre_vote = state.role is Role.PRE_CANDIDATE
         asked_term = state.term + 1 if in_pre_vote and response.granted else state.term
@@ -104,14 +109,14 @@ class Election:
         return self.outcome()
 
     def outcome(self) -> Outcome:
-        """The state of the election by the membership in force."""
+        """Return the election's outcome under the current membership."""
         return tally(self._state.membership.voters, self._votes)
 
     def answer_request(self, sender: Sender, request: VoteRequest) -> bool:
         """
-        Answer a request for this node's vote, and return whether the candidate has the vote now.
+        Respond to a vote request, and return whether this node has now voted for the candidate.
 
-        A vote goes out once it is durable. One in a PreVote round binds to nothing.
+        A granted vote is sent once it is durable. A PreVote is not binding and is sent immediately.
         """
         state = self._state
         granted = self.grants(sender, request)
@@ -125,10 +130,11 @@ class Election:
 
     def grants(self, sender: Sender, request: VoteRequest) -> bool:
         """
-        Whether this node votes for a candidate whose term is its own or newer (thesis 3.4, 3.6.1).
+        Return whether to grant a vote to a candidate whose term is current or newer (thesis 3.4, 3.6.1).
 
-        A node that is in no membership yet votes too (thesis 4.2.2): it may be needed for the majority that the
-        candidate counts. On another disk than it joined with it has forgotten its votes, and gives none.
+        A node that is not in any membership yet also votes (thesis 4.2.2), because the candidate may need it for a
+        quorum. A member that is not running on the disk it joined with has lost its record of past votes, and never
+        votes.
         """
         state = self._state
         own = state.membership.get(state.node_id)
@@ -149,12 +155,12 @@ class Election:
 
 
 def has_own_disk(membership: Membership, sender: Sender) -> bool:
-    """Whether a message comes from a member on the disk that it joined with; only then it counts."""
+    """Return whether the sender is a member running on the disk it joined with. Other senders do not count."""
     member = membership.get(sender.node_id)
     return member is not None and member.disk_id == sender.disk_id
 
 
 def is_voter(membership: Membership, node_id: str, disk_id: str) -> bool:
-    """Whether that node is a voter, on that disk."""
+    """Return whether the node is a voter that joined with the given disk."""
     member = membership.get(node_id)
     return member is not None and member.voter and member.disk_id == disk_id

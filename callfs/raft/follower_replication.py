@@ -19,12 +19,12 @@ from callfs.raft.state import RaftState
 
 class Follower:
     """
-    Takes a leader's entries and commit index.
+    The component that accepts entries and the commit index from the leader.
 
-    A leader's commit index counts only as far as the own log is known to be the leader's in this term. So it can be
-    told to everybody, whatever they have.
+    The follower advances its commit index only as far as its log is known to match the leader's in the current
+    term. The leader can therefore send its commit index to every follower, regardless of that follower's progress.
 
-    :param state: shared by all parts of the core.
+    :param state: the state shared by all components of the core.
     """
 
     def __init__(self, state: RaftState) -> None:
@@ -32,23 +32,24 @@ class Follower:
         self._match = 0
 
     def new_term(self) -> None:
-        """Forget how far this log matches the leader's: there is another leader."""
+        """Reset the match index, because a new term has a new leader."""
         self._match = 0
 
     def append(self, leader: str, append: Append) -> None:
-        """Append a leader's entries, and answer once they are durable; or reject them where the logs differ."""
+        """Append the leader's entries and acknowledge them once durable, or reject them if the logs conflict."""
         state = self._state
         if not is_well_formed(append):
             return
         if append.previous_index <= state.commit and self._contradicts(append):
             state.refused_conflicts += 1
         elif append.previous_index < state.commit:
-            # What is committed here is in every later leader's log (thesis 3.6.3), cut or not.
+            # Entries committed here are in every later leader's log (thesis 3.6.3), even if they were compacted.
             self._matched(leader, state.commit, append.commit)
         elif state.log.term_at(append.previous_index) != append.previous_term:
             state.send(leader, self._rejection(append))
         elif append.entries and append.previous_index <= self._match and not self.has_room():
-            # Without an answer it comes again with the next heartbeat; with one it would at once, for ever.
+            # Do not respond. The leader then retries after the next heartbeat, whereas a response would make it
+            # retry immediately, in an endless loop.
             self._commit(append.commit)
         else:
             entries = append.entries if self.has_room() else ()
@@ -56,21 +57,21 @@ class Follower:
             self._matched(leader, append.previous_index + len(entries), append.commit)
 
     def heartbeat(self, leader: str, heartbeat: Heartbeat) -> None:
-        """Take the commit index of a heartbeat, and answer it."""
+        """Advance the commit index from a heartbeat, and respond if the heartbeat belongs to a round."""
         self._commit(heartbeat.commit)
         if heartbeat.round:
             self._state.send(leader, HeartbeatResponse(self._state.term, heartbeat.round, self._match))
 
     def state_installed(self, index: int) -> None:
-        """Note that a snapshot was installed: what it contains is committed, so any leader has it."""
+        """Record that a snapshot was installed. Its entries are committed, so they match any leader's log."""
         self._match = max(self._match, index)
 
     def has_room(self) -> bool:
-        """Whether the log in memory may grow; otherwise it has to be cut first."""
+        """Return whether the in-memory log may grow. If not, it must be compacted first."""
         return self._state.log.size_bytes <= 2 * self._state.settings.max_log_bytes
 
     def _contradicts(self, append: Append) -> bool:
-        """Whether an append differs from what is committed here: then some node has lost or forged data."""
+        """Return whether an append conflicts with committed entries, which means a node has lost or forged data."""
         log, commit = self._state.log, self._state.commit
         if log.term_at(append.previous_index) not in (None, append.previous_term):
             return True
@@ -78,7 +79,7 @@ class Follower:
         return any(log.term_at(entry.index) not in (None, entry.term) for entry in common)
 
     def _take(self, entries: tuple[Entry, ...]) -> None:
-        """Append what is new. Entries that are there already stay, so that a late append removes nothing."""
+        """Append the new entries. Matching entries are kept, so a delayed append never truncates the log."""
         log = self._state.log
         known = 0
         while known < len(entries) and log.term_at(entries[known].index) == entries[known].term:
@@ -98,8 +99,9 @@ class Follower:
 
     def _rejection(self, append: Append) -> AppendRejection:
         """
-        Make a rejection with a hint: the term in conflict and its first index here, or where the log ends (thesis
-        3.3).
+        Build a rejection with a backtracking hint (thesis 3.3).
+
+        The hint is the conflicting term and its first index in this log, or the end of this log if it is too short.
         """
         log, term, index = self._state.log, self._state.term, append.previous_index
         conflict = log.term_at(index)
@@ -109,7 +111,7 @@ class Follower:
 
 
 def is_well_formed(append: Append) -> bool:
-    """Whether an append has no gaps, no falling terms, and only readable memberships."""
+    """Return whether an append has consecutive indexes, non-decreasing terms, and only decodable memberships."""
     entries, first = append.entries, append.previous_index + 1
     terms = [append.previous_term, *[entry.term for entry in entries], append.term]
     return (

@@ -10,10 +10,10 @@ from callfs.raft.state import RaftState
 
 class LeadershipTransfer:
     """
-    Transfers the leadership: stops proposals, brings the target up to date, and makes it campaign.
+    The state of a leadership transfer: stop proposals, bring the target up to date, then make it campaign.
 
-    :param state: shared by all parts of the core.
-    :param replication: knows how far the others are.
+    :param state: the state shared by all components of the core.
+    :param replication: the source of each follower's progress.
     """
 
     def __init__(self, state: RaftState, replication: Replication) -> None:
@@ -24,7 +24,7 @@ class LeadershipTransfer:
         self.to: str | None = None
 
     def start(self, to: str | None) -> Refusal | None:
-        """Begin a transfer; ``None`` chooses the most up-to-date voter."""
+        """Start a transfer to the given voter, or to the most up-to-date voter if ``to`` is ``None``."""
         successor = self.best_candidate() if to is None else to
         if successor is None:
             return Refusal.UNREACHABLE
@@ -35,12 +35,12 @@ class LeadershipTransfer:
         return refusal
 
     def stop(self) -> None:
-        """End the transfer: this node doesn't lead any more."""
+        """Clear the transfer state, because this node is no longer the leader."""
         self.to = None
         self._tried.clear()
 
     def tick(self) -> None:
-        """Advance the clock; a transfer is given up after an election timeout."""
+        """Advance by one tick, and abort the transfer after an election timeout."""
         self._elapsed += 1
         if self.to is not None and self._elapsed >= self._state.settings.election_ticks:
             self._tried.add(self.to)
@@ -48,13 +48,13 @@ class LeadershipTransfer:
 
     def go_on(self, peer: str) -> None:
         """
-        Send ``TimeoutNow`` if this peer is the target and has the whole log; again each time it is heard from.
+        Send ``TimeoutNow`` if the peer is the target and is fully caught up. This repeats on each of its responses.
         """
         if peer == self.to and self._replication.peers[peer].match == self._state.log.last_index:
             self._state.send(peer, TimeoutNow(self._state.term))
 
     def best_candidate(self) -> str | None:
-        """The reachable voter with the longest log; one that failed to take over before comes last."""
+        """Return the reachable voter with the longest log. Targets of earlier failed transfers are chosen last."""
         candidates = [
             (voter not in self._tried, self._replication.peers[voter].match, voter)
             for voter in self._state.membership.voters

@@ -1,4 +1,4 @@
-"""The part of the log that is in memory: everything since the last cut."""
+"""The in-memory part of the Raft log: all entries after the compaction point."""
 
 from __future__ import annotations
 
@@ -9,33 +9,33 @@ from itertools import accumulate
 from callfs.raft.messages import Entry
 
 ENTRY_BYTES = 32
-"""What an entry costs besides its data, on the wire and about in memory too."""
+"""The overhead of an entry beyond its data: on the wire, and approximately in memory."""
 
 
 class Log:
     """
-    Keeps entries without a gap, after the point where the log was cut. What came before is in the state machine.
+    The consecutive entries after the compaction point. Earlier entries are contained in the state machine.
 
-    Terms, sizes and positions are found without walking: runs of equal terms and running sums are kept beside the
-    entries.
+    Terms, sizes and positions are looked up without a scan, using runs of equal terms and prefix sums of sizes that
+    are maintained alongside the entries.
 
-    :param index: the point's index; 0 for a log from the beginning.
-    :param term: the point's term.
+    :param index: the index of the compaction point, or 0 if the log has never been compacted.
+    :param term: the term of the compaction point.
     """
 
     def __init__(self, index: int, term: int) -> None:
         self.point_index = index
-        """The last entry that is gone."""
+        """The index of the last compacted entry (the compaction point)."""
         self.point_term = term
-        """Its term."""
+        """The term of the last compacted entry."""
         self.last_index = index
-        """The last entry, or the point."""
+        """The index of the last entry, or of the compaction point if the log is empty."""
         self.last_term = term
-        """The last entry's term, or the point's."""
+        """The term of the last entry, or of the compaction point if the log is empty."""
         self.restart(index, term)
 
     def restart(self, index: int, term: int) -> None:
-        """Drop all entries; the log goes on after that point."""
+        """Discard all entries, and continue from the given compaction point."""
         self.point_index = self.last_index = index
         self.point_term = self.last_term = term
         self._entries: list[Entry] = []
@@ -46,15 +46,15 @@ class Log:
 
     @property
     def size_bytes(self) -> int:
-        """The size of all entries."""
+        """The total size of all entries."""
         return self.bytes_between(self.point_index, self.last_index)
 
     def bytes_between(self, after: int, to: int) -> int:
-        """The size of the entries after ``after`` up to ``to``."""
+        """Return the total size of the entries in the range (``after``, ``to``]."""
         return self._sum(to) - self._sum(after)
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry, or of the point; ``None`` for an index outside."""
+        """Return the term of an entry or of the compaction point, or ``None`` if the index is out of range."""
         if index == self.point_index:
             return self.point_term
         if self.point_index < index <= self.last_index:
@@ -62,11 +62,11 @@ class Log:
         return None
 
     def first_index_of(self, term: int) -> int:
-        """The first entry of a term that the log has."""
+        """Return the index of the first entry of ``term``, which must occur in the log."""
         return self._run_starts[bisect_right(self._run_terms, term) - 1]
 
     def last_index_of(self, term: int) -> int | None:
-        """The last entry of a term; ``None`` when the log has none."""
+        """Return the index of the last entry of ``term``, or ``None`` if the log has no such entry."""
         run = bisect_right(self._run_terms, term)
         if run == 0 or self._run_terms[run - 1] != term:
             return self.point_index if term == self.point_term else None
@@ -76,7 +76,7 @@ class Log:
         """
         Append entries.
 
-        :param entries: the first one right after the last, terms never falling.
+        :param entries: consecutive entries that directly follow the last one, with non-decreasing terms.
         """
         if not entries:
             return
@@ -89,7 +89,7 @@ class Log:
         self.last_index += len(entries)
 
     def truncate(self, index: int) -> None:
-        """Drop the entries from ``index`` on."""
+        """Delete the entries from ``index`` on."""
         keep = index - self.point_index - 1
         del self._entries[keep:]
         del self._sums[keep:]
@@ -100,9 +100,9 @@ class Log:
         self.last_term = self._run_terms[-1] if self._run_terms else self.point_term
 
     def cut(self, index: int) -> None:
-        """Drop the entries up to ``index``, which is in the log."""
+        """Discard the entries up to and including ``index``, which must be in the log."""
         term = self.term_at(index)
-        assert term is not None, "the point of a cut is in the log"
+        assert term is not None, "the compaction index must be in the log"
         gone = index - self.point_index
         self._cut_sum = self._sum(index)
         del self._entries[:gone]
@@ -112,9 +112,9 @@ class Log:
 
     def slice(self, start: int, stop: int, max_bytes: int) -> tuple[Entry, ...]:
         """
-        The entries from ``start`` to ``stop``, both included, up to ``max_bytes`` but at least one.
+        Return the entries from ``start`` to ``stop`` inclusive, limited to ``max_bytes`` but at least one entry.
 
-        :param start: after the point.
+        :param start: an index after the compaction point.
         """
         offset = start - self.point_index - 1
         end = min(stop, self.last_index) - self.point_index
@@ -124,7 +124,7 @@ class Log:
         return tuple(self._entries[offset : max(fitting, offset + 1)])
 
     def _sum(self, index: int) -> int:
-        """The size of all entries up to this one, those that were cut included."""
+        """Return the total size of all entries up to ``index``, including compacted ones."""
         return self._sums[index - self.point_index - 1] if index > self.point_index else self._cut_sum
 
     def _note_runs(self, entries: Sequence[Entry]) -> None:
@@ -135,7 +135,7 @@ class Log:
                 self.last_term = entry.term
 
     def _cut_runs(self) -> None:
-        """Drop the runs before the cut, and shorten the one that it goes through."""
+        """Discard the term runs before the compaction point, and shorten the run that spans it."""
         first = bisect_right(self._run_starts, self.point_index + 1) - 1
         del self._run_starts[: max(first, 0)]
         del self._run_terms[: max(first, 0)]

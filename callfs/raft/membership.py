@@ -1,4 +1,4 @@
-"""Members of a cluster, and changes of one member at a time (thesis 4.1)."""
+"""Cluster membership and single-server membership changes (thesis 4.1)."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from callfs.raft.errors import Refusal
 from callfs.raft.messages import Count, Entry, EntryKind
 
 OLDEST_VERSION = 1
-"""The version of commands and messages that every node knows."""
+"""The version of commands and messages that every node supports."""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
     """
-    A node that belongs to the cluster.
+    A member of the cluster.
 
-    :param disk_id: the random identity of the disk that it joined with; from another disk it neither votes nor
-        counts.
-    :param raft_address: where its peers reach it (``host:port``).
-    :param api_endpoint: where its API is (URL); empty when unknown.
-    :param voter: ``False`` for a learner, which gets the log but doesn't count.
-    :param version: the newest version of commands and messages that it has announced.
+    :param disk_id: the random ID of the disk the node joined with. On any other disk, the node does not vote or
+        count toward a quorum.
+    :param raft_address: the ``host:port`` that peers connect to.
+    :param api_endpoint: the URL of the node's API, or an empty string if unknown.
+    :param voter: ``False`` for a learner, which receives the log but does not count toward a quorum.
+    :param version: the highest version of commands and messages that the node has announced.
     """
 
     node_id: str
@@ -36,10 +36,10 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
     """
-    All members of a cluster.
+    The members of a cluster (a "configuration" in the thesis).
 
-    :param cluster_id: the cluster's random identity; empty on a node that belongs to none yet.
-    :param members: in the order of their ids.
+    :param cluster_id: the cluster's random ID. It is empty on a node that has not joined a cluster yet.
+    :param members: the members, sorted by node ID.
     """
 
     cluster_id: str
@@ -47,49 +47,53 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The ids of the voters."""
+        """The IDs of the voters."""
         return tuple(member.node_id for member in self.members if member.voter)
 
     @property
     def version(self) -> int:
         """
-        The newest version that all members know. It never falls: :func:`changed` lets in no member that knows less.
+        The highest version that all members support.
+
+        It never decreases, because :func:`apply_change` rejects members with a lower version.
         """
         return min((member.version for member in self.members), default=OLDEST_VERSION)
 
     def get(self, node_id: str) -> Member | None:
-        """Return the member of that id, if there is one."""
+        """Return the member with the given ID, or ``None``."""
         return next((member for member in self.members if member.node_id == node_id), None)
 
 
 NO_MEMBERSHIP = Membership("", ())
-"""What a fresh node knows."""
+"""The membership of a node that has not joined a cluster."""
 
 
 class AddLearner(msgspec.Struct, frozen=True, tag="add_learner"):
     """
-    Adds a node as a learner; the leader promotes it once its log is nearly complete.
+    A change that adds a node as a learner. The leader promotes the learner once it has nearly caught up.
 
-    With the id and disk of a member it changes the addresses and version only.
+    If the node ID and disk ID match an existing member, only the addresses and the version are updated.
 
-    :param member: ``voter`` is of no account.
+    :param member: the node to add. Its ``voter`` field is ignored.
     """
 
     member: Member
 
 
 class RemoveMember(msgspec.Struct, frozen=True, tag="remove_member"):
-    """Removes a node for good; to come back it has to join again."""
+    """A change that permanently removes a node. To return, the node must join again."""
 
     node_id: str
 
 
 class UpdateMember(msgspec.Struct, frozen=True, tag="update_member"):
     """
-    Changes a member's addresses or version; ``None`` leaves a value as it is. The raft address may be one that the
-    membership still has for another member: two that swapped addresses couldn't say so otherwise.
+    A change to a member's addresses or version. Fields that are ``None`` are left unchanged.
 
-    :param disk_id: the disk that the announcement comes from, which must be the member's.
+    The Raft address may be one that is still recorded for another member. Otherwise two members that swapped
+    addresses could not announce the swap.
+
+    :param disk_id: the disk of the announcing node, which must be the disk it joined with.
     """
 
     node_id: str
@@ -100,16 +104,17 @@ class UpdateMember(msgspec.Struct, frozen=True, tag="update_member"):
 
 
 class Promote(msgspec.Struct, frozen=True, tag="promote"):
-    """Makes a learner a voter; proposed by the leader itself."""
+    """A change that promotes a learner to voter. The leader proposes it automatically."""
 
     node_id: str
 
 
 class Disown(msgspec.Struct, frozen=True, tag="disown"):
     """
-    Declares a member's disk invalid, because it was set back: it lacks entries that it acknowledged, and has
-    forgotten its votes. The member counts with no leader until it was removed and joined again. Proposed by the
-    leader itself.
+    A change that invalidates a member's disk because the disk was rolled back to an earlier state.
+
+    Such a member has lost entries that it acknowledged, and its record of past votes. No leader counts it toward a
+    quorum until it has been removed and has joined again. The leader proposes this change automatically.
     """
 
     node_id: str
@@ -118,15 +123,15 @@ class Disown(msgspec.Struct, frozen=True, tag="disown"):
 MembershipChange: TypeAlias = AddLearner | RemoveMember | UpdateMember | Promote | Disown
 
 NO_DISK = ""
-"""The disk of a member that was disowned: no node has one of that name."""
+"""The disk ID of a member whose disk was invalidated by :class:`Disown`. It matches no real disk."""
 
 
 class MembershipHistory:
     """
-    Keeps the memberships in the log, newest last. Each is in force from its entry on, committed or not.
+    The memberships in the log, oldest first. Each takes effect at its entry, whether or not that is committed.
 
-    :param index: where the log was cut.
-    :param membership: in force there.
+    :param index: the log's compaction point.
+    :param membership: the membership in effect at that index.
     """
 
     def __init__(self, index: int, membership: Membership) -> None:
@@ -134,64 +139,64 @@ class MembershipHistory:
 
     @property
     def index(self) -> int:
-        """The index of the entry with the membership in force."""
+        """The index of the entry that holds the current membership."""
         return self._known[-1][0]
 
     @property
     def current(self) -> Membership:
-        """The membership in force."""
+        """The current membership."""
         return self._known[-1][1]
 
     def at(self, index: int) -> Membership:
-        """The membership in force at an index, which isn't before the cut."""
+        """Return the membership in effect at ``index``, which must not be before the compaction point."""
         return next(membership for since, membership in reversed(self._known) if since <= index)
 
     def has_known(self, node_id: str, disk_id: str) -> bool:
-        """Whether a node on that disk is or was a member, as far as the history goes back."""
+        """Return whether the node, with the given disk, appears in any membership in the history."""
         members = (membership.get(node_id) for _, membership in self._known)
         return any(member is not None and member.disk_id == disk_id for member in members)
 
     def append(self, entries: Iterable[Entry]) -> None:
         """
-        Note the memberships among new entries.
+        Record the memberships contained in newly appended entries.
 
-        :raises msgspec.ValidationError, msgspec.DecodeError: an entry holds no membership; nothing was taken.
+        :raises msgspec.ValidationError, msgspec.DecodeError: a membership entry is malformed. Nothing was recorded.
         """
         self._known.extend(
             [(entry.index, decoded(entry.data)) for entry in entries if entry.kind is EntryKind.MEMBERSHIP]
         )
 
     def truncate(self, index: int) -> None:
-        """Drop the memberships from ``index`` on."""
+        """Discard the memberships from ``index`` on."""
         while len(self._known) > 1 and self._known[-1][0] >= index:
             self._known.pop()
 
     def cut(self, index: int) -> None:
-        """Drop the memberships before the one in force at ``index``."""
+        """Discard the memberships older than the one in effect at ``index``."""
         in_force = self.at(index)
         self._known = [(index, in_force), *(known for known in self._known if known[0] > index)]
 
 
 def encoded(membership: Membership) -> bytes:
-    """Encode a membership as the data of an entry."""
+    """Encode a membership as the data of a log entry."""
     return msgspec.msgpack.encode(membership)
 
 
 def decoded(data: bytes) -> Membership:
     """
-    Decode the membership in an entry.
+    Decode a membership from the data of a log entry.
 
-    :raises msgspec.ValidationError, msgspec.DecodeError: it isn't one.
+    :raises msgspec.ValidationError, msgspec.DecodeError: the data is not a valid membership.
     """
     return msgspec.msgpack.decode(data, type=Membership)
 
 
 def changed(membership: Membership, change: MembershipChange) -> Membership | Refusal:
     """
-    Return the membership after a change of one member.
+    Return the membership that results from a single-server change.
 
-    :returns: it; or ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN``, ``LAST_VOTER``,
-        ``TOO_OLD``.
+    :returns: the new membership, or ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN``,
+        ``LAST_VOTER`` or ``TOO_OLD``.
     """
     match change:
         case AddLearner(member):
@@ -252,7 +257,7 @@ def _removed(membership: Membership, node_id: str) -> Membership | Refusal:
 
 
 def _with(membership: Membership, member: Member) -> Membership | Refusal:
-    """The membership with a member added or replaced."""
+    """Return the membership with a member added or replaced."""
     if member.version < membership.version:
         return Refusal.TOO_OLD
     members = tuple(sorted([*_others(membership, member.node_id), member], key=lambda one: one.node_id))

@@ -13,10 +13,10 @@ from callfs.raft.types import Position
 
 class MembershipChanges:
     """
-    Changes the membership by one node at a time: the next change waits until the last is committed.
+    The component that makes single-server membership changes. A change must commit before the next one starts.
 
-    :param state: shared by all parts of the core.
-    :param replication: feeds those that are members.
+    :param state: the state shared by all components of the core.
+    :param replication: the component that replicates the log to the members.
     """
 
     def __init__(self, state: RaftState, replication: Replication) -> None:
@@ -26,12 +26,14 @@ class MembershipChanges:
 
     def propose(self, change: MembershipChange) -> Position | Refusal:
         """
-        Append the new membership to the log, where it is in force at once.
+        Append the new membership to the log, where it takes effect immediately.
 
-        Not before an entry of the leader's own term is committed (Ongaro's correction of 2015 to 4.1): else two
-        leaders could each have changed the same membership by one, to two whose majorities don't overlap. Nor is a
-        node removed while the others that are there are no majority of the rest: the change is in force before it
-        is committed, so it never would be, and nothing else either.
+        The change is rejected until the leader has committed an entry in its current term (Ongaro's 2015 correction
+        to thesis 4.1). Otherwise two leaders could each change the same membership by one node, producing two
+        memberships whose majorities do not overlap.
+
+        A removal is also rejected unless a majority of the remaining voters is active. The change takes effect
+        before it is committed, so without that majority neither it nor any later entry could commit.
         """
         state = self._state
         if not state.knows_own_term_committed:
@@ -50,15 +52,15 @@ class MembershipChanges:
         return position
 
     def is_pending(self) -> bool:
-        """Whether the membership in force isn't committed."""
+        """Return whether the current membership is uncommitted."""
         return self._state.history.index > self._state.commit
 
     def stop(self) -> None:
-        """Forget the changes under way: another leader finishes them."""
+        """Discard the state of pending changes. The next leader completes them."""
         self._removed_peers.clear()
 
     def promote_if_near(self, peer: str) -> None:
-        """Make a learner a voter if its log is nearly complete."""
+        """Promote a learner to voter if it has nearly caught up."""
         state, progress = self._state, self._replication.peers[peer]
         member = state.membership.get(peer)
         lag = state.commit - progress.match
@@ -68,18 +70,19 @@ class MembershipChanges:
 
     def disown_if_data_lost(self, peer: str) -> None:
         """
-        Declare a follower's disk invalid if it was set back. Its votes are gone as well as its entries, and the
-        next leader, which doesn't know what it acknowledged, would just send the entries again: so the membership
-        has to say it.
+        Invalidate a follower's disk if the disk was rolled back.
+
+        The follower has lost its votes as well as its entries. The next leader would not know what the follower had
+        acknowledged and would simply resend the entries, so the loss must be recorded in the membership.
         """
         if self._replication.peers[peer].has_lost_entries and self._state.writable:
             self.propose(Disown(peer))
 
     def committed(self) -> bool:
         """
-        Note that the commit index has moved, and tell the members that were removed.
+        Handle an advance of the commit index by notifying the members whose removal is now committed.
 
-        :returns: whether this leader itself has left, and has to step down (4.2.2).
+        :returns: whether this leader was itself removed and must step down (thesis 4.2.2).
         """
         if self.is_pending():
             return False
@@ -90,7 +93,7 @@ class MembershipChanges:
         return own is None or not own.voter
 
     def tell_removed(self, peer: str) -> None:
-        """Tell a node that it isn't a member, if that is committed."""
+        """Notify a node that it is not a member, provided the current membership is committed."""
         state = self._state
         if not self.is_pending() and peer != state.node_id:
             state.send(peer, Removed(state.term, state.history.index))

@@ -1,4 +1,4 @@
-"""Handles each message as the tables in ``dispatch.py`` say, with the part of the core that it is for."""
+"""Routes each message to the responsible component of the core, following the tables in ``dispatch.py``."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ from callfs.raft.types import Role
 
 class MessageHandlers:
     """
-    Passes each message on to the part of the core that it is for, and changes the node's role where that follows.
+    A dispatcher that passes each message to the responsible component and triggers any resulting role change.
 
-    :param state: shared by all parts of the core.
-    :param roles: has the other parts.
+    :param state: the state shared by all components of the core.
+    :param roles: the owner of the other components.
     """
 
     def __init__(self, state: RaftState, roles: Roles) -> None:
@@ -66,7 +66,9 @@ class MessageHandlers:
                 self._actions[action](sender, message)
 
     def _is_from_member(self, sender: Sender, message: Message) -> bool:
-        """Whether a leader may heed a message: it comes from a member, on the disk that it joined with."""
+        """
+        Return whether the leader may process a message: the sender must be a member on the disk it joined with.
+        """
         progress = self._roles.replication.peers.get(sender.node_id)
         if progress is None:
             self._roles.changes.tell_removed(sender.node_id)
@@ -77,7 +79,7 @@ class MessageHandlers:
         return not progress.other_disk
 
     def _handle_newer_term(self, sender: Sender, message: Message) -> bool:
-        """Adopt the newer term of a message where it calls for that; false if the message needs nothing else."""
+        """Adopt the message's newer term if required. Return whether the message needs further processing."""
         match newer_term(message):
             case OnNewerTerm.BECOME_FOLLOWER_UNLESS_LED | OnNewerTerm.KEEP_TERM_UNLESS_LED if self._is_led():
                 return False
@@ -88,7 +90,9 @@ class MessageHandlers:
         return True
 
     def _is_led(self) -> bool:
-        """Whether a leader was heard from within an election timeout; then no votes are given (thesis 4.2.3)."""
+        """
+        Return whether a leader was active within the election timeout. If so, no vote is granted (thesis 4.2.3).
+        """
         state = self._state
         return state.role is Role.LEADER or (
             state.leader is not None and self._roles.leader_silent_ticks < state.settings.election_ticks
@@ -124,9 +128,7 @@ class MessageHandlers:
             self._roles.become_candidate(forced=True)
 
     def _handle_removed(self, removal: Removed) -> None:
-        """
-        Believe that this node was removed, unless its own log has a newer membership or it never was a member.
-        """
+        """Accept that this node was removed, unless its log has a newer membership or it was never a member."""
         state, history = self._state, self._state.history
         newest = history.index if history.current.get(state.node_id) is None else history.index + 1
         was_member = history.has_known(state.node_id, state.disk_id)
@@ -151,7 +153,7 @@ class MessageHandlers:
         self._follower_progressed(sender.node_id)
 
     def _follower_progressed(self, peer: str) -> None:
-        """Go on with a leadership transfer or a promotion that waited for this follower."""
+        """Continue a leadership transfer or a promotion that was waiting for this follower."""
         if self._state.role is Role.LEADER and peer in self._roles.replication.peers:
             self._roles.transfer.go_on(peer)
             if self._roles.transfer.to is None:

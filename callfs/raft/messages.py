@@ -1,11 +1,12 @@
 """
-The messages between nodes, and the log entries in them.
+The messages exchanged between nodes, and the log entries they carry.
 
-All are frozen values with a fixed MessagePack form (arrays with a number for the kind), so that
-``msgspec.msgpack.Decoder(Message)`` is the whole parser: what it accepts can be given to
-:meth:`callfs.raft.core.Core.step`, which ignores what makes no sense. Terms start at 1, log indexes at 1; 0 stands
-for "before the first". Entries, of which there are many, hold nothing that could refer back to them, so the garbage
-collector needn't watch them (``gc=False``; the same is done elsewhere).
+All messages are frozen values with a fixed MessagePack encoding: an array with a numeric type tag.
+``msgspec.msgpack.Decoder(Message)`` is therefore the complete parser. Anything it accepts can be passed to
+:meth:`callfs.raft.core.Core.step`, which ignores invalid messages.
+
+Terms and log indexes start at 1, and 0 means "before the first". Entries are numerous and cannot form reference
+cycles, so they are excluded from Python's garbage collector (``gc=False``, as for similar structs elsewhere).
 """
 
 from __future__ import annotations
@@ -16,26 +17,28 @@ from typing import Annotated, TypeAlias
 import msgspec
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
-"""A term, index or number: fits into a signed 64 bit column with room to add to it."""
+"""A term, index or counter. It fits in a signed 64-bit column with headroom for additions."""
 
 
 class EntryKind(enum.IntEnum):
     """The kind of a log entry."""
 
     NOOP = 0
-    """The first entry of a leader's term; nothing to apply."""
+    """The first entry of a leader's term. It has no effect on the state machine."""
     COMMAND = 1
-    """Bytes for the state machine, opaque here."""
+    """A command for the state machine, which is opaque to Raft."""
     MEMBERSHIP = 2
-    """A whole :class:`callfs.raft.membership.Membership`, in force as soon as it is in a log (thesis 4.1)."""
+    """
+    A complete :class:`callfs.raft.membership.Membership`. It takes effect as soon as it is appended (thesis 4.1).
+    """
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
-    An entry of the log.
+    A log entry.
 
-    :param term: the term of the leader that made it.
-    :param data: the command; a membership as bytes; empty for a no-op.
+    :param term: the term of the leader that created the entry.
+    :param data: the command, an encoded membership, or nothing for a no-op.
     """
 
     index: Count
@@ -46,9 +49,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Append(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """
-    AppendEntries (thesis figure 3.1): a leader's entries, or none to ask where the logs match.
+    The AppendEntries request (thesis figure 3.1). Without entries, it probes where the logs match.
 
-    :param previous_index: the entry right before the first of ``entries``.
+    :param previous_index: the index of the entry that immediately precedes ``entries``.
     :param commit: the leader's commit index.
     """
 
@@ -61,9 +64,9 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 class AppendResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """
-    Confirms that the sender's log matches the leader's up to ``match``, durably.
+    An acknowledgment that the sender's log durably matches the leader's up to ``match``.
 
-    With a term above the receiver's it only says that there is a newer term.
+    If its term is higher than the receiver's, it only announces the newer term.
     """
 
     term: Count
@@ -72,12 +75,12 @@ class AppendResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 class AppendRejection(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """
-    Says that the entry before those of an :class:`Append` isn't in the sender's log (thesis 3.3, the last
-    paragraphs).
+    A report that the sender's log lacks the entry that precedes an :class:`Append` (end of thesis 3.3).
 
-    :param previous_index: as the append had it.
-    :param conflict_term: the term of the sender's own entry there; 0 when its log ends before.
-    :param conflict_index: the first index with that term; the index after the log's last when it ends before.
+    :param previous_index: the ``previous_index`` of the rejected append.
+    :param conflict_term: the term of the sender's entry at that index, or 0 if its log is too short.
+    :param conflict_index: the sender's first index of that term, or its last index plus one if its log is too
+        short.
     """
 
     term: Count
@@ -88,11 +91,11 @@ class AppendRejection(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """
-    Tells followers that the leader is alive, and how far the log is committed.
+    A message that asserts leadership and carries the commit index.
 
-    :param commit: the leader's commit index; it holds only for entries known to be the leader's.
-    :param round: counts up from 1; an answer to it confirms the leadership for all reads that waited when it went
-        out. 0 wants no answer: it only tells the commit index.
+    :param commit: the leader's commit index. It applies only to entries known to match the leader's log.
+    :param round: a counter that starts at 1. A response confirms leadership for all reads that were pending when
+        the round was sent. Round 0 only carries the commit index and gets no response.
     """
 
     term: Count
@@ -102,11 +105,11 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 class HeartbeatResponse(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """
-    Confirms that the sender follows the leader of this term, and has seen this round.
+    A confirmation that the sender follows this term's leader and has seen the given round.
 
-    :param quorum_index: how far its log is known to match the leader's. After a restart in mid-term that is
-        nothing, though the leader remembers what it had: it can't take over a commit index then, and has to be told
-        anew.
+    :param quorum_index: the index up to which the sender knows that its log matches the leader's. A restart during
+        the term resets it to 0, although the leader still has the old match index. The sender cannot advance its
+        commit index until the leader confirms the match again.
     """
 
     term: Count
@@ -116,11 +119,12 @@ class HeartbeatResponse(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """
-    RequestVote (thesis 3.4), or its PreVote (thesis 9.6).
+    The RequestVote request (thesis 3.4), or its PreVote variant (thesis 9.6).
 
-    :param term: the candidate's term; in a PreVote the one that it would have.
-    :param pre_vote: a PreVote: no term or vote changes.
-    :param forced: part of a leadership transfer (thesis 3.10): voters grant it although the old leader is alive.
+    :param term: the candidate's term. In a PreVote, the term it would campaign in.
+    :param pre_vote: whether this is a PreVote, which changes no term or vote.
+    :param forced: whether the election is part of a leadership transfer (thesis 3.10). If so, voters grant the vote
+        even though the old leader is active.
     """
 
     term: Count
@@ -132,9 +136,9 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 class VoteResponse(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """
-    Answers a :class:`VoteRequest`.
+    The response to a :class:`VoteRequest`.
 
-    :param term: the voter's term; when a PreVote is granted the request's.
+    :param term: the voter's term. For a granted PreVote, the term of the request.
     """
 
     term: Count
@@ -144,9 +148,9 @@ class VoteResponse(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """
-    Asks the leader how far a follower must have applied the log for a linearizable read (thesis 6.4).
+    A follower's request for the index it must apply before it can serve a linearizable read (thesis 6.4).
 
-    :param context: the asker's number for all reads that wait for the answer; never used again.
+    :param context: the follower's ID for the batch of reads that wait for the response. It is never reused.
     """
 
     term: Count
@@ -154,7 +158,7 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class ReadIndexResponse(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Says that the reads of ``context`` are safe once ``index`` is applied."""
+    """The leader's confirmation that the reads identified by ``context`` are safe once ``index`` is applied."""
 
     term: Count
     context: Count
@@ -162,16 +166,16 @@ class ReadIndexResponse(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Asks the receiver to start an election at once: the leader transfers its leadership (thesis 3.10)."""
+    """A request to start an election immediately, as part of a leadership transfer (thesis 3.10)."""
 
     term: Count
 
 
 class Removed(msgspec.Struct, frozen=True, array_like=True, tag=11):
     """
-    Tells the receiver that it isn't a member any more.
+    A notification that the receiver is no longer a member.
 
-    :param index: the committed membership entry that has it no longer.
+    :param index: the index of the committed membership entry that excludes the receiver.
     """
 
     term: Count
@@ -195,10 +199,10 @@ Message: TypeAlias = (
 
 class Sender(msgspec.Struct, frozen=True):
     """
-    The node that a message comes from, as the transport has authenticated it.
+    The sender of a message, as authenticated by the transport.
 
-    :param disk_id: the random identity of the node's disk; a member's answers count only from the disk that it
-        joined with.
+    :param disk_id: the random ID of the node's disk. A member's responses count only if this is the disk it joined
+        with.
     """
 
     node_id: str
@@ -206,7 +210,7 @@ class Sender(msgspec.Struct, frozen=True):
 
 
 class Outgoing(msgspec.Struct, frozen=True):
-    """A message to a node; it may be lost, duplicated, delayed, or overtaken."""
+    """A message addressed to a node. It may be lost, duplicated, delayed or reordered."""
 
     to: str
     message: Message

@@ -1,4 +1,4 @@
-"""A follower's progress in the view of its leader, with etcd's three states."""
+"""The leader's view of a follower's replication progress, with the same three states as etcd."""
 
 from __future__ import annotations
 
@@ -6,25 +6,25 @@ import enum
 from collections import deque
 
 _MAX_LOSS_REPORTS = 8
-"""So often in a row isn't by late or doubled messages."""
+"""The number of consecutive reports of lost entries that rules out delayed or duplicated messages as the cause."""
 
 
 class Phase(enum.Enum):
-    """How entries are sent to a follower."""
+    """The mode in which the leader sends entries to a follower (etcd's ``StateType``)."""
 
     PROBE = "probe"
-    """It isn't known where the logs agree: one append at a time."""
+    """The follower's match index is unknown, so the leader sends one append at a time."""
     REPLICATE = "replicate"
-    """It is known: appends go out one after the other, unanswered."""
+    """The match index is known, so the leader pipelines appends without waiting for responses."""
     SNAPSHOT = "snapshot"
-    """It needs entries that were cut: nothing is sent until it has a copy of the state."""
+    """The follower needs compacted entries, so the leader sends no appends until it has installed a snapshot."""
 
 
 class Progress:
     """
-    Tracks how far one follower's log matches, and what is on its way to it.
+    One follower's match index and in-flight appends.
 
-    :param next_index: the first guess of what it needs next.
+    :param next_index: the initial guess for the next entry the follower needs.
     """
 
     def __init__(self, next_index: int) -> None:
@@ -45,25 +45,25 @@ class Progress:
     @property
     def has_lost_entries(self) -> bool:
         """
-        Whether it keeps reporting that it lacks the last entry that it acknowledged.
+        Whether the follower repeatedly reports that it lacks the last entry it acknowledged.
 
-        Its disk was set back then, to a backup for instance, and its votes with it.
+        If so, its disk was rolled back, for example to a backup, and its record of past votes is lost too.
         """
         return self._loss_reports >= _MAX_LOSS_REPORTS
 
     @property
     def inflight(self) -> int:
-        """The number of appends that aren't answered."""
+        """The number of unacknowledged appends."""
         return len(self._inflight)
 
     def may_send(self, max_inflight: int, max_bytes: int) -> bool:
-        """Whether another append may go out."""
+        """Return whether flow control allows another append."""
         if self.phase is Phase.REPLICATE:
             return len(self._inflight) < max_inflight and self._inflight_bytes < max_bytes
         return self.phase is Phase.PROBE and not self._probe_sent
 
     def sent(self, last_index: int, size_bytes: int, commit: int) -> None:
-        """Note that an append up to that index went out."""
+        """Record that an append ending at ``last_index`` was sent."""
         self.sent_commit = commit
         if self.phase is Phase.PROBE:
             self._probe_sent = True
@@ -73,7 +73,7 @@ class Progress:
             self._inflight_bytes += size_bytes
 
     def matched(self, index: int) -> None:
-        """Note that it has everything up to that index, durably; from now on entries are pipelined."""
+        """Record that the follower's log durably matches up to ``index``, and start pipelining."""
         if index >= self.match:
             self._loss_reports = 0
             self._log_check_index = None
@@ -87,24 +87,25 @@ class Progress:
     @property
     def needs_log_check(self) -> bool:
         """
-        Whether it may lack entries that it acknowledged, and that were cut from this log.
+        Whether the follower may have lost acknowledged entries that the leader has since compacted.
 
-        A copy of the state would hide that, so it is asked first, with the end of what was cut, where its log ends.
+        A snapshot would hide such a loss. The leader therefore first sends an empty append at the compaction point
+        to learn where the follower's log ends.
         """
         return self._log_check_index is not None
 
     def log_check_sent(self, previous_index: int, commit: int) -> None:
-        """Note that an empty append went out, to learn where its log ends."""
+        """Record that an empty append was sent to learn where the follower's log ends."""
         self.sent_commit = commit
         self._log_check_index = previous_index
         self._probe_sent = True
 
     def rejected(self, previous_index: int, retry_index: int, last_index: int | None = None) -> None:
         """
-        Note that it lacks the entry before those of an append.
+        Record that the follower rejected an append because it lacks the preceding entry.
 
-        :param retry_index: what to send next according to its hint.
-        :param last_index: where its log ends, if it says so.
+        :param retry_index: the next index to send, according to the follower's hint.
+        :param last_index: the follower's last index, if the rejection reveals it.
         """
         if previous_index <= self.match:
             self._loss_reports += previous_index == self.match
@@ -123,9 +124,10 @@ class Progress:
 
     def answered_heartbeat(self, round_number: int) -> bool:
         """
-        Note that it answered a heartbeat.
+        Record a heartbeat response.
 
-        :returns: whether something seems lost: appends are unanswered, and none was since the last heartbeat.
+        :returns: whether appends appear to be lost: some are in flight, and none was acknowledged since the
+            previous heartbeat.
         """
         self.round = max(self.round, round_number)
         self._probe_sent = False
@@ -138,20 +140,21 @@ class Progress:
         return stalled
 
     def lost(self) -> None:
-        """Forget what is on its way: it won't be answered."""
+        """Treat the in-flight appends as lost, and return to probing."""
         self._enter(Phase.PROBE, self.match + 1)
         if self.match:
             self._log_check_index = 0
 
     def needs_snapshot(self) -> None:
-        """Send no entries until it has a snapshot: the next one that it needs was cut."""
+        """Pause appends until the follower has a snapshot, because the next entry it needs was compacted."""
         self._enter(Phase.SNAPSHOT, self.next_index)
 
     def snapshot_ended(self, index: int | None) -> None:
         """
-        Note that a snapshot was installed, or failed.
+        Record that a snapshot was installed or has failed.
 
-        :param index: what it has by it; ``None`` when it failed: then it has to be heard before another try.
+        :param index: the snapshot's last index, or ``None`` on failure. After a failure, the follower must respond
+            before the leader tries again.
         """
         if self.phase is Phase.SNAPSHOT:
             self._enter(Phase.PROBE, max(self.match, index or 0) + 1)
@@ -159,8 +162,9 @@ class Progress:
 
     def _lost_entries_reported(self, previous_index: int) -> None:
         """
-        Count a report that it lacks what it acknowledged. Only answers to the same question count, others may be
-        late.
+        Count a report that the follower lacks entries it acknowledged.
+
+        Only responses to the current log check count, because others may be delayed.
         """
         self._loss_reports += previous_index == self._log_check_index
         self._log_check_index = self._log_check_index or 0

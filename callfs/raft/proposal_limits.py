@@ -1,4 +1,4 @@
-"""Limits on the commands that a leader accepts: the size of each, and of all that are in memory."""
+"""Size limits on the commands that a leader accepts, both per command and for the in-memory log as a whole."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from callfs.raft.state import RaftState
 
 class ProposalLimits:
     """
-    Refuses proposals that would make the log too large.
+    A check that rejects proposals which would make the log too large.
 
-    :param state: shared by all parts of the core.
+    :param state: the state shared by all components of the core.
     """
 
     def __init__(self, state: RaftState) -> None:
@@ -21,9 +21,10 @@ class ProposalLimits:
 
     def accepted(self, commands: Sequence[bytes]) -> tuple[int, Refusal | None]:
         """
-        Return how many of these commands may be appended together.
+        Return how many of the commands can be appended as one batch.
 
-        :returns: the number, and why not one more: ``TOO_LARGE`` or ``BUSY``; nothing when all may.
+        :returns: the count, and the reason the next command is rejected (``TOO_LARGE`` or ``BUSY``), or ``None`` if
+            all are accepted.
         """
         if self._all_fit(commands):
             return len(commands), None
@@ -37,7 +38,7 @@ class ProposalLimits:
         return len(commands), None
 
     def _all_fit(self, commands: Sequence[bytes]) -> bool:
-        """Whether all fit, by one quick comparison with the size of the whole log."""
+        """Return whether all commands certainly fit. This fast path compares against the size of the whole log."""
         settings = self._state.settings
         sizes = [len(command) for command in commands]
         total = self._state.log.size_bytes + sum(sizes) + len(sizes) * ENTRY_BYTES
@@ -48,7 +49,11 @@ class ProposalLimits:
         )
 
     def _refuses(self, size_bytes: int, taken_bytes: int) -> Refusal | None:
-        """Why one command doesn't fit. A single one always does if nothing else is uncommitted."""
+        """
+        Return the reason a command does not fit, or ``None``.
+
+        The limit on uncommitted bytes does not apply if nothing else is uncommitted.
+        """
         log, settings = self._state.log, self._state.settings
         if size_bytes > settings.max_entry_bytes + ENTRY_BYTES:
             return Refusal.TOO_LARGE

@@ -1,4 +1,4 @@
-"""Majorities: of votes, and of log positions."""
+"""Quorum calculations for votes and log indexes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def majority(count: int) -> int:
 
 
 def quorum_index(values: Sequence[int]) -> int:
-    """Return the largest value that a majority has reached, given one for each voter; 0 without voters."""
+    """Return the largest value that a majority has reached, given one value per voter, or 0 if there are none."""
     if not values:
         return 0
     return sorted(values, reverse=True)[majority(len(values)) - 1]
@@ -28,9 +28,9 @@ def quorum_index(values: Sequence[int]) -> int:
 
 def tally(voters: Collection[str], votes: Mapping[str, bool]) -> Outcome:
     """
-    Count votes.
+    Count the votes and return the election's outcome.
 
-    :param votes: what was answered so far; only voters count.
+    :param votes: the responses received so far. Responses from non-voters are ignored.
     """
     needed = majority(len(voters))
     granted = sum(votes.get(voter, False) for voter in voters)

@@ -1,9 +1,11 @@
 """
 Linearizable reads without a log entry (ReadIndex, thesis 6.4).
 
-A leader notes its commit index and lets a majority confirm, by one round of heartbeats, that it still leads; a
-follower asks the leader for such an index. The read is safe on a node that has applied it. One round, and one
-question, is under way at a time; what is asked meanwhile shares the next one.
+The leader records its commit index as the read index, then confirms its leadership with one round of heartbeats
+acknowledged by a quorum. A follower requests a read index from the leader. A read is safe once the local node has
+applied the read index.
+
+At most one round, and one request per follower, is in flight. Reads that arrive in the meantime share the next one.
 """
 
 from __future__ import annotations
@@ -21,14 +23,14 @@ MAX_CONTEXT = 2**61
 
 
 class PendingRead(NamedTuple):
-    """A read on this node that waits for its index."""
+    """A local read that is waiting for its read index."""
 
     token: int
     tick: int
 
 
 class _Round(msgspec.Struct):
-    """A round of heartbeats. Once a majority has answered, these reads are safe at ``index``."""
+    """A heartbeat round. Once a quorum has responded, its reads are safe at ``index``."""
 
     number: int
     index: int
@@ -46,10 +48,10 @@ class _Query(msgspec.Struct):
 
 class Reads:
     """
-    Finds the read index for the reads of this node, and on the leader for those of followers.
+    The component that determines the read index for local reads and, on the leader, for followers' reads.
 
-    :param state: shared by all parts of the core.
-    :param replication: confirms rounds.
+    :param state: the state shared by all components of the core.
+    :param replication: the component that sends heartbeat rounds and tracks the responses.
     """
 
     def __init__(self, state: RaftState, replication: Replication) -> None:
@@ -67,52 +69,54 @@ class Reads:
 
     @property
     def newest_round(self) -> int:
-        """The number of the last round. The first belongs to no read, so that every heartbeat is answered."""
+        """
+        The number of the latest round. It starts at 1 before any read, so that every heartbeat gets a response.
+        """
         return self._rounds
 
     def ask(self, token: int) -> None:
-        """Add a read on this node."""
+        """Queue a local read."""
         self._waiting.append(PendingRead(token, self._now))
 
     def serve(self, token: int, index: int) -> None:
-        """Add a read that is safe once that index is applied."""
+        """Queue a read that is safe once ``index`` is applied."""
         self._safe.append((index, [PendingRead(token, self._now)]))
 
     def requested_by(self, peer: str, request: ReadIndexRequest) -> None:
-        """Note a follower's request; only its newest one matters."""
+        """Record a follower's request. Only the latest request from each follower is kept."""
         self._requesters[peer] = request.context
 
     def answered(self, response: ReadIndexResponse) -> None:
-        """Take the leader's answer."""
+        """Process the leader's response to this node's request."""
         query = self._query
         if query is not None and query.context == response.context:
             self._query = None
             self._safe.append((response.index, query.own))
 
     def confirm(self) -> None:
-        """Release the reads whose round a majority has answered."""
+        """Release the reads of the current round if a quorum has responded."""
         round_ = self._round
         if round_ is not None and self._replication.confirmed_round(self._rounds) >= round_.number:
             self._round = None
             self._release(round_)
 
     def leader_lost(self) -> None:
-        """Fail this node's reads, because it doesn't lead any more. Followers ask again themselves."""
+        """Fail the local reads, because this node lost leadership. Followers retry their own requests."""
         own = self._round.own if self._round is not None else []
         self._failed.extend(asked.token for asked in [*own, *self._waiting])
         self._round, self._requesters, self._waiting = None, {}, []
 
     def leader_changed(self) -> None:
-        """Ask again what the last leader was asked."""
+        """Requeue the reads that were requested from the previous leader."""
         if self._query is not None:
             self._waiting[:0] = self._query.own
             self._query = None
 
     def tick(self) -> None:
-        """Advance the clock; reads without an answer for two election timeouts fail."""
+        """Advance by one tick, and fail reads that have been pending for two election timeouts."""
         self._now += 1
         if self._state.role is Role.LEADER:
-            self.confirm()  # after a removal there may be no answer left to wait for
+            self.confirm()  # After a member is removed, a quorum may exist without any further response.
         oldest = self._now - 2 * self._state.settings.election_ticks
         for reads in self._all_reads():
             old = sum(asked.tick < oldest for asked in reads) if reads and reads[0].tick < oldest else 0
@@ -122,7 +126,7 @@ class Reads:
             self._query = None
 
     def flush(self) -> None:
-        """Begin the next round, or send the next request, if one is due."""
+        """Start the next round or send the next request, if one is due."""
         state = self._state
         if state.role is Role.LEADER:
             self._begin_round()
@@ -130,7 +134,7 @@ class Reads:
             self._query_leader(state.leader)
 
     def take(self, applied: int) -> tuple[tuple[SafeRead, ...], tuple[int, ...]]:
-        """Return the reads that are safe now that so much is applied, and those that failed."""
+        """Return the reads that are safe at the given applied index, and the tokens of the reads that failed."""
         if not self._safe and not self._failed:
             return (), ()
         safe = [SafeRead(asked.token, index) for index, reads in self._safe if index <= applied for asked in reads]
@@ -140,8 +144,9 @@ class Reads:
 
     def _begin_round(self) -> None:
         """
-        Send a round of heartbeats, once an entry of this term is committed: before that a leader doesn't know what
-        is.
+        Send a round of heartbeats, provided an entry of the current term is committed.
+
+        Until then, a new leader does not know the true commit index.
         """
         state = self._state
         if self._round is not None or not (self._waiting or self._requesters) or not state.knows_own_term_committed:
@@ -153,7 +158,7 @@ class Reads:
         self.confirm()
 
     def _query_leader(self, leader: str) -> None:
-        """Send a request to the leader, again if it wasn't answered within a heartbeat's time."""
+        """Send a request to the leader, or resend one that got no response within a heartbeat interval."""
         query = self._query
         if query is None:
             if not self._waiting:

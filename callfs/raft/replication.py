@@ -1,6 +1,4 @@
-"""
-The leader's side of log replication: sending entries, and committing what a majority has (thesis 3.5, 3.6, 10.2).
-"""
+"""The leader's side of log replication: sending entries and committing them (thesis 3.5, 3.6, 10.2)."""
 
 from __future__ import annotations
 
@@ -15,9 +13,9 @@ from callfs.raft.types import PeerStatus
 
 class Replication:
     """
-    Sends the log to the followers, and tracks the progress of each.
+    The component that sends the log to the followers and tracks their progress.
 
-    :param state: shared by all parts of the core.
+    :param state: the state shared by all components of the core.
     """
 
     def __init__(self, state: RaftState) -> None:
@@ -26,17 +24,17 @@ class Replication:
         self._shared_appends: dict[int, Append] = {}
 
     def start(self) -> None:
-        """Begin to lead, knowing nothing of the followers."""
+        """Start replicating as the new leader, with no knowledge of the followers' logs."""
         self.peers = {}
         self.follow_membership()
 
     def stop(self) -> None:
-        """Stop leading."""
+        """Stop replicating, because this node is no longer the leader."""
         self.peers = {}
         self._shared_appends.clear()
 
     def follow_membership(self) -> None:
-        """Send entries to the members in force; to new ones from the end of the log backwards."""
+        """Track the members of the current membership. New members are probed backward from the end of the log."""
         state = self._state
         self.peers = {
             member.node_id: self.peers.get(member.node_id) or Progress(state.log.last_index + 1)
@@ -44,18 +42,18 @@ class Replication:
             if member.node_id != state.node_id
         }
 
-    # -- counting
+    # -- quorum checks
 
     def own_match(self) -> int:
-        """How far this node's own log counts for a majority: only what is durable (thesis 10.2.1)."""
+        """Return the leader's own match index. Only durable entries count toward a quorum (thesis 10.2.1)."""
         return self._state.durability.index
 
     def may_commit(self, index: int) -> bool:
-        """Whether an entry may be committed by counting: only one of the leader's own term (thesis 3.6.2)."""
+        """Return whether counting replicas may commit an entry. It must be of the current term (thesis 3.6.2)."""
         return self._state.log.term_at(index) == self._state.term
 
     def advance_commit(self) -> bool:
-        """Commit what a majority of the voters has; true if that is more than before."""
+        """Commit the entries stored on a quorum of voters, and return whether the commit index advanced."""
         state = self._state
         index = quorum_index(
             [
@@ -69,23 +67,23 @@ class Replication:
         return True
 
     def confirmed_round(self, own_round: int) -> int:
-        """The newest round of heartbeats that a majority of the voters has answered."""
+        """Return the latest heartbeat round that a quorum of voters has acknowledged."""
         state = self._state
         return quorum_index(
             [own_round if voter == state.node_id else self.peers[voter].round for voter in state.membership.voters]
         )
 
     def quorum_active(self) -> bool:
-        """Whether a majority was heard from within an election timeout (CheckQuorum, thesis 6.2)."""
+        """Return whether a quorum was active within the election timeout (CheckQuorum, thesis 6.2)."""
         return self.hears_majority_of(self._state.membership.voters)
 
     def hears_majority_of(self, voters: Collection[str]) -> bool:
-        """Whether a majority of these members was heard from within an election timeout."""
+        """Return whether a majority of the given voters was active within the election timeout."""
         heard = sum(voter == self._state.node_id or self.is_heard(voter) for voter in voters)
         return heard >= majority(len(voters))
 
     def is_heard(self, peer: str) -> bool:
-        """Whether a peer was heard from within an election timeout."""
+        """Return whether the peer sent a message within the election timeout."""
         return self.peers[peer].silent_ticks < self._state.settings.election_ticks
 
     def tick(self) -> None:
@@ -93,10 +91,12 @@ class Replication:
         for progress in self.peers.values():
             progress.silent_ticks += 1
 
-    # -- what followers say
+    # -- responses from followers
 
     def matched(self, peer: str, response: AppendResponse) -> None:
-        """Note how far a follower's log matches. More than this log has can't be, and is ignored."""
+        """
+        Update a follower's match index. An index beyond the end of the leader's log is invalid and is ignored.
+        """
         if response.match <= self._state.log.last_index:
             progress = self.peers[peer]
             if progress.phase is Phase.SNAPSHOT and response.match >= self._state.log.point_index:
@@ -105,10 +105,10 @@ class Replication:
 
     def rejected(self, peer: str, rejection: AppendRejection) -> None:
         """
-        Go back in the log to before a conflict with a follower's (thesis 3.3).
+        Move a follower's next index back to before the conflict (thesis 3.3).
 
-        Where this log has the follower's term too, the logs may agree up to that term's end here; else nothing of
-        that term is of use, and one round trip skips all of it.
+        If the leader's log also contains the conflicting term, the logs may match up to the leader's last entry of
+        that term. Otherwise the whole term is skipped in one round trip.
         """
         common = self._state.log.last_index_of(rejection.conflict_term) if rejection.conflict_term else None
         retry = rejection.conflict_index if common is None else common + 1
@@ -116,7 +116,7 @@ class Replication:
         self.peers[peer].rejected(rejection.previous_index, retry, last)
 
     def answered_heartbeat(self, peer: str, response: HeartbeatResponse) -> None:
-        """Take a follower's answer to a heartbeat, and probe it if appends seem to be lost."""
+        """Process a heartbeat response, and probe the follower if appends appear to be lost."""
         progress = self.peers[peer]
         self._confirm_match(peer, progress, response.quorum_index)
         if not progress.answered_heartbeat(response.round):
@@ -127,7 +127,9 @@ class Replication:
             self._send_append(peer, progress, self._new_append(progress, progress.next_index - 1))
 
     def _confirm_match(self, peer: str, progress: Progress, quorum_index: int | None) -> None:
-        """Tell a follower that was restarted how far its log matches: it has the entries, but doesn't know that."""
+        """
+        Resend the match index to a restarted follower, which has the entries but does not know that they match.
+        """
         state, match = self._state, progress.match
         if (
             quorum_index is None
@@ -139,7 +141,7 @@ class Replication:
         if term is not None:
             state.send(peer, Append(state.term, match, term, state.commit, ()))
 
-    # -- what followers are told
+    # -- messages to followers
 
     def heartbeat(self, round_number: int) -> None:
         """Send a heartbeat to all peers."""
@@ -148,10 +150,11 @@ class Replication:
 
     def send_appends(self, *, tell_commit: bool) -> tuple[str, ...]:
         """
-        Send every follower the entries that it lacks, as far as its window allows.
+        Send each follower the entries it lacks, as far as its in-flight window allows.
 
-        :param tell_commit: also how far the log is committed, where no entries say so.
-        :returns: those that need a copy of the state from now on.
+        :param send_commit: whether to also send the commit index to followers that do not receive it with an
+            append.
+        :returns: the followers that have just started to need a snapshot.
         """
         self._shared_appends.clear()
         need_snapshot = tuple(peer for peer, progress in self.peers.items() if self._send_missing(peer, progress))
@@ -197,7 +200,9 @@ class Replication:
 
     def _next_append(self, progress: Progress) -> Append:
         """
-        The next append for a follower; the same object for all that lack the same, so that it is encoded once.
+        Return the next append for a follower.
+
+        Followers with the same next index share one object, so that it is encoded only once.
         """
         known = self._shared_appends.get(progress.next_index)
         if known is None:
@@ -210,7 +215,7 @@ class Replication:
         state = self._state
         log, previous = state.log, progress.next_index - 1
         previous_term = log.term_at(previous)
-        assert previous_term is not None, "what is next wasn't cut"
+        assert previous_term is not None, "the next entry must not have been compacted"
         entries = log.slice(progress.next_index, limit, state.settings.max_batch_bytes)
         return Append(state.term, previous, previous_term, state.commit, entries)
 
@@ -221,10 +226,10 @@ class Replication:
         progress.sent(last, self._state.log.bytes_between(previous, last), append.commit)
 
     def _check_log(self, peer: str, progress: Progress) -> None:
-        """Ask a follower where its log ends, before a snapshot would hide that it lost entries."""
+        """Ask a follower where its log ends, because a snapshot would hide any entries it has lost."""
         state, log = self._state, self._state.log
         term = log.term_at(log.point_index)
-        assert term is not None, "the term of what was cut last is kept"
+        assert term is not None, "the term of the compaction point must be known"
         state.send(peer, Append(state.term, log.point_index, term, state.commit, ()))
         progress.log_check_sent(log.point_index, state.commit)
 

@@ -1,4 +1,4 @@
-"""The roles of a node, and its transitions between them (thesis 3.3, figure 3.3)."""
+"""A node's roles and the transitions between them (thesis 3.3, figure 3.3)."""
 
 from __future__ import annotations
 
@@ -16,10 +16,12 @@ from callfs.raft.types import Role
 
 class Roles:
     """
-    Makes a node a follower, pre-candidate, candidate or leader.
+    The component that moves a node between the follower, pre-candidate, candidate and leader roles.
 
-    :param state: shared by all parts of the core; the others, and all public attributes but one, are those parts.
-    :ivar leader_silent_ticks: since the leader was heard from.
+    The other parameters, and all public attributes except ``leader_silent_ticks``, are the core's other components.
+
+    :param state: the state shared by all components of the core.
+    :ivar leader_silent_ticks: the number of ticks since the last message from the leader.
     """
 
     def __init__(
@@ -69,13 +71,13 @@ class Roles:
     # -- transitions
 
     def become_follower(self, term: int, leader: str | None) -> None:
-        """Become a follower in that term, of that leader if it is known."""
+        """Become a follower in ``term``. ``leader`` is ``None`` if the leader is unknown."""
         state = self._state
         self._reset(term, leader)
         state.role = Role.FOLLOWER
 
     def heard_leader(self, leader: str) -> None:
-        """Follow the leader of this term, and wait a whole election timeout for its next message."""
+        """Follow the current term's leader, and restart the election timer."""
         state = self._state
         if state.role is not Role.FOLLOWER or state.leader != leader:
             self.become_follower(state.term, leader)
@@ -84,11 +86,11 @@ class Roles:
         state.removed = False
 
     def await_candidate(self) -> None:
-        """Give the candidate that has this node's vote an election timeout to win."""
+        """Reset the election timer after granting a vote, to give the candidate time to win."""
         self._timer.reset()
 
     def campaign(self) -> None:
-        """Start an election; a node that can't win one only forgets its silent leader."""
+        """Start an election. A node that may not campaign only clears its unresponsive leader."""
         state = self._state
         if not self.election.may_campaign():
             self.become_follower(state.term, None)
@@ -104,7 +106,8 @@ class Roles:
         """
         Become a candidate in the next term.
 
-        :param forced: the leader asked for it, so that voters needn't wait for its silence.
+        :param forced: whether the leader requested the election, in which case voters do not wait for it to time
+            out.
         """
         state = self._state
         self._reset(state.term + 1, None)
@@ -112,7 +115,7 @@ class Roles:
         self.election.request_votes(forced=forced)
 
     def handle_outcome(self, outcome: Outcome) -> None:
-        """Go on after a vote was counted: as before, or with the role that was won or lost."""
+        """Change role if the election was won or lost. Do nothing while it is pending."""
         state = self._state
         if outcome is Outcome.LOST:
             self.become_follower(state.term, None)
@@ -122,7 +125,7 @@ class Roles:
             self._become_leader()
 
     def persisted(self) -> None:
-        """Count this node's own vote or entries, which are durable now."""
+        """Count this node's own vote or entries, which have become durable."""
         state = self._state
         if state.role is Role.CANDIDATE and state.durability.term_and_vote == (state.term, state.node_id):
             self.handle_outcome(self.election.count_own_vote())
@@ -130,17 +133,17 @@ class Roles:
             self.advance()
 
     def advance(self) -> None:
-        """Commit what can be committed; a leader whose removal that was steps down."""
+        """Advance the commit index, and step down if that commits this leader's own removal."""
         if self.replication.advance_commit() and self.changes.committed():
             self._step_down_removed()
 
     def state_installed(self, index: int) -> None:
-        """Tell the leader that its snapshot is installed."""
+        """Notify the leader that its snapshot is installed."""
         self.follower.state_installed(index)
         self.acknowledge()
 
     def acknowledge(self) -> None:
-        """Tell the leader how far this log is committed, so that it knows where to go on."""
+        """Report the local commit index to the leader, so that it knows where to resume replication."""
         state = self._state
         if state.role is Role.FOLLOWER and state.leader is not None:
             response = AppendResponse(state.term, state.commit)
@@ -155,7 +158,9 @@ class Roles:
         state.append_own(EntryKind.NOOP, b"")
 
     def _reset(self, term: int, leader: str | None) -> None:
-        """Give up the present role, leader and, for a newer term, vote (etcd's ``reset``)."""
+        """
+        Clear the state of the current role and set the leader. A newer term clears the vote (etcd's ``reset``).
+        """
         state = self._state
         if term > state.term:
             state.term, state.vote = term, None
@@ -171,7 +176,7 @@ class Roles:
         self._timer.reset()
 
     def _step_down_removed(self) -> None:
-        """Step down after this leader's own removal: send the commit index, and let the best candidate campaign."""
+        """Step down after this leader's removal: send the commit index, and tell the best successor to campaign."""
         successor = self.transfer.best_candidate()
         self.replication.send_appends(tell_commit=True)
         if successor is not None:
@@ -180,7 +185,7 @@ class Roles:
         self._state.removed = True
 
     def _was_removed(self) -> bool:
-        """Whether this node's own log says that it was a member and isn't any more."""
+        """Return whether the local log shows that this node was a member and has been removed."""
         state = self._state
         return (
             state.membership.get(state.node_id) is None

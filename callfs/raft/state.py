@@ -1,4 +1,4 @@
-"""The Raft state that all parts of the core share."""
+"""The Raft state shared by all components of the core."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from callfs.raft.types import HardState, PersistedState, Position, RandomSource,
 
 class RaftState:
     """
-    Holds the state of thesis figure 3.1, and the messages that are to go out.
+    The state described in thesis figure 3.1, plus the queue of outgoing messages.
 
-    :param node_id: this node.
-    :param disk_id: the identity of its disk.
-    :param saved: what was durable.
-    :raises ValueError: that contradicts itself.
+    :param node_id: this node's ID.
+    :param disk_id: the ID of this node's disk.
+    :param saved: the state loaded from stable storage.
+    :raises ValueError: ``saved`` is inconsistent.
     """
 
     def __init__(
@@ -50,36 +50,37 @@ class RaftState:
 
     @property
     def membership(self) -> Membership:
-        """The membership in force: the last one in the log (thesis 4.1)."""
+        """The current membership: the latest one in the log (thesis 4.1)."""
         return self.history.current
 
     @property
     def committed(self) -> Membership:
-        """The last membership that is known to be committed."""
+        """The latest membership known to be committed."""
         return self.history.at(self.commit)
 
     @property
     def hard_state(self) -> HardState:
-        """The term, vote and commit index to be written."""
+        """The term, vote and commit index to persist."""
         return HardState(self.term, self.vote, self.commit)
 
     @property
     def knows_own_term_committed(self) -> bool:
         """
-        Whether an entry of this term is committed: only then does a leader know the commit index (thesis 6.4).
+        Whether an entry of the current term is committed. Only then does a leader know the commit index (thesis
+        6.4).
         """
         return self.log.term_at(self.commit) == self.term
 
     def send(self, to: str, message: Message) -> None:
-        """Send a message at once."""
+        """Queue a message to be sent immediately."""
         self.outbox.append(Outgoing(to, message))
 
     def send_after_persist(self, to: str, message: Message) -> None:
-        """Send a message once everything that is in memory now is durable."""
+        """Queue a message to be sent once the current in-memory state is durable."""
         self.durability.send_after_persist(to, message)
 
     def take_messages(self) -> tuple[Outgoing, ...]:
-        """Return the messages that are to go out now, once."""
+        """Return and clear the messages that are ready to send."""
         messages = tuple(self.outbox)
         self.outbox.clear()
         return messages
@@ -88,7 +89,7 @@ class RaftState:
         """
         Append entries to the log.
 
-        :raises msgspec.ValidationError, msgspec.DecodeError: an entry holds no membership; nothing was taken.
+        :raises msgspec.ValidationError, msgspec.DecodeError: a membership entry is malformed. Nothing was appended.
         """
         self.history.append(entries)
         self.log.append(entries)
@@ -107,16 +108,16 @@ class RaftState:
         )
 
     def truncate(self, index: int) -> None:
-        """Drop the entries from ``index`` on; none of them is committed."""
+        """Delete the entries from ``index`` on. None of them may be committed."""
         self.log.truncate(index)
         self.history.truncate(index)
         self.durability.replaced(index)
 
     def point_at(self, index: int) -> SnapshotMeta:
         """
-        Describe a state that contains everything up to ``index``.
+        Return the metadata for a snapshot whose last included entry is ``index``.
 
-        :raises ValueError: the log doesn't reach there or was cut after it.
+        :raises ValueError: ``index`` is beyond the end of the log or before the compaction point.
         """
         term = self.log.term_at(index)
         if term is None:
@@ -124,14 +125,14 @@ class RaftState:
         return SnapshotMeta(index, term, self.history.at(index))
 
     def cut(self, index: int) -> None:
-        """Drop the entries up to ``index``: a durable state contains them."""
+        """Discard the entries up to ``index``, which the state machine has durably applied."""
         point = self.point_at(index)
         self.log.cut(index)
         self.history.cut(index)
         self.durability.cut(point)
 
     def restart_log(self, point: SnapshotMeta) -> None:
-        """Replace the whole log by a state."""
+        """Discard the whole log, and continue from a snapshot."""
         self.log.restart(point.index, point.term)
         self.history = MembershipHistory(point.index, point.membership)
         self.durability.restarted(point)
@@ -139,35 +140,36 @@ class RaftState:
 
 def history_of(saved: PersistedState) -> MembershipHistory:
     """
-    Collect the memberships that a node starts with.
+    Build the membership history from the persisted state.
 
-    :raises ValueError: an entry that should hold one doesn't.
+    :raises ValueError: a membership entry is malformed.
     """
     history = MembershipHistory(saved.point.index, saved.point.membership)
     try:
         history.append(saved.entries)
     except msgspec.DecodeError as error:
-        raise ValueError(f"an entry of the log holds no membership: {error}") from error
+        raise ValueError(f"the log contains a malformed membership entry: {error}") from error
     return history
 
 
 def check_saved(saved: PersistedState) -> None:
     """
-    Make sure that a node can start from what was saved.
+    Check that the persisted state is consistent.
 
-    :raises ValueError: entries are missing, out of order, or newer than the term; or the commit or applied index is
-        outside of the log.
+    :raises ValueError: entries are missing, out of order, or newer than the persisted term, or the commit index or
+        applied index is outside the log.
     """
     index, term = saved.point.index, saved.point.term
     for entry in saved.entries:
         if entry.index != index + 1 or entry.term < term:
             raise ValueError(
-                f"in the log the entry after {index} of term {term} is {entry.index} of term {entry.term}"
+                f"the log is out of sequence: entry {index} (term {term}) is followed by entry {entry.index} "
+                f"(term {entry.term})"
             )
         index, term = entry.index, entry.term
     if saved.hard_state.term < term:
-        raise ValueError(f"the log ends in term {term}, but the node has only known {saved.hard_state.term}")
+        raise ValueError(f"the log ends in term {term}, but the persisted term is only {saved.hard_state.term}")
     if saved.hard_state.commit > index:
-        raise ValueError(f"the log ends at {index}, but {saved.hard_state.commit} was committed")
+        raise ValueError(f"the log ends at index {index}, but the commit index is {saved.hard_state.commit}")
     if not saved.point.index <= saved.applied <= index:
-        raise ValueError(f"the state has {saved.applied}, the log goes from {saved.point.index} to {index}")
+        raise ValueError(f"the applied index is {saved.applied}, but the log covers {saved.point.index} to {index}")

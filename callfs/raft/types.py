@@ -1,4 +1,4 @@
-"""The values that go into the core and come out of it."""
+"""The input and output types of the core."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ class RandomSource(Protocol):
     """
     A source of random numbers, such as :class:`random.Random`.
 
-    It must not repeat itself after a restart: numbers that are drawn tell old answers from new ones.
+    It must not repeat its sequence after a restart, because the numbers distinguish stale responses from current
+    ones.
     """
 
     def randrange(self, start: int, stop: int) -> int:
-        """Return a number from ``start`` to before ``stop``."""
+        """Return an integer in the range [``start``, ``stop``)."""
 
 
 MAX_LOG_BYTES = 128 * 2**20
@@ -28,20 +29,20 @@ MAX_LOG_BYTES = 128 * 2**20
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The settings of a core; they should be the same on all nodes, but nothing breaks when they aren't.
+    The settings of a core. They should be the same on all nodes, but correctness does not depend on that.
 
-    :param election_ticks: a follower that hears nothing campaigns after this many ticks up to twice as many.
-    :param heartbeat_ticks: between two heartbeats; at most a third of ``election_ticks``.
-    :param max_inflight: appends under way to one follower.
-    :param max_inflight_bytes: data in them, together.
-    :param max_batch_bytes: data in one append; at least one entry goes, however large.
-    :param max_apply_bytes: data handed out for applying in one go.
-    :param max_entry_bytes: data of one command; it has to fit into a message of the transport with room to spare.
-    :param max_uncommitted_bytes: proposals beyond it are refused as busy.
-    :param max_log_bytes: data in memory since the last cut. Over it a cut spares nothing for slow followers, and
-        over twice that no more entries are taken until one has been made.
-    :param keep_entries: spared for slow followers when the log is cut.
-    :param promotion_lag: a learner that lacks at most so many entries becomes a voter.
+    :param election_ticks: the minimum election timeout. The actual timeout is randomized up to twice this value.
+    :param heartbeat_ticks: the heartbeat interval, at most a third of ``election_ticks``.
+    :param max_inflight: the maximum number of in-flight appends per follower.
+    :param max_inflight_bytes: the maximum total size of the in-flight appends per follower.
+    :param max_batch_bytes: the maximum size of one append. A single larger entry is still sent.
+    :param max_apply_bytes: the maximum size of the committed entries handed out to be applied at one time.
+    :param max_entry_bytes: the maximum size of one command. It must fit in a transport message with headroom.
+    :param max_uncommitted_bytes: the size of uncommitted entries above which proposals are rejected as busy.
+    :param max_log_bytes: the size of the in-memory log above which compaction retains no entries for slow
+        followers. Above twice this size, no entries are accepted until the log is compacted.
+    :param keep_entries: the number of entries that compaction retains for slow followers.
+    :param promotion_lag: the maximum number of entries a learner may lag behind and still be promoted to voter.
     """
 
     election_ticks: int = 10
@@ -59,10 +60,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 class HardState(msgspec.Struct, frozen=True, array_like=True):
     """
-    The state that must survive a restart: term, vote, and how far the log was known to be committed.
+    The state that must survive a restart: the term, the vote and the commit index.
 
-    :param vote: the node that it voted for in ``term``; ``None`` for no vote.
-    :param commit: may be older than what was known: it is written along with other things only.
+    :param vote: the node voted for in ``term``, or ``None``.
+    :param commit: the commit index. It may be stale, because it is only written along with other changes.
     """
 
     term: Count
@@ -72,11 +73,11 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
 
 class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
     """
-    Describes a state that contains the log up to ``index``.
+    The metadata of a snapshot, which contains the effect of all entries up to ``index``.
 
-    :param index: the last entry that is.
-    :param term: of that entry.
-    :param membership: in force there.
+    :param index: the index of the last included entry.
+    :param term: the term of that entry.
+    :param membership: the membership in effect at that entry.
     """
 
     index: Count
@@ -88,11 +89,12 @@ class PersistedState(msgspec.Struct, frozen=True, kw_only=True):
     """
     The durable state that a node starts from.
 
-    :param point: where the log was cut; entries up to it are gone.
-    :param entries: those after it, without a gap.
-    :param applied: the state machine's applied index; at least the point's, at most the last entry's (see
-        :func:`with_state`).
-    :param log_is_stale: what the storage has of a log isn't ``entries`` and is to be discarded for ``point``.
+    :param point: the compaction point. Entries up to and including it have been discarded.
+    :param entries: the consecutive entries after the compaction point.
+    :param applied: the state machine's applied index, between the compaction point and the last entry (see
+        :func:`reconcile_with_state`).
+    :param log_is_stale: whether the stored log differs from ``entries`` and must be discarded in favor of
+        ``point``.
     """
 
     hard_state: HardState = HardState(0, None, 0)
@@ -104,16 +106,17 @@ class PersistedState(msgspec.Struct, frozen=True, kw_only=True):
 
 class Write(msgspec.Struct, frozen=True, kw_only=True):
     """
-    A write that is to become durable as a whole, in the order of ``number``.
+    An atomic write to stable storage. Writes must become durable in the order of ``number``.
 
-    To be carried out in this order: ``discard_log``, ``point``, ``entries``, ``hard_state``. Several in a row may
-    go into one transaction. :meth:`callfs.raft.core.Core.persisted` reports it.
+    Apply the fields in this order: ``discard_log``, ``point``, ``entries``, ``hard_state``. Consecutive writes may
+    share one transaction. Report completion with :meth:`callfs.raft.core.Core.persisted`.
 
-    :param number: counts up from 1.
-    :param discard_log: all stored entries go.
-    :param point: record it, and drop the stored entries up to its index.
-    :param entries: without a gap; stored entries from the first one's index on go before.
-    :param hard_state: replaces the stored one; ``None`` leaves it.
+    :param number: a sequence number that starts at 1.
+    :param discard_log: whether to delete all stored entries.
+    :param point: a new compaction point. Store it, and delete the stored entries up to its index.
+    :param entries: consecutive entries to append. First delete any stored entries at or after the first one's
+        index.
+    :param hard_state: the new hard state, or ``None`` to keep the stored one.
     """
 
     number: int
@@ -136,7 +139,8 @@ class Position(msgspec.Struct, frozen=True, gc=False):
     """
     The position of a proposal in the log.
 
-    It is committed when an entry of that term is handed out at that index, and lost when one of another term is.
+    The proposal succeeded if the entry committed at ``index`` has this term. It was lost if that entry has another
+    term.
     """
 
     term: int
@@ -145,10 +149,10 @@ class Position(msgspec.Struct, frozen=True, gc=False):
 
 class ProposeResult(msgspec.Struct, frozen=True):
     """
-    The result of several proposals: the first ``count`` are in the log, one after the other.
+    The result of a batch of proposals. The first ``count`` commands were appended at consecutive indexes.
 
-    :param index: of the first; of no meaning when ``count`` is 0.
-    :param refusal: why the next one isn't; ``None`` when all are.
+    :param index: the index of the first command. It is meaningless if ``count`` is 0.
+    :param refusal: the reason the next command was rejected, or ``None`` if all were accepted.
     """
 
     term: int
@@ -159,10 +163,11 @@ class ProposeResult(msgspec.Struct, frozen=True):
 
 class SoftState(msgspec.Struct, frozen=True):
     """
-    The volatile state that observers are told of: role, term, leader.
+    The volatile state reported to observers: role, term and leader.
 
-    :param leader: the leader of ``term`` as far as known.
-    :param removed: a leader said that this node is no member any more; it doesn't campaign.
+    :param leader: the leader of ``term``, if known.
+    :param removed: whether a leader reported that this node is no longer a member. A removed node does not
+        campaign.
     """
 
     role: Role
@@ -173,10 +178,10 @@ class SoftState(msgspec.Struct, frozen=True):
 
 class SafeRead(msgspec.Struct, frozen=True):
     """
-    A read that may be served from this node's state now.
+    A read that can now be served from the local state machine.
 
-    :param token: as it was given to :meth:`callfs.raft.core.Core.read`.
-    :param index: what had to be applied, and is.
+    :param token: the token passed to :meth:`callfs.raft.core.Core.read`.
+    :param index: the read index, which has been applied.
     """
 
     token: int
@@ -185,19 +190,20 @@ class SafeRead(msgspec.Struct, frozen=True):
 
 class Ready(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The work that the driver has to do. Each thing is handed out once.
+    The work the driver must do next. Each item is returned only once.
 
-    :param write: to be made durable, after all writes before it.
-    :param messages: may go out at once, before the write is done: those that promise something durable come only
-        after :meth:`callfs.raft.core.Core.persisted`.
-    :param committed: to be applied in order, no-ops and memberships too (they move the applied index); all are
-        durable here.
-    :param reads: may be served now.
-    :param failed_reads: tokens of reads that got no answer; asking again is fine.
-    :param snapshots: nodes that need a copy of the state; the driver streams one and reports with ``snapshot_sent``
-        or ``snapshot_failed``. Of no more use once this node doesn't lead.
-    :param soft_state: if it has changed.
-    :param membership: if it has changed: the one to connect by, maybe uncommitted.
+    :param write: the write to make durable, after all earlier writes.
+    :param messages: messages that may be sent immediately, before the write completes. Messages that depend on
+        durable state are returned only after :meth:`callfs.raft.core.Core.persisted`.
+    :param committed: entries to apply in order, all durable on this node. No-ops and memberships are included
+        because they advance the applied index.
+    :param reads: reads that can be served now.
+    :param failed_reads: the tokens of reads that got no response. They are safe to retry.
+    :param snapshots: the nodes that need a snapshot. The driver streams one to each and then calls
+        ``snapshot_sent`` or ``snapshot_failed``. The requests are obsolete once this node loses leadership.
+    :param soft_state: the new soft state, if it changed.
+    :param membership: the new membership, if it changed. It determines the peers to connect to, and may be
+        uncommitted.
     """
 
     write: Write | None = None
@@ -212,13 +218,13 @@ class Ready(msgspec.Struct, frozen=True, kw_only=True):
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     """
-    A follower's progress in the view of its leader.
+    The leader's view of a follower's progress.
 
     :param state: ``probe``, ``replicate`` or ``snapshot``.
-    :param match: durable there up to this index.
-    :param silent_ticks: since it was last heard.
-    :param other_disk: it answers from another disk than it joined with, or one that was set back, so it doesn't
-        count.
+    :param match: the index up to which the follower has durably replicated the log.
+    :param silent_ticks: the number of ticks since the follower's last message.
+    :param other_disk: whether the follower's disk differs from the one it joined with, or was rolled back. If so,
+        the follower does not count toward a quorum.
     """
 
     node_id: str
@@ -233,13 +239,13 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The whole state of a node, for metrics and ``cluster status``.
+    The full status of a node, for metrics and ``cluster status``.
 
-    :param durable: this node's log is durable up to it.
-    :param leader_silent_ticks: since the leader was last heard; 0 on the leader.
-    :param refused_conflicts: appends that contradicted what is committed here: above 0 some node has lost or
-        forged data.
-    :param peers: on the leader, in the order of ids; empty elsewhere.
+    :param durable: the index of the last durable entry in the local log.
+    :param leader_silent_ticks: the number of ticks since the leader's last message, or 0 on the leader.
+    :param refused_conflicts: the number of appends that conflicted with locally committed entries. Any value above
+        0 means that a node has lost or forged data.
+    :param peers: the followers, sorted by ID. This is empty except on the leader.
     """
 
     node_id: str
@@ -263,32 +269,32 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
 def first_write(membership: Membership) -> Write:
     """
-    Make the first write of a new cluster, an entry with its membership.
+    Return the first write of a new cluster: one entry that holds the initial membership.
 
-    Written to each of several nodes, it makes them the same cluster. Others get the entry with the log.
+    All nodes that store this write belong to the same cluster. Other nodes receive the entry through replication.
 
-    :param membership: with the cluster's id and at least one voter.
-    :raises ValueError: it has none.
+    :param membership: the initial membership, with a cluster ID and at least one voter.
+    :raises ValueError: the membership has no cluster ID or no voter.
     """
     if not membership.cluster_id or not membership.voters:
-        raise ValueError("a cluster begins with an id and a voter")
+        raise ValueError("a new cluster requires an ID and at least one voter")
     entry = Entry(1, 1, EntryKind.MEMBERSHIP, msgspec.msgpack.encode(membership))
     return Write(number=0, entries=(entry,), hard_state=HardState(1, None, 1))
 
 
 def with_state(saved: PersistedState, state: SnapshotMeta) -> PersistedState:
     """
-    Combine the saved log with what the state machine's file contains.
+    Reconcile the persisted log with the state machine's applied index.
 
-    A state that was installed shortly before a crash may be ahead of the log; then the log that is left is worth
-    nothing and the state takes its place. The storage must be told so before it takes other writes: the core hands
-    out that write first.
+    A snapshot installed shortly before a crash may be ahead of the log. The remaining log is then obsolete, and the
+    snapshot replaces it. The storage layer must record that before any other write, so the core issues that write
+    first.
 
-    :param state: what the file contains; the membership in force there.
-    :raises ValueError: the state is older than where the log was cut: entries between are missing.
+    :param state: the last entry in the state machine's file, and the membership in effect at that entry.
+    :raises ValueError: the state machine is behind the compaction point, so the entries in between are missing.
     """
     if state.index < saved.point.index:
-        raise ValueError(f"the state has {state.index}, but the log begins after {saved.point.index}")
+        raise ValueError(f"the applied index is {state.index}, but the log begins after {saved.point.index}")
     if state.index == saved.point.index or _has_entry(saved.entries, state.index, state.term):
         return msgspec.structs.replace(saved, applied=state.index)
     known = saved.hard_state
