@@ -1,26 +1,26 @@
 """
-The driver of the Raft core: connects it to the disk, the peers and the state machine, with Twisted.
+The Twisted driver that connects the Raft core to the disk, the peers and the state machine.
 
 =========================  ================================================================================
-``interfaces.py``          The replicated log, the state machine, and the transport
-``node.py``                A node, from its start to its stop
-``member.py``              The parts of a node that takes part in a cluster
-``ready_loop.py``          Feeds the core, and carries out what it returns
-``proposals.py``           Commands that wait for their results
-``command_envelope.py``    Client, number and version of a command in the log, so that it takes effect once
-``applier.py``             Applies committed entries to the state machine
-``reads.py``               Linearizable reads that wait
-``free_space.py``          What is accepted when the disk is full
-``bootstrap.py``           Forming a cluster, and its first election
-``membership_changes.py``  Joining, removing, and leadership transfers on the leader
-``rpc_messages.py``        Requests between nodes
-``rpc_handlers.py``        Their handlers, and the client that finds the leader
-``peer_addresses.py``      The peers that a node keeps connections to
-``maintenance.py``         Periodic work: cutting the log, announcing addresses
+``interfaces.py``          Interfaces of the replicated log, the state machine and the transport
+``node.py``                A node's lifecycle and public interface
+``member.py``              Wiring of the components of a running cluster member
+``ready_loop.py``          The loop that feeds the core and executes its output
+``proposals.py``           Proposed commands that are waiting for their results
+``command_envelope.py``    Client sessions and command versions, for exactly-once execution
+``applier.py``             Application of committed entries to the state machine
+``reads.py``               Pending linearizable reads
+``free_space.py``          Admission of commands when the disk is full
+``bootstrap.py``           Cluster bootstrap and the first election
+``membership_changes.py``  Joins, removals and leadership transfers on the leader
+``rpc_messages.py``        RPC requests and responses between nodes
+``rpc_handlers.py``        RPC handlers, and the client that sends requests to the leader
+``peer_addresses.py``      The peers to connect to, and their addresses
+``maintenance.py``         Periodic work: log compaction and address announcements
 ``metrics.py``             Metrics and log events
-``settings.py``            The settings of a node
-``log/``                   The raft log on disk
-``snapshots/``             Copies of the state for nodes that are too far behind
+``settings.py``            A node's settings
+``log/``                   The Raft log on disk
+``snapshots/``             Snapshot transfer to nodes that are too far behind
 ``transport/``             Authenticated connections between peers
 =========================  ================================================================================
 """

@@ -1,10 +1,10 @@
 """
 Applies committed entries to the state machine, one batch at a time.
 
-A lone entry has to reach the disks of a majority, and then go through the state machine, before its caller gets an
-answer. The state machine needn't wait for the first: an entry's result follows from the state before it, and both
-are certain if the entry is committed. So it is executed speculatively while it is being replicated, and rolled back
-if another entry takes its place. Under load, when many entries are applied at once, that is left out.
+Before its caller gets a result, an entry must be durable on a quorum and then be applied. These two steps can
+overlap, because the result depends only on the entry and the preceding state, and both are fixed if the entry
+commits. The entry is therefore executed speculatively during replication, and rolled back if another entry replaces
+it. Speculation is skipped under load, when many entries are applied per batch.
 """
 
 from __future__ import annotations
@@ -27,17 +27,20 @@ from callfs.raft.messages import Entry, EntryKind
 from callfs.runtime.deferreds import Signal, returns_deferred
 
 MAX_SPECULATED = 8
-"""Entries; a batch of more is quick to apply, and busies its node enough."""
+"""
+The maximum number of entries to execute speculatively. A larger batch is efficient and keeps the node busy anyway.
+"""
 
 Read = Callable[[Sequence[Entry]], "list[Step] | None"]
-"""Gives the steps for entries, or nothing when one of them isn't understood."""
+"""A function that decodes entries into steps, or returns ``None`` if any entry is unsupported."""
 
 
 class Speculation:
     """
-    Entries that are executed speculatively, and their outcomes.
+    A batch of speculatively executed entries and their outcomes.
 
-    :param outcomes: to be called once: fires with them; with ``None`` when they aren't to be known.
+    :param outcomes: a function to call once. Its Deferred fires with the outcomes, or with ``None`` if they are
+        unavailable.
     """
 
     def __init__(self, steps: list[Step], outcomes: Callable[[], Deferred[Sequence[Outcome] | None]]) -> None:
@@ -45,7 +48,9 @@ class Speculation:
         self.outcomes = outcomes
 
     def matches(self, entries: Sequence[Entry]) -> bool:
-        """Whether committed entries begin with these: a term and an index name one entry in any log."""
+        """
+        Return whether the committed entries start with this batch. A term and an index identify an entry uniquely.
+        """
         return len(entries) >= len(self.steps) and all(
             step.index == entry.index and step.term == entry.term
             for step, entry in zip(self.steps, entries, strict=False)
@@ -54,10 +59,10 @@ class Speculation:
 
 class SpeculativeExecutor:
     """
-    Executes entries speculatively while they are being replicated, so that results are ready at commit.
+    An executor that runs entries speculatively during replication, so that their results are ready at commit.
 
-    :param state: what they are to be applied to; ``None`` where that can't be asked.
-    :param read: makes steps of entries.
+    :param state: the state machine, or ``None`` if it does not support speculation.
+    :param decode: the function that decodes entries into steps.
     """
 
     def __init__(self, state: ISpeculativeStateMachine | None, read: Read) -> None:
@@ -68,14 +73,14 @@ class SpeculativeExecutor:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a speculation waits for its entries to be committed."""
+        """Whether a speculation is waiting for its entries to commit."""
         return self._speculation is not None
 
     def expect(self, entries: Sequence[Entry]) -> bool:
         """
-        Note entries that are on their way into the log.
+        Record entries that are being appended to the log.
 
-        :return: whether to call :meth:`begin` when nothing else is to be done.
+        :return: whether the caller should call :meth:`begin` when it is next idle.
         """
         if self._state is None:
             return False
@@ -87,9 +92,9 @@ class SpeculativeExecutor:
 
     def begin(self, after: int) -> None:
         """
-        Execute the expected entries, if they are the next ones.
+        Execute the expected entries if they directly follow the applied index.
 
-        :param after: the last entry that is applied.
+        :param after: the applied index.
         """
         expected, state = self._expected, self._state
         if state is None or self._speculation is not None or not expected:
@@ -100,7 +105,7 @@ class SpeculativeExecutor:
             self._speculation = Speculation(steps, state.execute_speculatively(steps))
 
     def take(self, entries: Sequence[Entry]) -> Speculation | None:
-        """Return the speculation if these committed entries begin with it."""
+        """Clear the speculation, and return it if the committed entries start with its batch."""
         speculated, self._speculation = self._speculation, None
         return speculated if speculated is not None and speculated.matches(entries) else None
 
@@ -108,21 +113,25 @@ class SpeculativeExecutor:
 BLOCKED_RETRY_SECONDS = 1.0
 DELAY_SECONDS = 0.05
 MAX_DELAYED = 16
-"""Entries: no more than can be applied while a read asks the leader how far it has to wait."""
+"""
+The maximum number of delayed entries. They must be quick to apply within the round trip of a ReadIndex request.
+"""
 
 T = TypeVar("T")
 
 
 class CannotApply(Exception):
-    """Raised for an entry that this version doesn't understand: the node stops. The message is for the operator."""
+    """
+    An entry is not supported by this version, so the node must stop. The message is intended for the operator.
+    """
 
 
 def steps_of(entries: Sequence[Entry], known_version: int) -> list[Step]:
     """
-    Decode entries into steps of the state machine.
+    Decode entries into state machine steps.
 
-    :param known_version: the newest version of a command that it knows.
-    :raises CannotApply: one of them is newer than this program, or none.
+    :param supported_version: the highest command version that the state machine supports.
+    :raises UnsupportedEntry: an entry is malformed or requires a newer version of CallFS.
     """
     steps: list[Step] = []
     command = EntryKind.COMMAND
@@ -132,8 +141,8 @@ def steps_of(entries: Sequence[Entry], known_version: int) -> list[Step]:
                 request = decode_request(entry.data)
                 if request.version > known_version:
                     raise CannotApply(
-                        f"entry {entry.index} of the raft log is a command of version {request.version}, this "
-                        f"program knows {known_version}: install the newer version of CallFS again"
+                        f"entry {entry.index} of the raft log is a command of version {request.version}, but this "
+                        f"program supports only version {known_version}: reinstall the newer version of CallFS"
                     )
                 steps.append(Step(entry.index, entry.term, request))
             elif entry.kind is EntryKind.MEMBERSHIP:
@@ -149,18 +158,19 @@ def steps_of(entries: Sequence[Entry], known_version: int) -> list[Step]:
 
 class Applier:
     """
-    Queues committed entries, and applies them in order.
+    A queue of committed entries that applies them in order.
 
-    Entries without a caller on this node may be delayed for a moment: they are applied together with what follows,
-    and out of the way of callers on other nodes.
+    Entries that no local caller is waiting for may be delayed briefly. They are then batched with later entries,
+    and do not compete with callers on other nodes.
 
-    :param state: open; other calls of it go through :meth:`exclusively`.
-    :param clock: for the pause after a full disk, and for what is applied later.
-    :param decided: called once with each batch and its outcomes; that may be before the state contains it, when it
-        is certain all the same what it comes to.
-    :param applied: called with each batch that the state contains, in order.
-    :param failed: called once, with a message for the operator; nothing is applied after it.
-    :param blocked: called with why the state can't be written to just now, and with ``None`` when it can again.
+    :param state: the open state machine. All other calls to it must go through :meth:`run_exclusive`.
+    :param clock: the clock used for delayed entries, and for retries when the disk is full.
+    :param on_outcomes: called once per batch with its outcomes. If speculation has determined the outcomes, this
+        happens before the batch is applied.
+    :param on_applied: called with each batch after it is applied, in order.
+    :param on_failed: called once with a message for the operator. Nothing is applied afterward.
+    :param on_blocked: called with the reason when the state machine becomes unwritable, and with ``None`` when it
+        recovers.
     """
 
     _log = Logger()
@@ -196,10 +206,10 @@ class Applier:
 
     def add(self, entries: Sequence[Entry], *, later: bool = False, awaited: bool = True) -> None:
         """
-        Apply these entries after all others.
+        Queue entries to be applied after all earlier ones.
 
-        :param later: not before the reactor has turned.
-        :param awaited: whether a caller on this node waits for a command or a read.
+        :param later: whether to wait for the next reactor iteration.
+        :param awaited: whether a local caller is waiting for a command or a read.
         """
         self._queue += entries
         self._last = entries[-1].index
@@ -216,34 +226,34 @@ class Applier:
             self._start()
 
     def apply_now(self) -> None:
-        """Apply at once what was delayed."""
+        """Apply any delayed entries immediately."""
         if self._delayed is not None:
             self._start()
 
     def expect(self, entries: Sequence[Entry]) -> None:
-        """Execute speculatively what a caller waits for, while it is on its way into the log."""
+        """Speculatively execute entries that a caller is waiting for, while they are being replicated."""
         if (
             not self._stopped
             and self._speculative_executor.expect(entries)
             and not self._busy
             and self._speculating is None
         ):
-            # What was sent and written goes first: its way is the longer one.
+            # Let messages and log writes go first, because they take longer.
             self._speculating = self._clock.callLater(0, self._speculate)
 
     def drained(self) -> Deferred[None]:
-        """Fires when everything that was added is applied, or never will be."""
+        """Return a Deferred that fires once all queued entries are applied, or the applier has stopped."""
         waiting = self._idle.wait()
         self.apply_now()
         self._tell_idle()
         return waiting
 
     def exclusively(self, ask: Callable[[], Deferred[T]]) -> Deferred[T]:
-        """Call the state machine while nothing is applied."""
+        """Call the state machine while no entries are being applied."""
         return self._exclusive.run(ask)
 
     def stop(self) -> Deferred[None]:
-        """Apply nothing more; fires when what is under way has ended."""
+        """Stop applying entries. Return a Deferred that fires when the current batch has finished."""
         self._stopped = True
         self._queue.clear()
         self._cancel_delay()
@@ -253,7 +263,7 @@ class Applier:
         return self.drained()
 
     def _can_be_delayed(self, entries: Sequence[Entry]) -> bool:
-        """Whether only their callers are interested in these commands, and few others are delayed."""
+        """Return whether the entries matter only to their callers, and the queue of delayed entries is short."""
         state = self._speculative_state
         if state is None or len(self._queue) > MAX_DELAYED:
             return False
@@ -307,7 +317,7 @@ class Applier:
         self._speculate()
 
     async def _carry_out(self, steps: list[Step], speculated: Sequence[Outcome] | None) -> bool:
-        """Apply a batch; false when the applier was stopped."""
+        """Apply a batch. Return ``False`` if the applier was stopped."""
         if self._is_stopped():
             return False
         if speculated is not None:
@@ -319,8 +329,8 @@ class Applier:
         if speculated is None:
             self._decided(steps, outcomes)
         elif list(speculated) != list(outcomes):
-            # A caller got a wrong answer, and whatever follows from this state may be wrong as well.
-            raise StateUnusable(f"entry {steps[0].index} came to something else than was foreseen")
+            # A caller received a wrong result, and anything derived from this state may be wrong too.
+            raise StateUnusable(f"the result of entry {steps[0].index} differs from its speculative result")
         return True
 
     async def _outcomes(self, steps: Sequence[Step]) -> Sequence[Outcome] | None:
@@ -348,7 +358,7 @@ class Applier:
         self._busy = False
         if not failure.check(StateUnusable):
             self._log.failure("the state machine failed", failure, event="raft_state_failed")
-        self._failed(f"the state of the raft node can't be changed: {failure.value}")
+        self._failed(f"cannot update the raft state machine: {failure.value}")
         self._tell_idle()
 
     def _tell_idle(self) -> None:

@@ -1,4 +1,4 @@
-"""Forms a cluster, elects its first leader, and explains why a node isn't a member of one."""
+"""Bootstraps a cluster, elects its first leader, and explains why a node is not a cluster member."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ from callfs.runtime.deferreds import returns_deferred
 PROBE_SECONDS = 3.0
 _PAUSE_SECONDS = 0.5
 LISTEN_SECONDS = 2.5
-"""How long members have to make themselves heard: they dial one that is gone at least every second."""
+"""How long to wait for existing members to connect. They redial an unavailable peer at least once per second."""
 
 
 class CannotForm(CannotTakePart):
-    """Raised when no cluster can be formed of these nodes. The message is for the operator."""
+    """A cluster cannot be formed from the configured nodes. The message is intended for the operator."""
 
 
 class ClusterFormation:
     """
-    Finds the nodes of a new cluster.
+    Discovery of the initial members of a new cluster.
 
-    Every one of them has to answer once, so that the membership carries the identity of each disk from the start:
-    a node that came back without its log would be taken for the same one otherwise.
+    Every node must respond once, so that the initial membership records each node's disk ID. Otherwise a node that
+    came back without its log would be mistaken for the original.
 
-    :param identity: this node.
+    :param identity: this node's identity.
     """
 
     _log = Logger()
@@ -51,19 +51,23 @@ class ClusterFormation:
         self._member: PeerIdentity | None = None
 
     def heard(self, peer: PeerIdentity) -> None:
-        """Note a node that has connected to this one. Members of a cluster connect only to nodes that they know."""
+        """Record a peer that connected to this node. Cluster members connect only to nodes they already know."""
         if peer.cluster_id:
             self._member = self._member or peer
 
     @returns_deferred
     async def membership(self, cluster_id: str) -> Membership:
         """
-        Wait for all nodes; where there are no others, for members of a cluster that this node has been in.
+        Wait for all configured peers, and return the initial membership.
 
-        :param cluster_id: of the new cluster.
-        :return: all of them, as voters.
-        :raises CannotForm: one belongs to a cluster already, is another one than configured, or has another secret;
-            or a member of a cluster is looking for this node, which has lost its log then.
+        If there are no other peers, wait briefly in case members of a cluster that this node used to belong to
+        connect to it.
+
+        :param cluster_id: the ID of the new cluster.
+        :return: a membership in which all nodes are voters.
+        :raises BootstrapFailed: a peer already belongs to a cluster, is not the configured node, or has a different
+            secret. Also raised if a member of an existing cluster connects, which means that this node has lost its
+            log.
         """
         settings = self._settings
         others = {name: address for name, address in settings.peers.items() if name != settings.node_id}
@@ -85,10 +89,11 @@ class ClusterFormation:
     def _check_unknown(self) -> None:
         if self._member is not None:
             raise CannotForm(
-                f"this node is to begin a new cluster (raft.bootstrap), but node {self._member.node_id} at "
-                f"{self._member.raft_address} belongs to one and is looking for it: it seems to be a member that "
-                f"has lost its log. Set raft.bootstrap to false, remove the node there ('callfs cluster remove "
-                f"{self._settings.node_id}'), and let it join again ('callfs cluster join')"
+                "this node is configured to bootstrap a new cluster (raft.bootstrap), but node "
+                f"{self._member.node_id} at {self._member.raft_address} already belongs to a cluster and is "
+                "trying to reach it. This node seems to be a member that has lost its log. Set raft.bootstrap to "
+                f"false, remove the node from that cluster ('callfs cluster remove {self._settings.node_id}'), "
+                "and join it again ('callfs cluster join')"
             )
 
     def _found(self, node_id: str, address: str) -> Deferred[PeerIdentity]:
@@ -103,11 +108,11 @@ class ClusterFormation:
                 why = why_refused(error) if isinstance(error, HandshakeRefused) else None
                 if why is not None:
                     raise CannotForm(f"can't form a cluster with node {node_id} at {address}: {why}") from error
-                # Any other reason, such as that it is just stopping, is one that passes.
+                # Any other failure is transient. For example, the peer may be shutting down.
                 if not told:
                     told = True
                     self._log.info(
-                        "waiting for node {node} at {address}, to form a cluster with it: {error}",
+                        "waiting for node {node} at {address} to form a cluster: {error}",
                         event="raft_waiting_for_peer",
                         node=node_id,
                         address=address,
@@ -117,32 +122,32 @@ class ClusterFormation:
                 continue
             if peer.cluster_id:
                 raise CannotForm(
-                    f"node {node_id} at {address} belongs to a cluster already: set raft.bootstrap to false and "
-                    "let this node join it ('callfs cluster join')"
+                    f"node {node_id} at {address} already belongs to a cluster: set raft.bootstrap to false and "
+                    "join this node to it ('callfs cluster join')"
                 )
             return peer
 
 
 _WHY_REFUSED: Mapping[str, str] = {
     "certificate": (
-        "its certificate (raft.tls_cert_file there) is neither for its id nor for the host of this address; the "
-        "log of the node that asked says for whom it is"
+        "its certificate (raft.tls_cert_file on that node) matches neither its ID nor the host of this address; "
+        "the log of the connecting node lists the names in the certificate"
     ),
     "cluster": "it belongs to another cluster",
-    "malformed": "what answers there isn't a CallFS node's raft address",
-    "node": "another node answers at this address",
-    "secret": "its internal secret (auth.internal_proxy_secret) is another one",
-    "self": "this is the node that was asked, or a copy of its disk",
-    "twin": "a node of its name is there already, at another address",
+    "malformed": "the service at this address isn't the raft port of a CallFS node",
+    "node": "a different node is listening at this address",
+    "secret": "it uses a different internal secret (auth.internal_proxy_secret)",
+    "self": "it is the connecting node itself, or a copy of its disk",
+    "twin": "a node with the same name is already connected from another address",
     "version": "its version of CallFS is too old or too new",
 }
 _ITS_CERTIFICATE_REFUSED = (
-    "it doesn't take the certificate of the node that asked (raft.tls_cert_file there), and says in its log why"
+    "it rejects the certificate of the connecting node (raft.tls_cert_file on that node); its log gives the reason"
 )
 
 
 def why_refused(error: HandshakeRefused) -> str | None:
-    """Explain a refused handshake to the operator; ``None`` for a reason that passes."""
+    """Explain a refused handshake to the operator, or return ``None`` if the cause is transient."""
     if error.told and error.reason == "certificate":
         return _ITS_CERTIFICATE_REFUSED
     return _WHY_REFUSED.get(error.reason)
@@ -154,18 +159,18 @@ def _member(peer: PeerIdentity, address: str, endpoints: Mapping[str, str]) -> M
 
 
 CHECKS_PER_CAMPAIGN = 5
-"""Looks for which a founder waits for votes, at first; twice as long each time."""
+"""The initial number of checks for which a bootstrapping node waits for votes. It doubles with each campaign."""
 
 LEADERLESS_ELECTIONS = 2
-"""Election timeouts after which a leader would be there if there could be one."""
+"""The number of election timeouts within which a leader is elected, if one can be elected at all."""
 
 
 class InitialElection:
     """
-    Campaigns in a cluster that was just formed, where there is no leader to be waited for.
+    The first election of a newly formed cluster, which has no existing leader to wait for.
 
-    It does so again and again until there is a leader, since the others answer only once they have made connections
-    of their own, and make them anew when they learn to which cluster they belong.
+    The node campaigns repeatedly until there is a leader. Peers can respond only after they have opened their own
+    connections, and they reconnect when they learn their cluster ID.
     """
 
     def __init__(self, core: Core) -> None:
@@ -176,20 +181,20 @@ class InitialElection:
         self._checks_per_campaign = CHECKS_PER_CAMPAIGN
 
     def begin(self) -> None:
-        """Campaign, and go on until there is a leader."""
+        """Start campaigning until there is a leader."""
         self._is_forming = True
         self._commit = self._core.commit_index
         self._core.campaign()
 
     def check(self) -> bool:
-        """Campaign once more if it is time; true when it did."""
+        """Campaign again if it is due, and return whether a campaign was started."""
         if self._is_forming:
-            # A leader may have come and gone since the last check: what it committed stays.
+            # A leader may have been elected and lost since the last check, which shows in the commit index.
             self._is_forming = self._core.leader is None and self._core.commit_index == self._commit
         if not self._is_forming:
             return False
         if self._core.role is Role.CANDIDATE:
-            # Votes may be lost, or just take their time on slow disks.
+            # Votes may have been lost, or may only be delayed by slow disks.
             self._checks += 1
             if self._checks < self._checks_per_campaign:
                 return False
@@ -200,11 +205,11 @@ class InitialElection:
 
 class LeaderlessShutdown:
     """
-    Lets a node stop that would otherwise wait for a leader which can't be elected.
+    A shutdown watchdog that fails pending requests if no leader can be elected, so that the node can stop.
 
-    :param seconds: a clock that never jumps.
+    :param monotonic: a monotonic clock, in seconds.
     :param election_seconds: the election timeout.
-    :param give_up: refuses what waits, and what comes from now on; may be called again.
+    :param fail_pending: fails all pending and future requests. It may be called more than once.
     """
 
     def __init__(
@@ -218,34 +223,34 @@ class LeaderlessShutdown:
         self._led_at = seconds()
 
     def begin(self) -> None:
-        """Start watching for a leader: the node stops when its open requests have ended."""
+        """Start watching for a missing leader. The node stops once its pending requests have finished."""
         self._begun = True
 
     def check(self) -> None:
-        """Give up when there has been no leader for longer than an election takes."""
+        """Fail pending requests if there has been no leader for longer than an election takes."""
         if self._core.leader is not None:
             self._led_at = self._seconds()
         elif self._begun and self._seconds() - self._led_at > self._max_leaderless_seconds:
             self._give_up()
 
 
-_REMOVED = "this node was removed from the metadata cluster: ask one of its members"
+_REMOVED = "this node was removed from the metadata cluster: use a current member instead"
 _NOT_LET_IN = (
-    "this node belongs to no metadata cluster yet: 'callfs cluster join' lets it into one, and with "
-    "raft.bootstrap: true a first node begins one"
+    "this node doesn't belong to a metadata cluster yet: add it to one with 'callfs cluster join', or set "
+    "raft.bootstrap: true on the first node of a new cluster"
 )
 _NOTHING_YET = (
-    "this node has nothing of the metadata cluster's log yet: it comes by itself to a node that was let in with "
-    "the disk that it has now; 'callfs cluster status' says whether this one was"
+    "this node hasn't received the metadata cluster's log yet: it arrives automatically if the node joined with "
+    "its current disk; check that with 'callfs cluster status'"
 )
 
 
 def why_outside(core: Core, cluster_id: str) -> str | None:
     """
-    Explain why a node isn't a member of its cluster.
+    Explain why a node is not a member of its cluster.
 
-    :param cluster_id: of the cluster that it belongs to; empty as long as there is none.
-    :return: nothing for a member.
+    :param cluster_id: the ID of the node's cluster, or an empty string if it has none yet.
+    :return: the explanation, or ``None`` if the node is a member.
     """
     if not cluster_id:
         return _NOT_LET_IN
@@ -255,16 +260,17 @@ def why_outside(core: Core, cluster_id: str) -> str | None:
 
 
 def why_no_cluster(settings: ClusterSettings, *, is_forming: bool) -> str:
-    """Explain to the operator why a node without a cluster can't change the membership of one."""
+    """Explain to the operator why a node without a cluster cannot perform a membership change."""
     name = settings.node_id
     if is_forming and settings.bootstrap:
         awaited = (
-            "and waits for all nodes of its raft.peers: see that they run, and ask again when it leads"
+            "and is waiting for all nodes in its raft.peers: check that they are running, and retry once it is "
+            "the leader"
             if set(settings.peers) - {name}
-            else "which takes a few seconds, because it listens first whether it has been in one: ask again"
+            else "which takes a few seconds because it first checks for an earlier membership: retry shortly"
         )
         return f"node {name} is forming a cluster, {awaited}"
     return (
-        f"node {name} belongs to no cluster itself: ask a node that does, or let one form a cluster first, by "
-        "raft.bootstrap: true in its configuration"
+        f"node {name} doesn't belong to a cluster: use a node that does, or first bootstrap a cluster by setting "
+        "raft.bootstrap: true on one node"
     )

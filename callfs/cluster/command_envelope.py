@@ -1,28 +1,28 @@
 """
-The envelope of a command in the log: its client and number, so that it takes effect once, and its version.
+The envelope of a command in the log: a client session for exactly-once execution, and a version.
 
-A client is one start of a process (thesis 6.3). It becomes one by a request of its own, whose place in the log is
-its number, which no other client ever has. It numbers its commands and says with each which of its numbers is the
-lowest that it still waits for. So a command that comes twice, because an answer or a leader got lost, has its
-effect once and gets its first result again, whatever the order.
+A client is one run of a process (thesis 6.3). It registers with a dedicated request, and the log index of that
+request becomes its unique client ID. The client numbers its commands, and each command carries the lowest sequence
+number that the client is still waiting for. A command may be proposed twice because a response or a leader was
+lost. It still takes effect once and returns its first result, regardless of the order of arrival.
 
 ==============================================  ==================================================================
-a request                                       a state machine
+Request                                         Action of the state machine
 ==============================================  ==================================================================
-with client 0                                   knows its index as a client from now on; result: nothing (``b""``)
-of a client that isn't known                    refuses (``ClientForgotten``)
-below the lowest number its client ever gave    refuses
-whose result is kept                            gives that result again
-any other                                       carries it out and keeps the result
+has client ID 0                                 registers the entry's index as a client ID; the result is ``b""``
+is from an unknown client                       rejects it (``SessionExpired``)
+is below the client's highest ``lowest`` yet    rejects it
+has a stored result                             returns that result again
+any other                                       executes it and stores the result
 ==============================================  ==================================================================
 
-With each request of a known client, even a refused one, results below its ``lowest`` are forgotten and the client
-was heard at the time of the log: the highest ``at`` so far, this request's included. A client that was last heard
-more than :data:`SILENT_CLIENT_MICROSECONDS` before it isn't known any more. A clock that jumps makes clients
-register again and can't make anything happen twice.
+Every request from a known client, even a rejected one, discards the client's results below ``lowest`` and sets its
+last activity to the log time. The log time is the highest ``at`` so far, including this request's. A session
+expires when its last activity is more than :data:`SESSION_TIMEOUT_MICROSECONDS` before the log time. A clock jump
+can force clients to register again, but cannot make a command execute twice.
 
-The version is the cluster's when the command was sent: the newest one that all members knew. It stays with the
-entry, so that the command means the same to a node that applies it later, with a newer program.
+The version is the cluster's version when the command was sent: the highest one that all members supported. It is
+stored in the entry, so the command has the same meaning on a node that applies it later with a newer release.
 """
 
 from __future__ import annotations
@@ -32,13 +32,15 @@ from typing import Annotated
 import msgspec
 
 SILENT_CLIENT_MICROSECONDS = 3_600_000_000
-"""A client is forgotten after so long without a request; what comes from it later is refused."""
+"""The idle time after which a client's session expires. Its later requests are rejected."""
 
 UNVERSIONED = 0
-"""The version of a request that makes a client."""
+"""The version of a client registration request."""
 
 NONCE_BYTES = 16
-"""Of the command of a request that makes a client: random, so that its maker recognises it."""
+"""
+The length of the random nonce that a registration carries as its command, so that its sender can recognize it.
+"""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
@@ -47,12 +49,13 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
     A command with its envelope.
 
-    :param client: the index of the request that made the client; 0 for such a request itself.
-    :param sequence: counts up from 1 for each client.
-    :param lowest: the client still waits for this number or higher ones.
-    :param at: an instant of the proposer's clock in microseconds.
-    :param version: what a node must know (its ``command_version``) to apply it, and whose rules it follows.
-    :param command: opaque here.
+    :param client: the client ID, which is the log index of its registration. It is 0 in the registration itself.
+    :param sequence: the per-client sequence number, starting at 1.
+    :param lowest: the lowest sequence number that the client is still waiting for.
+    :param at: a timestamp from the proposer's clock, in microseconds.
+    :param version: the ``command_version`` that a node needs to apply the command. It also selects the rules that
+        the command follows.
+    :param command: the encoded command, which is opaque to this layer.
     """
 
     client: Number
@@ -64,7 +67,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class NotARequest(Exception):
-    """Raised for bytes that aren't a request."""
+    """The data is not a valid request."""
 
 
 _DECODER = msgspec.msgpack.Decoder(Request)
@@ -75,9 +78,9 @@ def decode_request(data: bytes) -> Request:
     """
     Decode a request.
 
-    :raises NotARequest: it is none.
+    :raises MalformedRequest: the data is not a valid request.
     """
     try:
         return _DECODER.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise NotARequest("these bytes are no request") from None
+        raise NotARequest("the data is not a valid request") from None

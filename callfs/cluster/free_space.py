@@ -1,4 +1,4 @@
-"""Tracks whether this node can write its log and state, and keeps a reserve so that deletes go on when it can't."""
+"""Tracks whether the log and state are writable, and holds reserved space so that deletes work on a full disk."""
 
 from __future__ import annotations
 
@@ -22,47 +22,47 @@ T = TypeVar("T")
 
 CHECK_SECONDS = 1.0
 COMPLETION_SECONDS = 60.0
-"""How often a part of the reserve that is missing is tried to be taken when there is room for all else."""
+"""The interval between attempts to refill an incomplete reserve while the disk is otherwise writable."""
 RELEASE_SECONDS = 3.0
-"""How long what waits may take to be written after a part of the reserve was released."""
+"""The time allowed for pending writes to complete after part of the reserve is released."""
 
 _ROOM_BYTES = 1 << 20
-"""With more than that free there is room again, though the reserve may not be whole."""
+"""The free space above which the disk no longer counts as full, even if the reserve is incomplete."""
 
 
 class InThread(Protocol):
-    """Calls a blocking function in a thread."""
+    """A callable that runs a blocking function in a thread."""
 
     def __call__(self, function: Callable[..., Any], *args: Any) -> Deferred[Any]: ...
 
 
 class SpaceObserver(Protocol):
-    """Callbacks for a lack of room."""
+    """Callbacks for disk space events."""
 
     def raft_disk_full(self, full: bool) -> None:
-        """Whether this node lacks room for its metadata."""
+        """Report whether this node's metadata disk is full."""
 
     def error(self, component: str, error_type: str) -> None:
-        """An error occurred that the operator should know of."""
+        """Report an error that the operator should know about."""
 
 
 class FreeSpace:
     """
-    Decides which commands this node accepts when its disk is full.
+    The monitor that decides which commands this node accepts when its disk is full.
 
     ============================  =======================  =============  =================================
-    the disk                      reserve                  log and state  commands of this node's clients
+    Disk                          Reserve                  Log and state  Local commands accepted
     ============================  =======================  =============  =================================
-    has room                      held                     written        all
-    is full                       released step by step    written        all but those that need room
-    is full, the reserve as well  used up                  wait           none
+    has free space                held                     written        all
+    full                          released step by step    written        all except those that need space
+    full, including the reserve   exhausted                writes wait    none
     ============================  =======================  =============  =================================
 
-    :param folder: ``raft.data_dir``.
-    :param reserve: in the same file system; ``None`` to do without.
-    :param clock: must not jump.
-    :param in_thread: for the files.
-    :ivar writable_changed: called with whether log and state can be written.
+    :param directory: ``raft.data_dir``.
+    :param reserve: reserved space on the same file system, or ``None`` to run without a reserve.
+    :param clock: a monotonic clock.
+    :param in_thread: runs file operations in a thread.
+    :ivar writable_changed: called with the new value when :attr:`is_writable` changes.
     """
 
     _log = Logger()
@@ -89,21 +89,21 @@ class FreeSpace:
         self._has_failed = False
         self.writable_changed: Callable[[bool], None] = lambda _writable: None
         self.obstacle = ""
-        """Why this node lacks room, for the operator; empty when it doesn't."""
+        """The reason this node is out of space, for the operator, or an empty string if it has space."""
 
     @property
     def is_writable(self) -> bool:
-        """Whether log and state can be written."""
+        """Whether the log and the state machine can be written."""
         return not self._obstacles
 
     def accepts(self, needs_room: bool) -> bool:
-        """Whether a command of this node's clients can be accepted now."""
+        """Return whether a local command can be accepted now."""
         if not self.obstacle:
             return True
         return not needs_room and (self.is_writable or self._clock.seconds() < self._released_until)
 
     def prepare(self) -> Deferred[None]:
-        """Release as much of the reserve as is needed to open the log and the state."""
+        """Release as much of the reserve as is needed to open the log and the state machine."""
         if self._reserve is None:
             return succeed(None)
         return self._in_thread(self._make_writable).addErrback(self._failed)
@@ -111,10 +111,10 @@ class FreeSpace:
     @returns_deferred
     async def opened(self, attempt: Callable[[], Deferred[T]], wait_for_room: bool) -> T:
         """
-        Open the log or the state, again and again while only a full or read-only disk is in the way.
+        Open the log or the state machine, retrying as long as the only problem is a full or read-only disk.
 
-        :param wait_for_room: fail at once otherwise.
-        :raises callfs.errors.CannotTakePart: there is something else in the way.
+        :param wait_for_space: whether to retry. If false, fail immediately.
+        :raises callfs.errors.CannotTakePart: opening failed for another reason.
         """
         while True:
             try:
@@ -130,11 +130,13 @@ class FreeSpace:
             await deferLater(self._clock, CHECK_SECONDS)
 
     def begin(self) -> Deferred[None]:
-        """Take the reserve, and see whether there is room beside it; after the log and the state are open."""
+        """
+        Allocate the reserve and check the remaining free space. Call this after opening the log and the state.
+        """
         return succeed(None) if self._reserve is None else self._check()
 
     def set_obstacle(self, part: str, obstacle: str | None) -> None:
-        """Note why the log or the state can't be written to just now; or that it can."""
+        """Record why the log or the state machine is currently unwritable, or ``None`` if it is writable again."""
         was_writable = self.is_writable
         if obstacle is None:
             self._obstacles.pop(part, None)
@@ -142,20 +144,20 @@ class FreeSpace:
             self._obstacles[part] = obstacle
             self._lacks_room(obstacle)
         if self.is_writable != was_writable:
-            # Until it is known otherwise the reserve has room for what waits.
+            # Until a check shows otherwise, assume that the reserve has space for the pending writes.
             self._released_until = 0.0 if self._reserve is None else self._clock.seconds() + RELEASE_SECONDS
             self.writable_changed(self.is_writable)
             self._check()
 
     def check(self) -> None:
-        """Release more of the reserve, or take it again; called often."""
+        """Release more of the reserve, or refill it, if a check is due. This is called frequently."""
         seconds = CHECK_SECONDS if self.obstacle else COMPLETION_SECONDS
         is_due = self._clock.seconds() - self._checked_at >= seconds
         if is_due and (self.obstacle or self._is_short) and not self._checking.locked:
             self._check()
 
     def _check(self) -> Deferred[None]:
-        # One at a time: what one thread releases while another takes more would be a hole in the reserve.
+        # Serialize the checks: releasing in one thread while another allocates would leave a hole in the reserve.
         return self._checking.run(self._check_alone)
 
     def _check_alone(self) -> Deferred[None]:
@@ -172,15 +174,15 @@ class FreeSpace:
         elif found is None and self.obstacle and self.is_writable:
             self.obstacle = ""
             self._observer.raft_disk_full(False)
-            self._log.info("there is room again for the metadata of this node", event="raft_disk_has_room")
+            self._log.info("the metadata disk of this node has free space again", event="raft_disk_has_room")
 
     def _failed(self, failure: Failure) -> None:
-        """Do without the reserve: whether the disk works is seen when the log is written."""
+        """Continue without the reserve. A faulty disk is detected when the log is written."""
         self._checked_at = self._clock.seconds()
         if not self._has_failed:
             self._has_failed = True
             self._log.failure(
-                "the reserve of the metadata's disk can't be used", failure, event="raft_reserve_failed"
+                "can't use the reserved space on the metadata disk", failure, event="raft_reserve_failed"
             )
 
     def _lacks_room(self, obstacle: str) -> None:
@@ -189,12 +191,13 @@ class FreeSpace:
             self._observer.error("raft", "disk_full")
             self._observer.raft_disk_full(True)
             self._log.error(
-                "no room for the metadata of this node: {reason}. Make room; it goes on by itself then",
+                "no space for the metadata of this node: {reason}. Free up space; the node then resumes "
+                "automatically",
                 event="raft_disk_full",
                 reason=obstacle,
             )
 
-    # In a thread
+    # The methods below run in a thread.
 
     def _make_writable(self) -> None:
         while write_obstacle(self._folder) is not None and self._release():
@@ -204,7 +207,7 @@ class FreeSpace:
         return self._reserve is not None and self._reserve.release()
 
     def _shortage(self) -> str | None:
-        """Take the reserve; say why, if there isn't room for that."""
+        """Allocate the reserve. Return the reason if the disk is too full, otherwise ``None``."""
         self._is_short = self._reserve is not None and not self._reserve.hold(leave_bytes=_ROOM_BYTES)
         if not self._is_short:
             return None

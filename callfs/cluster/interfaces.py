@@ -1,4 +1,4 @@
-"""The interfaces of the cluster: the replicated log, the state machine, and the transport."""
+"""The cluster's interfaces: the replicated log, the state machine and the transport."""
 
 from __future__ import annotations
 
@@ -16,22 +16,23 @@ from callfs.raft.membership import Member, Membership
 from callfs.raft.types import SnapshotMeta, Status
 
 ID_BYTES = 128
-"""The longest id of a node, a cluster or a disk."""
+"""The maximum length of a node, cluster or disk ID."""
 
 MAX_VERSION = 2**31
-"""The highest version of commands: it goes into memberships, and every node has to be able to read those."""
+"""The maximum command version. Versions are stored in memberships, which every node must be able to decode."""
 
 
 class PeerIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """
-    Identifies one start of a node in a handshake.
+    The identity that a running node presents in a handshake.
 
-    :param node_id: its name.
-    :param cluster_id: of the cluster that it belongs to; empty while it belongs to none.
-    :param disk_id: random, made together with its log: another one means that the log was lost, votes included.
-    :param command_version: the newest kind of command that its state machine knows.
-    :param raft_address: ``host:port`` where it is reached by its peers.
-    :param api_endpoint: the base URL of its API; may be empty.
+    :param node_id: the node's ID.
+    :param cluster_id: the ID of its cluster, or an empty string if it has none yet.
+    :param disk_id: a random ID created with its log. A different value means that the log was lost, including the
+        votes.
+    :param command_version: the highest command version that its state machine supports.
+    :param raft_address: the ``host:port`` that its peers connect to.
+    :param api_endpoint: the base URL of its API. It may be empty.
     """
 
     node_id: str
@@ -42,7 +43,7 @@ class PeerIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     api_endpoint: str
 
     def is_plausible(self) -> bool:
-        """Whether every part has a sane length; the node's name and its disk's id can't be empty."""
+        """Return whether all fields are within their limits, and the node ID and disk ID are not empty."""
         ids = (self.node_id, self.disk_id)
         texts = (*ids, self.cluster_id, self.raft_address, self.api_endpoint)
         are_short = all(len(text) <= ID_BYTES * 4 for text in texts)
@@ -53,8 +54,8 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     """
     The result of a proposal.
 
-    :param index: its place in the log.
-    :param result: what the state machine said, as bytes.
+    :param index: the index of its log entry.
+    :param result: the encoded result from the state machine.
     """
 
     index: int
@@ -63,15 +64,15 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 
 class ClusterStatus(msgspec.Struct, frozen=True):
     """
-    The node's status for ``cluster status`` and the readiness check.
+    A node's status, for ``cluster status`` and the readiness check.
 
-    :param cluster_id: empty while the node belongs to none.
-    :param disk_id: of this node's log.
-    :param raft: the core's own view.
-    :param stopped_because: why the node doesn't take part any more; empty while it does.
-    :param disk_obstacle: why this node lacks room for its metadata, for the operator; empty when it doesn't.
-    :param connected: peers that this node has a proven connection to.
-    :param unreachable: peers that it can't connect to, and why, for the operator.
+    :param cluster_id: the cluster's ID, or an empty string if the node has no cluster yet.
+    :param disk_id: the disk ID stored in this node's log.
+    :param raft: the status of the Raft core.
+    :param stopped_because: the reason the node stopped participating, or an empty string while it is running.
+    :param disk_obstacle: the reason the metadata disk is out of space, for the operator, or an empty string.
+    :param connected: the peers to which this node has an authenticated connection.
+    :param unreachable: the peers it cannot connect to, each with a reason for the operator.
     """
 
     cluster_id: str
@@ -85,11 +86,11 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
 class ChangeRefused(Exception):
     """
-    Raised when a membership change or leadership transfer was refused; nothing has changed.
+    A membership change or leadership transfer was refused. Nothing was changed.
 
-    :param reason: a code (of :class:`callfs.raft.types.Refusal` in lower case, or ``unreachable``, ``node``,
-        ``secret``, ``cluster``, ``self``, ``version``, ``timeout``; ``no_cluster`` and ``removed`` when the node
-        that is asked belongs to none, or doesn't any more).
+    :param reason: a value of :class:`callfs.raft.errors.Refusal`, or ``unreachable``, ``node``, ``secret``,
+        ``cluster``, ``self``, ``version`` or ``timeout``. It is ``no_cluster`` if the node that received the
+        request has no cluster, and ``removed`` if it was removed from its cluster.
     """
 
     def __init__(self, reason: str, message: str) -> None:
@@ -100,86 +101,94 @@ class ChangeRefused(Exception):
 
 class IReplicator(Interface):
     """
-    A log that all nodes of a cluster agree on, and the state that it produces.
+    A replicated log that all nodes of a cluster agree on, and the state that results from it.
 
-    **Order**: proposals have one order, the same on all nodes. **Durability**: when :meth:`propose` fires, the
-    command is durable on a majority, and what it comes to is settled; a read that follows :meth:`read_barrier` sees
-    it, on any node. **Once**: it is applied once, however often it had to be sent.
+    - **Ordering**: all nodes apply proposals in the same order.
+    - **Durability**: when :meth:`propose` fires, the command is durable on a quorum and its result is final. A read
+      that follows :meth:`read_barrier` sees it on any node.
+    - **Exactly once**: a command is applied once, no matter how often it had to be sent.
 
-    What can't be done in ``apply_timeout`` fails with :class:`callfs.errors.MetadataUnavailable`, when it is
-    certain that nothing has changed.
+    An operation that does not complete within ``apply_timeout`` fails with
+    :class:`callfs.errors.MetadataUnavailable` if it is certain that nothing has changed.
     """
 
     def propose(command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
         """
-        Have a command applied on all nodes.
+        Replicate a command and apply it on all nodes.
 
-        :param version: what it needs :meth:`version` to be, with which it goes into the log.
-        :param needs_room: refuse it when this node's disk is nearly full; others are accepted for as long as
-            possible, because they may free room.
-        :return: the result of applying it, once. Cancelled, it may or may not be applied.
-        :raises callfs.errors.MetadataUnavailable: nothing happened and nothing will.
-        :raises callfs.errors.InsufficientStorage: this node's disk is full, or the leader's; nothing happened.
-        :raises callfs.errors.OutcomeUnknown: it may have happened, or happen yet.
+        :param version: the minimum cluster :meth:`version` that the command requires. The command is logged with
+            the cluster's version.
+        :param needs_space: whether to reject the command if this node's disk is nearly full. Other commands are
+            accepted for as long as possible, because they may free up space.
+        :return: the result of applying the command exactly once. If the Deferred is canceled, the command may or
+            may not be applied.
+        :raises callfs.errors.MetadataUnavailable: the command was not applied and never will be.
+        :raises callfs.errors.InsufficientStorage: this node's or the leader's disk is full. The command was not
+            applied.
+        :raises callfs.errors.OutcomeUnknown: the command may have been applied, or may be applied later.
         """
 
     def read_barrier() -> Deferred[int]:
         """
-        Fires when this node's state machine contains everything that was acknowledged before the call.
+        Wait until this node's state machine contains everything that was acknowledged before the call.
 
         :return: an applied index.
-        :raises callfs.errors.MetadataUnavailable: no majority confirmed it in time.
+        :raises callfs.errors.MetadataUnavailable: no quorum confirmed the read in time.
         """
 
     def version() -> int:
         """
-        Return the newest version of commands that all members have announced. It never falls, and when
-        :meth:`read_barrier` has fired it is at least what any node returned before that call.
+        Return the highest command version that all members have announced.
+
+        The value never decreases. After :meth:`read_barrier` fires, it is at least the value that any node returned
+        before the barrier was requested.
         """
 
     def status() -> ClusterStatus:
         """Return this node's view of the cluster."""
 
     def membership() -> Membership:
-        """Return the members as this node knows them, with the addresses of their APIs."""
+        """Return the membership known to this node, including the members' API endpoints."""
 
     def join(node_id: str, raft_address: str, api_endpoint: str = "") -> Deferred[Membership]:
         """
-        Add a node to the cluster. Any node can be asked. Joining twice changes nothing.
+        Add a node to the cluster. This can be called on any node, and is idempotent.
 
-        :param node_id: who must be found at ``raft_address``.
-        :return: a membership that contains it; it becomes a voter by itself when it has caught up.
-        :raises ChangeRefused: it isn't there, is another node, belongs to another cluster, has another secret, or
-            the leader refuses.
-        :raises callfs.errors.MetadataUnavailable: there is no leader, or no majority answered in time.
+        :param node_id: the ID of the node that must be listening at ``raft_address``.
+        :return: a membership that includes the node. It is promoted to voter automatically once it has caught up.
+        :raises ChangeRefused: the node is unreachable, has a different ID or secret, or belongs to another cluster,
+            or the leader refused the change.
+        :raises callfs.errors.MetadataUnavailable: there is no leader, or no quorum responded in time.
         """
 
     def remove(node_id: str) -> Deferred[Membership]:
         """
-        Remove a node for good. Any node can be asked. Removing twice changes nothing.
+        Permanently remove a node. This can be called on any node, and is idempotent.
 
-        :raises ChangeRefused: the leader refuses.
-        :raises callfs.errors.MetadataUnavailable: there is no leader, or no majority answered in time.
+        :raises ChangeRefused: the leader refused the change.
+        :raises callfs.errors.MetadataUnavailable: there is no leader, or no quorum responded in time.
         """
 
     def transfer(node_id: str) -> Deferred[None]:
         """
-        Transfer the leadership to a voter. Any node can be asked. Fires when that one leads.
+        Transfer leadership to a voter, and wait until it is the leader. This can be called on any node.
 
-        :raises ChangeRefused: the leader refuses, or the node didn't take over in time; the old one goes on then.
+        :raises ChangeRefused: the leader refused, or the target did not take over in time. The old leader then
+            continues.
         :raises callfs.errors.MetadataUnavailable: there is no leader.
         """
 
 
 class Step(msgspec.Struct, frozen=True, gc=False):
     """
-    A committed entry for the state machine. It is always recorded as applied; at most one of the last two fields is
-    set.
+    A committed entry, decoded for the state machine.
 
-    :param index: one more than the step before.
-    :param term: of the entry.
-    :param request: a command to carry out.
-    :param membership: the membership in force from here on, to be kept with the state.
+    Every step advances the applied index. At most one of ``request`` and ``membership`` is set.
+
+    :param index: the entry's index, which is one more than that of the previous step.
+    :param term: the entry's term.
+    :param request: a command to execute.
+    :param membership: the membership in effect from this entry on, to be stored with the state.
     """
 
     index: int
@@ -190,171 +199,180 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 
 class ClientForgotten(msgspec.Struct, frozen=True):
     """
-    The outcome of a command that wasn't executed: it is below its client's lowest open number, or the client was
-    forgotten after :data:`callfs.cluster.command_envelope.SILENT_CLIENT_MICROSECONDS` of silence.
+    The outcome of a command that was not executed because its session no longer covers it.
+
+    Either its sequence number is below the client's lowest pending one, or the session was idle for
+    :data:`callfs.cluster.command_envelope.SESSION_TIMEOUT_MICROSECONDS` and expired.
     """
 
 
 Outcome = bytes | ClientForgotten | None
-"""Of a step: the result of its command, or nothing for a step without one."""
+"""The outcome of a step: the result of its command, or ``None`` if it has no command."""
 
 
 class StateUnusable(CannotTakePart):
     """
-    Raised when the state can't be opened or changed: it is corrupt, its disk fails, or a command is unknown.
+    The state machine cannot be opened or updated because of corruption, a disk failure or an unknown command.
 
-    The message is for the operator: what is wrong and what to do.
+    The message tells the operator what is wrong and what to do.
     """
 
 
 class ISnapshot(Interface):
-    """A consistent copy of the state at one index; nothing changes it."""
+    """An immutable, consistent snapshot of the state machine at one index."""
 
-    meta: SnapshotMeta = Attribute("What it contains.")
-    size: int = Attribute("Its length in bytes.")
-    sha256: bytes = Attribute("The digest of all of it.")
+    meta: SnapshotMeta = Attribute("The last included entry and the membership at that entry.")
+    size: int = Attribute("The snapshot's length in bytes.")
+    sha256: bytes = Attribute("The SHA-256 digest of the whole snapshot.")
 
     def read(offset: int, size: int) -> Deferred[bytes]:
-        """Read a part of it; shorter only at the end."""
+        """Read ``size`` bytes at ``offset``. The result is shorter only at the end of the snapshot."""
 
     def close() -> Deferred[None]:
-        """Release the copy."""
+        """Release the snapshot."""
 
 
 class IStateMachine(Interface):
     """
-    Applies the commands of the log.
+    The state machine that applies the commands of the log.
 
-    Its methods are called one at a time, but for :meth:`ISnapshot.read`. The state carries its own
-    :class:`~callfs.raft.types.SnapshotMeta` (index and term of the last applied entry, membership in force), which
-    moves in one transaction with what the entries do. It needn't be durable before :meth:`checkpoint` says so: the
-    log is. It holds nothing that belongs to one node alone, and applying reads no clock and makes no chance.
+    Its methods are called one at a time, except for :meth:`ISnapshot.read`. The state includes its own
+    :class:`~callfs.raft.types.SnapshotMeta` (the last applied index and term, and the membership), which is updated
+    in the same transaction as the entries' effects.
+
+    The state need not be durable until :meth:`checkpoint` reports it, because the log is durable. It must not
+    contain node-specific data, and applying an entry must not use a clock or randomness.
     """
 
-    command_version: int = Attribute("The newest version of a command that it knows; at least 1.")
+    command_version: int = Attribute("The highest supported command version, at least 1.")
 
     def open() -> Deferred[SnapshotMeta]:
         """
-        Open the state, or make an empty one (index 0, term 0, :data:`callfs.raft.membership.NO_MEMBERSHIP`).
+        Open the state, or create an empty one (index 0, term 0, :data:`callfs.raft.membership.NO_MEMBERSHIP`).
 
-        :return: what it contains.
-        :raises StateUnusable: what is there can't be used.
+        :return: the last applied entry and the membership.
+        :raises StateUnusable: the existing state cannot be used.
         """
 
     def apply(steps: Sequence[Step]) -> Deferred[Sequence[Outcome]]:
         """
-        Apply entries, in order, all or none of them; exactly once each, by the rules of
-        :mod:`callfs.cluster.command_envelope`.
+        Apply a batch of entries atomically and in order.
 
-        A command's own refusal is a result like any other.
+        Each command executes exactly once, by the rules of :mod:`callfs.cluster.command_envelope`. A command's own
+        rejection is an ordinary result.
 
-        :return: an outcome for each step.
-        :raises StateUnusable: an I/O error or an unknown command; the state is as before or as after the steps, and
-            the node stops.
-        :raises callfs.errors.InsufficientStorage: the disk is full; the state is as before and the call is
-            repeated.
+        :return: one outcome per step.
+        :raises StateUnusable: an I/O error occurred, or a command is unknown. Either all steps or none were
+            applied, and the node stops.
+        :raises callfs.errors.InsufficientStorage: the disk is full. The state is unchanged, and the call is
+            retried.
         """
 
     def checkpoint() -> Deferred[int]:
         """
         Make the state durable.
 
-        :return: the index up to which it is: the log may be cut there.
-        :raises StateUnusable: an I/O error; the node stops.
-        :raises callfs.errors.InsufficientStorage: the disk is full; the log stays as it is.
+        :return: the index up to which the state is durable. The log may be compacted up to that index.
+        :raises StateUnusable: an I/O error occurred. The node stops.
+        :raises callfs.errors.InsufficientStorage: the disk is full. The log is not compacted.
         """
 
     def snapshot() -> Deferred[ISnapshot]:
         """
-        Make a consistent copy of the state, for sending.
+        Take a snapshot to send to a peer.
 
-        :raises callfs.errors.InsufficientStorage: there is no room for a copy.
-        :raises StateUnusable: an I/O error; the node goes on.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space for the snapshot.
+        :raises StateUnusable: an I/O error occurred. The node keeps running.
         """
 
     def install(file: Path, meta: SnapshotMeta) -> Deferred[None]:
         """
-        Replace the state by that in ``file`` (complete, digest checked), durably and at once: an atomic switch,
-        never written over the old one. The file is the state machine's from now on.
+        Atomically and durably replace the state with the snapshot in ``file``.
 
-        :raises StateUnusable: the file isn't a state, or doesn't contain what ``meta`` says; the old state is in
-            force.
+        The file is complete and its digest has been verified. The state machine takes ownership of it, and never
+        overwrites the old state in place.
+
+        :raises StateUnusable: the file is not a valid snapshot, or does not match ``meta``. The old state remains
+            in use.
         """
 
     def close() -> Deferred[None]:
-        """Close the state; what is applied stays. It may not have been opened, and may have failed."""
+        """Close the state, keeping everything applied. This may be called if it was never opened, or has failed."""
 
 
 class ISpeculativeStateMachine(IStateMachine):
     """
-    A state machine that can execute steps before they are committed, and says which of them can be delayed.
+    A state machine that can execute steps before they commit, and can identify steps that may be delayed.
 
-    A caller gets the outcome of its step once the entry is committed, and the state is changed afterwards.
-    That is safe because steps mean the same on every node and at any time: a node that dies in between replays them
-    from its log, and a read waits until the state contains them.
+    A caller receives its outcome as soon as the entry commits, before the state is updated. This is safe because
+    steps are deterministic. A node that crashes in between replays them from its log, and reads wait until they are
+    applied.
     """
 
     def execute_speculatively(steps: Sequence[Step]) -> Callable[[], Deferred[Sequence[Outcome] | None]]:
         """
-        Begin to execute steps that are likely to be the next, unseen by readers. Other methods may be called at
-        once, and have their turn after it. They find the state as if this had never been called, but for
-        :meth:`apply` with exactly these steps, which is faster then.
+        Start executing the steps that are likely to come next, without making their effects visible to readers.
 
-        :param steps: few.
-        :return: to be called once, if at all: fires with what applying the steps will come to; ``None`` where that
-            isn't to be known before.
+        Other methods may be called immediately, and run after the speculation. They see the state as if this method
+        had not been called. The only difference is that :meth:`apply` with exactly these steps is faster.
+
+        :param steps: a small batch of steps.
+        :return: a function to call at most once. Its Deferred fires with the outcomes that the steps will have, or
+            with ``None`` if they cannot be determined in advance.
         """
 
     def can_be_delayed(steps: Sequence[Step]) -> bool:
-        """Whether nothing on this node depends on these steps but their outcomes, and reads."""
+        """Return whether nothing on this node depends on these steps, other than their callers and reads."""
 
 
 class Receiver(Protocol):
-    """The callbacks of a transport."""
+    """The callbacks that a transport invokes."""
 
     def admit(self, peer: PeerIdentity) -> str | None:
-        """Return why an authenticated peer can't connect, as a code; or ``None``."""
+        """Return a reason code to reject an authenticated peer, or ``None`` to admit it."""
 
     def opened(self, peer: PeerIdentity) -> None:
-        """Called when this node has connected to a peer."""
+        """Handle a new outgoing connection to a peer."""
 
     def reached_by(self, peer: PeerIdentity) -> None:
-        """Called when a peer has connected to this node."""
+        """Handle a new incoming connection from a peer."""
 
     def message(self, peer: PeerIdentity, payload: bytes) -> None:
-        """Called with each message of a peer."""
+        """Handle a message from a peer."""
 
     def asked(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
         """
-        Answer a peer's request; to decline fail with :class:`callfs.cluster.transport.connection.DeclinedQuestion`.
+        Respond to a peer's request.
+
+        To decline it, fail with :class:`callfs.cluster.transport.connection.RequestDeclined`.
         """
 
 
 class ITransport(Interface):
-    """Carries messages and requests between authenticated nodes."""
+    """A transport for messages and requests between authenticated nodes."""
 
     def start(identity: Callable[[], PeerIdentity], receiver: Receiver) -> Deferred[None]:
-        """Listen for peers. ``identity`` is asked anew for every connection."""
+        """Listen for peers. ``identity`` is called again for every connection."""
 
     def stop() -> Deferred[None]:
         """Close all connections and stop listening."""
 
     def set_peers(addresses: Mapping[str, str], known: Mapping[str, Sequence[str]] | None = None) -> None:
         """
-        Keep connections to these nodes, by id, and to no others.
+        Maintain connections to exactly these nodes, given as a mapping from node ID to address.
 
-        :param known: the members, and the raft addresses that the membership and the configuration have for each:
-            a certificate of a member has to be for its id or for one of these hosts.
+        :param known: each member's Raft addresses according to the membership and the configuration. A member's
+            certificate must name its ID or one of these hosts.
         """
 
     def identity_changed() -> None:
         """Reconnect to all peers, because this node's identity has changed."""
 
     def connected() -> tuple[str, ...]:
-        """Return the nodes that there is an authenticated connection to."""
+        """Return the nodes to which there is an authenticated connection."""
 
     def unreachable() -> Mapping[str, str]:
-        """Return the nodes that this one can't connect to, and why, for the operator."""
+        """Return the nodes that this node cannot connect to, each with a reason for the operator."""
 
     def send(node_id: str, payload: bytes) -> None:
         """Send a message; it may be lost."""
@@ -363,19 +381,19 @@ class ITransport(Interface):
         """
         Send a request to a peer, and return its response.
 
-        :raises callfs.cluster.transport.link.Unsent: it certainly didn't get there.
-        :raises callfs.cluster.transport.link.Unanswered: it may have.
-        :raises callfs.cluster.transport.link.DeclinedByPeer: it did, and the peer says no.
+        :raises callfs.cluster.transport.link.RequestNotSent: the request definitely did not reach the peer.
+        :raises callfs.cluster.transport.link.NoResponse: the request may have reached the peer.
+        :raises callfs.cluster.transport.link.DeclinedByPeer: the peer received the request and declined it.
         """
 
     def probe(address: str, node_id: str, seconds: float) -> Deferred[PeerIdentity]:
         """
-        Find out which node is at an address.
+        Return the identity of the node at an address.
 
-        :param node_id: who is expected; empty for anybody.
-        :raises callfs.cluster.transport.handshake.HandshakeRefused: another node, or one that doesn't know
-            the secret.
-        :raises callfs.cluster.transport.link.Unsent: nobody answers.
+        :param node_id: the expected node, or an empty string to accept any node.
+        :raises callfs.cluster.transport.handshake.HandshakeRefused: it is a different node, or does not know the
+            secret.
+        :raises callfs.cluster.transport.link.RequestNotSent: the address does not respond.
         """
 
 

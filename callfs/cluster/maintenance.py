@@ -1,4 +1,4 @@
-"""Periodic work of a node: cutting the log, announcing its addresses, reporting its status."""
+"""A node's periodic work: compacting the log, announcing its addresses, and reporting its status."""
 
 from __future__ import annotations
 
@@ -26,12 +26,13 @@ _ANNOUNCE_SECONDS = 1.0
 
 class Maintenance:
     """
-    Does a node's periodic work.
+    The scheduler for a node's periodic work.
 
-    :param identity: this node as it is.
-    :param cut: makes the state durable and cuts the log.
-    :param moved_peers: the members that are reached at another address than the membership has, with that address.
-    :param announce: asks the leader to change the membership, or tells it of a member that has moved.
+    :param identity: returns this node's current identity.
+    :param compact: makes the state durable and compacts the log.
+    :param moved_peers: returns the members that are connected at a different address than the membership records,
+        with that address.
+    :param announce: sends the leader this node's addresses, or the new address of a member that has moved.
     """
 
     _log = Logger()
@@ -69,7 +70,7 @@ class Maintenance:
         self._reported_at = self._announced_at = clock.seconds()
 
     def run_due(self, halt: Callable[[str], None]) -> None:
-        """Do what is due; called often."""
+        """Run the tasks that are due. This is called frequently."""
         status = self._core.status()
         now = self._clock.seconds()
         if self._is_cut_due(status, now):
@@ -85,7 +86,7 @@ class Maintenance:
             self._report_moved_peers(status)
 
     def settled(self) -> Deferred[None]:
-        """Fires when no cut of the log is under way."""
+        """Return a Deferred that fires when no compaction is in progress."""
         return self._cut_ended.wait() if self._is_cutting else succeed(None)
 
     def _report_wrong_disks(self, status: Status) -> None:
@@ -93,9 +94,9 @@ class Maintenance:
         for node_id in sorted(wrong_disks - self._wrong_disks):
             self._observer.error("raft", "other_disk")
             self._log.error(
-                "node {node} answers from another disk than it joined with, or lacks what it acknowledged, so it "
-                "doesn't count: if its data was lost or restored, remove it ('callfs cluster remove {node}'), "
-                "empty its raft.data_dir, and let it join again ('callfs cluster join' there)",
+                "node {node} is not running on the disk it joined with, or has lost entries it acknowledged, so "
+                "it doesn't count toward a quorum: if its data was lost or restored, remove it ('callfs cluster "
+                "remove {node}'), empty its raft.data_dir, and join it again ('callfs cluster join' on that node)",
                 event="raft_other_disk",
                 node=node_id,
             )
@@ -103,8 +104,9 @@ class Maintenance:
 
     def _report_not_a_member(self, status: Status) -> None:
         """
-        Tell the operator of a node which a leader talks to, but which isn't a member with its disk. A node that is
-        just receiving its first snapshot looks the same.
+        Warn if a leader is in contact with this node, but the membership does not list the node with its disk.
+
+        A node that is still receiving its first snapshot triggers the same warning.
         """
         own, known = self._identity(), status.membership.get(self._settings.node_id)
         if status.leader is None or (known is not None and known.disk_id == own.disk_id):
@@ -114,9 +116,10 @@ class Maintenance:
         if self._not_a_member_seconds == _NOT_A_MEMBER_SECONDS:
             self._observer.error("raft", "no_member")
             self._log.warn(
-                "the cluster that {leader} leads has sent this node no state that names it and its disk. If it is "
-                "not just joining, its data was lost or restored, and it doesn't count: remove it ('callfs cluster "
-                "remove {node}'), empty its raft.data_dir, and let it join again ('callfs cluster join')",
+                "the cluster led by {leader} has not sent this node a membership that includes it and its disk. "
+                "Unless the node is still joining, its data was lost or restored, and it doesn't count toward a "
+                "quorum: remove it ('callfs cluster remove {node}'), empty its raft.data_dir, and join it again "
+                "('callfs cluster join')",
                 event="raft_no_member",
                 leader=status.leader,
                 node=self._settings.node_id,
@@ -139,12 +142,14 @@ class Maintenance:
 
         def failed(failure: Failure) -> None:
             if failure.check(InsufficientStorage):
-                self._log.warn("no room to make the state durable: the log stays", event="raft_cut_failed")
+                self._log.warn(
+                    "no space to checkpoint the state machine: the log was not compacted", event="raft_cut_failed"
+                )
             elif failure.check(StateUnusable):
-                halt(f"the state of the raft node can't be made durable: {failure.value}")
+                halt(f"can't checkpoint the raft state machine: {failure.value}")
             else:
-                self._log.failure("making the state durable failed", failure, event="raft_cut_failed")
-                halt("the state of the raft node can't be made durable: see the log")
+                self._log.failure("checkpointing the state machine failed", failure, event="raft_cut_failed")
+                halt("can't checkpoint the raft state machine: see the log")
 
         def ended(_: None) -> None:
             self._is_cutting = False
@@ -154,7 +159,7 @@ class Maintenance:
         self._cut().addErrback(failed).addCallback(ended)
 
     def _announce_if_due(self, status: Status) -> None:
-        """Announce this node's addresses and version when the membership has others."""
+        """Announce this node's addresses and version if they differ from those in the membership."""
         own, known = self._identity(), status.membership.get(self._settings.node_id)
         if known is None or known.disk_id != own.disk_id or status.leader is None:
             return
@@ -179,7 +184,7 @@ class Maintenance:
         if isinstance(error, ChangeRefused) and error.message != self._refusal:
             self._refusal = error.message
             self._log.warn(
-                "the cluster doesn't take this node's addresses: {reason}. See to raft.advertise_addr",
+                "the cluster rejected this node's addresses: {reason}. Check raft.advertise_addr",
                 event="raft_addresses_refused",
                 reason=error.message,
             )
@@ -187,7 +192,9 @@ class Maintenance:
             self._log.debug("couldn't announce this node's addresses: {error}", error=str(error))
 
     def _report_moved_peers(self, status: Status) -> None:
-        """Tell the leader where a member is that has moved: the leader itself may not be able to find it."""
+        """
+        Report the addresses of members that have moved to the leader, which may be unable to find them itself.
+        """
         if self._reporting_moved or status.leader in (None, self._settings.node_id):
             return
         asking = [self._announce(PeerMoved(*moved)) for moved in self._moved_peers().items()]

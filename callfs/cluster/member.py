@@ -1,4 +1,4 @@
-"""The parts of a node that takes part in a cluster, wired together."""
+"""Wires together the components of a node that participates in a cluster."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ from callfs.raft.messages import Message, Sender
 from callfs.raft.types import Role, SnapshotMeta
 from callfs.runtime.deferreds import returns_deferred
 
-_STOPPED = "this node doesn't take part in the metadata cluster any more"
+_STOPPED = "this node no longer participates in the metadata cluster"
 _FULL = (
-    "the disk of this node's metadata is full, so it can't follow what the other nodes have written: make room in "
-    "its raft.data_dir, or ask another node"
+    "the metadata disk of this node is full, so it can't replicate changes from the other nodes: free up space "
+    "in its raft.data_dir, or use another node"
 )
 _POLL_SECONDS = 0.02
 
@@ -49,12 +49,12 @@ _MESSAGES: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
 class ClusterMember:
     """
-    Runs a node's part in the cluster, from :meth:`start` to :meth:`stop`.
+    A node's running Raft components, from :meth:`start` to :meth:`stop`.
 
-    :param identity: this node as its peers see it.
-    :param pool: threads for files.
-    :param space: knows whether there is room for the log and the state.
-    :param halted: called once with why the node can't go on, for the operator.
+    :param identity: returns the identity that this node presents to its peers.
+    :param pool: the thread pool for file operations.
+    :param space: the monitor of free space for the log and the state machine.
+    :param on_halt: called once, with a message for the operator, if the node cannot continue.
     """
 
     _log = Logger()
@@ -178,9 +178,9 @@ class ClusterMember:
 
     def start(self, campaign: bool) -> None:
         """
-        Start to take part.
+        Start participating in the cluster.
 
-        :param campaign: start an election at once, and again until there is a leader.
+        :param campaign: whether to start an election immediately, and repeat it until there is a leader.
         """
         self._disk_log.start(self)
         if campaign:
@@ -192,16 +192,16 @@ class ClusterMember:
         self.wake()
 
     def wake(self) -> None:
-        """Run the ready loop soon: there is something to do."""
+        """Schedule the ready loop, because there is work to do."""
         self._ready_loop.wake()
 
     def wind_down(self) -> None:
-        """Prepare to stop: from now on nothing waits for a leader that can't be elected."""
+        """Prepare to stop. From now on, requests do not wait for a leader that cannot be elected."""
         self._leaderless_shutdown.begin()
 
     @returns_deferred
     async def transfer_leadership(self) -> None:
-        """Transfer the leadership, if this node has it and another takes it within an election timeout."""
+        """Transfer leadership if this node is the leader, waiting at most one election timeout."""
         if self.core.role is not Role.LEADER or self.core.transfer_leadership(None) is not None:
             return
         self.wake()
@@ -213,7 +213,7 @@ class ClusterMember:
 
     @returns_deferred
     async def stop(self) -> None:
-        """Stop taking part, and refuse what waits. The log and the state stay open."""
+        """Stop participating and fail pending requests. The log and the state machine stay open."""
         self._stopping = True
         for each in (self._tick_loop, self._watch_loop):
             if each.running:
@@ -222,40 +222,40 @@ class ClusterMember:
         self._refuse_what_waits()
         self._membership_changes.stop()
         self.rpc_handlers.stop()
-        # First: a state that came in waits for what is being applied, which a full disk may hold up for ever.
+        # Stop the applier first. A received snapshot waits for it, and a full disk could block it forever.
         applied = self._applier.stop()
         await self._snapshot_sender.stop()
         await self._snapshot_receiver.settled()
         await self._maintenance.settled()
         await applied
 
-    # From peers
+    # Calls from the transport
 
     def message(self, peer: PeerIdentity, payload: bytes) -> None:
         """
-        Process a message of a peer of this cluster.
+        Process a message from a peer in this cluster.
 
-        :raises callfs.cluster.transport.frames.Malformed: it can't be decoded.
+        :raises callfs.cluster.transport.frames.MalformedFrame: the message cannot be decoded.
         """
         try:
             message = _MESSAGES.decode(payload)
         except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-            raise Malformed("a message that isn't understood") from None
+            raise Malformed("malformed raft message") from None
         self._peer_addresses.heard_from(peer)
         self._ready_loop.guarded(self.core.step, Sender(peer.node_id, peer.disk_id), message)
         self.wake()
 
     def reached_by(self, peer: PeerIdentity) -> None:
-        """Note that a peer of this cluster has connected to this node."""
+        """Record that a peer in this cluster has connected to this node."""
         self._peer_addresses.reached_by(peer)
 
     def asked(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
-        """Answer a request of a peer of this cluster."""
+        """Respond to a request from a peer in this cluster."""
         answering = self.rpc_handlers.answer(peer, payload)
         self.wake()
         return answering
 
-    # From the log (LogEvents)
+    # Calls from the log (LogEvents)
 
     def log_persisted(self, number: int, seconds: float) -> None:
         """Report durable writes to the core."""
@@ -265,18 +265,18 @@ class ClusterMember:
             self.wake()
 
     def log_blocked(self, obstacle: str | None) -> None:
-        """Note that the log can't be written to just now, or can again."""
+        """Record that the log is currently unwritable, or is writable again."""
         self._space.set_obstacle("log", obstacle)
 
     def log_failed(self, reason: str) -> None:
-        """Stop the node: the disk of its log failed."""
+        """Stop the node, because the log's disk failed."""
         self._halt(reason)
 
     def _set_writable(self, writable: bool) -> None:
         self.core.set_writable(writable)
         self.wake()
 
-    # From the state machine
+    # Calls from the applier
 
     def _applied(self, steps: Sequence[Step]) -> None:
         self.core.applied(steps[-1].index)
@@ -291,7 +291,7 @@ class ClusterMember:
 
     @returns_deferred
     async def _checkpoint(self) -> None:
-        """Make the state durable, and cut the log there."""
+        """Make the state durable, and compact the log up to its index."""
         index = await self._applier.exclusively(self._state.checkpoint)
         if not self._stopping:
             self.core.compact(index)
@@ -308,8 +308,8 @@ class ClusterMember:
         member = self.core.membership.get(node_id)
         if member is not None and member.version < self._state.command_version:
             self._log.error(
-                "node {node} lacks more than the log has, and runs an older CallFS, which can't use a copy of this "
-                "node's metadata: upgrade it",
+                "node {node} needs a snapshot, but runs an older version of CallFS that can't use this node's "
+                "snapshot: upgrade it",
                 event="raft_member_too_old",
                 node=node_id,
             )
@@ -324,9 +324,9 @@ class ClusterMember:
     @returns_deferred
     async def _install(self, file: Path, meta: SnapshotMeta) -> bool:
         """
-        Replace the state by a snapshot, after all entries that were handed out for the old one.
+        Replace the state with a snapshot, after applying all entries already handed out for the old state.
 
-        :raises DeclinedQuestion: it couldn't be exchanged.
+        :raises RequestDeclined: the state could not be replaced.
         """
         if not self.core.begin_installation(meta):
             if self.core.wants_snapshot(meta):
@@ -344,9 +344,11 @@ class ClusterMember:
             self.core.installation_failed()
             self._observer.raft_snapshot("failed")
             if not isinstance(error, StateUnusable):
-                self._log.failure("couldn't install a state", event="raft_snapshot_failed")
+                self._log.failure("couldn't install a snapshot", event="raft_snapshot_failed")
             else:
-                self._log.error("couldn't install a state: {error}", event="raft_snapshot_failed", error=str(error))
+                self._log.error(
+                    "couldn't install a snapshot: {error}", event="raft_snapshot_failed", error=str(error)
+                )
             self.wake()
             raise DeclinedQuestion("install") from error
         if not self._stopping:

@@ -1,4 +1,4 @@
-"""Membership changes and leadership transfers, as the leader carries them out."""
+"""Executes membership changes and leadership transfers on the leader."""
 
 from __future__ import annotations
 
@@ -27,39 +27,40 @@ _TEMPORARY = frozenset((Refusal.NOT_YET, Refusal.CHANGE_PENDING, Refusal.TRANSFE
 _MESSAGES: Mapping[Refusal, str] = MappingProxyType(
     {
         Refusal.NOT_YET: "the leader has just been elected: try again",
-        Refusal.CHANGE_PENDING: "another change of the membership is under way: try again",
-        Refusal.TRANSFERRING: "the leadership is being handed over: try again",
+        Refusal.CHANGE_PENDING: "another membership change is in progress: try again",
+        Refusal.TRANSFERRING: "a leadership transfer is in progress: try again",
         Refusal.BUSY: "the leader is too busy: try again",
         Refusal.UNWRITABLE: "the leader's disk is full",
         Refusal.UNKNOWN_MEMBER: "the cluster has no such node",
         Refusal.OTHER_DISK: (
-            "a node of that name belongs to the cluster, with another disk: if its data was lost or replaced, "
-            "remove it first ('callfs cluster remove')"
+            "a node with that name already belongs to the cluster with a different disk: if its data was lost or "
+            "replaced, remove it first ('callfs cluster remove')"
         ),
         Refusal.ADDRESS_TAKEN: "another node of the cluster has that raft address",
-        Refusal.LAST_VOTER: "it is the only voter: without it the cluster couldn't go on",
+        Refusal.LAST_VOTER: "it is the only voter, and the cluster can't run without it",
         Refusal.WITHOUT_MAJORITY: (
-            "another voter doesn't answer just now, and without this node the rest would be no majority: bring "
-            "the other one back, or remove it first"
+            "another voter is currently unreachable, so removing this node would leave no majority: bring the "
+            "other voter back, or remove it first"
         ),
         Refusal.TOO_OLD: (
-            "the node runs an older CallFS than all members do, and couldn't read what they write: upgrade it first"
+            "the node runs an older version of CallFS than all members, and couldn't read their log entries: "
+            "upgrade it first"
         ),
-        Refusal.NOT_A_VOTER: "the node is still catching up, so it can't lead",
-        Refusal.UNREACHABLE: "the node hasn't answered the leader of late, or answers from another disk",
+        Refusal.NOT_A_VOTER: "the node is still catching up, so it can't become the leader",
+        Refusal.UNREACHABLE: "the node hasn't responded to the leader recently, or is running on a different disk",
     }
 )
 
 
 class MembershipChanges:
     """
-    Carries out changes on the leader; on any other node it declines them as ``not_leader``.
+    The handler of membership requests. On any node but the leader, it declines them with ``not_leader``.
 
-    :param core: this node's raft.
-    :param node_id: this node.
-    :param seconds_limit: how long a change may take.
-    :param election_seconds: how long a handing over may take.
-    :param wake: called when the core has something to do.
+    :param core: this node's Raft core.
+    :param node_id: this node's ID.
+    :param timeout_seconds: the timeout for a membership change.
+    :param election_seconds: the election timeout. A leadership transfer may take twice as long.
+    :param wake: called when the core has work to do.
     """
 
     def __init__(
@@ -83,7 +84,7 @@ class MembershipChanges:
         self._waiting: list[tuple[Position, Deferred[bool]]] = []
 
     def applied(self, steps: Sequence[Step]) -> None:
-        """Tell the callers whose change is among these applied entries."""
+        """Notify the callers whose changes are decided by these applied entries."""
         if not self._waiting:
             return
         last, terms = steps[-1], {step.index: step.term for step in steps}
@@ -93,13 +94,13 @@ class MembershipChanges:
                 waiting.callback(terms.get(place.index) == place.term)
 
     def stop(self) -> None:
-        """Tell all callers that the outcome of their change isn't known."""
+        """Notify all callers that the outcome of their change is unknown."""
         places, self._waiting = self._waiting, []
         for _, waiting in places:
             waiting.errback(DeclinedQuestion(UNSURE))
 
     async def join(self, request: Join) -> Changed | NotChanged:
-        """Check which node is at the address, and add it as a learner."""
+        """Verify the node at the given address, and add it as a learner."""
         self._must_lead()
         if request.node_id == self._node_id:
             return self._joined_itself(request)
@@ -113,12 +114,12 @@ class MembershipChanges:
         return await self._change(AddLearner(member))
 
     async def _probe(self, node_id: str, address: str) -> PeerIdentity | NotChanged:
-        """Find the node at an address, and make sure that it is the one expected."""
+        """Connect to an address, and verify that the expected node is listening there."""
         try:
             return await self._transport.probe(address, node_id, PROBE_SECONDS)
         except HandshakeRefused as error:
             why = why_refused(error) or str(error)
-            return NotChanged(error.reason, f"node {node_id} isn't found at {address}: {why}")
+            return NotChanged(error.reason, f"node {node_id} was not found at {address}: {why}")
         except Unsent as error:
             return NotChanged("unreachable", f"the leader can't reach {address}: {error}")
 
@@ -126,17 +127,19 @@ class MembershipChanges:
         own = self._core.membership.get(request.node_id)
         if own is not None and own.raft_address == request.raft_address:
             return Changed(self._core.membership)
-        return NotChanged("node", f"node {request.node_id} leads the cluster, and isn't at {request.raft_address}")
+        return NotChanged(
+            "node", f"node {request.node_id} is the leader, and its address isn't {request.raft_address}"
+        )
 
     async def remove(self, request: Remove) -> Changed | NotChanged:
-        """Remove a node; one that isn't a member counts as removed."""
+        """Remove a node. Removing a node that is not a member succeeds."""
         reply = await self._change(RemoveMember(request.node_id))
         if isinstance(reply, NotChanged) and reply.reason == Refusal.UNKNOWN_MEMBER.value:
             return Changed(self._core.membership)
         return reply
 
     async def announce(self, request: Announce, peer: PeerIdentity) -> Changed | NotChanged:
-        """Change a member's addresses or version, after checking that the member is found there."""
+        """Update a member's addresses or version, after verifying that it is reachable at a new Raft address."""
         self._must_lead()
         known = self._core.membership.get(peer.node_id)
         if known is not None and known.raft_address != request.raft_address and peer.node_id != self._node_id:
@@ -148,7 +151,7 @@ class MembershipChanges:
         )
 
     async def transfer(self, request: Transfer) -> Changed | NotChanged:
-        """Transfer the leadership, and wait until the other node leads."""
+        """Transfer leadership, and wait until the target is the leader."""
         self._must_lead()
         refusal = self._core.transfer_leadership(request.node_id)
         if refusal is not None:
@@ -159,7 +162,7 @@ class MembershipChanges:
             if self._core.leader == request.node_id:
                 return Changed(self._core.membership)
             await deferLater(self._clock, _PAUSE_SECONDS)
-        return NotChanged("timeout", f"node {request.node_id} didn't take the leadership over in time")
+        return NotChanged("timeout", f"node {request.node_id} didn't take over leadership in time")
 
     def _must_lead(self) -> None:
         if self._core.leader != self._node_id:
@@ -180,7 +183,7 @@ class MembershipChanges:
             await deferLater(self._clock, _PAUSE_SECONDS)
 
     async def _committed(self, place: Position, seconds: float) -> Changed:
-        """Wait until a change is committed and applied here; without a majority that may be never."""
+        """Wait until a change is committed and applied locally. Without a quorum, this times out."""
         waiting: Deferred[bool] = Deferred()
         self._waiting.append((place, waiting))
         self._wake()

@@ -1,4 +1,4 @@
-"""The cluster's metrics and log events. The names are a contract: dashboards and alerts use them."""
+"""The cluster's metrics and log events. Their names are stable, because dashboards and alerts depend on them."""
 
 from __future__ import annotations
 
@@ -21,23 +21,25 @@ from callfs.raft.types import Role, SoftState, Status
 
 
 class ClusterObserver(LinkObserver, ProposalObserver, SnapshotObserver, SpaceObserver, Protocol):
-    """Callbacks for what happens in the cluster; called on the reactor's thread."""
+    """Callbacks for cluster events, called on the reactor thread."""
 
     def raft_status(self, status: Status, heartbeat_seconds: float) -> None:
-        """The node's status, every second; ``heartbeat_seconds`` is the time since its leader was heard from."""
+        """
+        Report the node's status once per second. ``heartbeat_seconds`` is the time since the last leader contact.
+        """
 
     def raft_election(self) -> None:
-        """This node started an election."""
+        """Report that this node started an election."""
 
     def raft_leader_changed(self) -> None:
-        """There is another leader."""
+        """Report that the leader changed."""
 
     def raft_log_written(self, seconds: float) -> None:
-        """A group of writes became durable, after so long."""
+        """Report that a batch of writes became durable, and how long that took."""
 
 
 class EventLogger:
-    """Logs elections, leaders and memberships."""
+    """A logger for elections, leader changes and membership changes."""
 
     _log = Logger()
 
@@ -47,29 +49,31 @@ class EventLogger:
         self._last: SoftState | None = None
 
     def soft_state_changed(self, now: SoftState) -> None:
-        """Log what has changed in role, term or leader."""
+        """Log changes of role, term or leader."""
         before, self._last = self._last, now
         if now.role is Role.CANDIDATE and (
             before is None or before.term != now.term or before.role is not now.role
         ):
             self._observer.raft_election()
-            self._log.info("standing for election in term {term}", event="raft_election", term=now.term)
+            self._log.info("starting an election in term {term}", event="raft_election", term=now.term)
         if now.leader is not None and (before is None or before.leader != now.leader):
             self._observer.raft_leader_changed()
-            self._log.info("{leader} leads in term {term}", event="raft_leader", leader=now.leader, term=now.term)
+            self._log.info(
+                "{leader} is the leader in term {term}", event="raft_leader", leader=now.leader, term=now.term
+            )
         elif now.leader is None and before is not None and before.leader is not None:
             self._log.warn("the metadata cluster has no leader", event="raft_no_leader", term=now.term)
         if now.removed and (before is None or not before.removed):
             self._observer.error("raft", "removed")
             self._log.error(
-                "this node was removed from the cluster: it takes no part any more", event="raft_removed"
+                "this node was removed from the cluster and no longer participates", event="raft_removed"
             )
 
     def membership(self, membership: Membership) -> None:
         """Log the members."""
         if membership.members:
             self._log.info(
-                "the cluster's members: {members}",
+                "cluster members: {members}",
                 event="raft_membership",
                 members=", ".join(
                     member.node_id if member.voter else f"{member.node_id} (learner)"
@@ -80,15 +84,15 @@ class EventLogger:
 
 class Durations(Collector):
     """
-    A histogram of durations that takes many values at a time, for one thread.
+    A single-threaded histogram of durations that records values in batches.
 
-    The library's own histogram takes a lock and walks all buckets for each value, which at tens of thousands a
-    second is much of what a small change costs.
+    The histogram in ``prometheus_client`` takes a lock and scans all buckets for each value. At tens of thousands
+    of values per second, that is a large part of the cost of a small write.
 
-    :param name: of the series.
-    :param description: for people.
-    :param buckets: upper bounds in seconds, rising.
-    :param registry: where the series goes.
+    :param name: the metric's name.
+    :param description: the metric's help text.
+    :param buckets: the upper bounds in seconds, in ascending order.
+    :param registry: the registry to add the metric to.
     """
 
     def __init__(
@@ -102,24 +106,24 @@ class Durations(Collector):
         registry.register(self)
 
     def observe(self, seconds: Sequence[float]) -> None:
-        """Count these durations."""
+        """Record a batch of durations."""
         bounds, counts = self._bounds, self._counts
         for each in seconds:
             counts[bisect_left(bounds, each)] += 1
         self._sum_seconds += sum(seconds)
 
     def describe(self) -> Iterable[HistogramMetricFamily]:
-        """Return the name, so that no other series takes it."""
+        """Describe the metric, so that the registry reserves its name."""
         return [HistogramMetricFamily(self._name, self._description)]
 
     def collect(self) -> Iterable[HistogramMetricFamily]:
-        """Return the series for a scrape."""
+        """Return the metric's samples for a scrape."""
         bounds = (*(str(bound) for bound in self._bounds), "+Inf")
         buckets = list(zip(bounds, accumulate(self._counts), strict=True))
         return [HistogramMetricFamily(self._name, self._description, buckets, self._sum_seconds)]
 
 
-# Seconds. An fsync takes from 20 microseconds (a disk with a protected cache) to a second (one that is failing).
+# In seconds. An fsync takes from 20 microseconds (power-loss-protected cache) to a second (failing disk).
 LOG_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5)
 PROPOSAL_BUCKETS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 
@@ -131,43 +135,45 @@ _REASONS = frozenset(
 
 class ClusterMetrics:
     """
-    Exports the cluster's state as Prometheus metrics; a :class:`ClusterObserver`.
+    A :class:`ClusterObserver` that exports the cluster's state as Prometheus metrics.
 
-    :param registry: where the series go.
-    :param error: counts errors by component and type.
+    :param registry: the registry to add the metrics to.
+    :param error: counts an error by component and type.
     """
 
     def __init__(self, registry: CollectorRegistry, error: Callable[[str, str], None]) -> None:
         self._error = error
-        self._role = Gauge("callfs_raft_role", "1 for the role that the node has.", ["role"], registry=registry)
-        self._term = Gauge("callfs_raft_term", "The newest term that the node knows.", registry=registry)
-        self._has_leader = Gauge("callfs_raft_has_leader", "1 while the node knows who leads.", registry=registry)
+        self._role = Gauge("callfs_raft_role", "1 for the node's current role.", ["role"], registry=registry)
+        self._term = Gauge("callfs_raft_term", "The node's current term.", registry=registry)
+        self._has_leader = Gauge("callfs_raft_has_leader", "1 while the node knows the leader.", registry=registry)
         self._positions = Gauge(
             "callfs_raft_index",
-            "Positions in the log: last, durable here, committed, applied here, first that isn't cut.",
+            "Log indexes on this node: last, durable, committed, applied, and first after compaction.",
             ["position"],
             registry=registry,
         )
-        self._log_bytes = Gauge("callfs_raft_log_bytes", "Data of the log since the last cut.", registry=registry)
+        self._log_bytes = Gauge(
+            "callfs_raft_log_bytes", "Size of the log since the last compaction.", registry=registry
+        )
         self._contact = Gauge(
-            "callfs_raft_last_contact_seconds", "Since the node heard from its leader.", registry=registry
+            "callfs_raft_last_contact_seconds", "Time since the last message from the leader.", registry=registry
         )
         self._lag = Gauge(
             "callfs_raft_peer_lag_entries",
-            "On the leader: entries that a peer lacks.",
+            "Entries that a peer lags behind; reported by the leader.",
             ["peer"],
             registry=registry,
         )
         self._connected = Gauge(
             "callfs_raft_peer_connected",
-            "1 while there is a proven connection to a peer.",
+            "1 while there is an authenticated connection to the peer.",
             ["peer"],
             registry=registry,
         )
         self._ways: dict[str, bool] = {}
         self._lost = Counter(
             "callfs_raft_messages_lost_total",
-            "Messages thrown away, because a peer was slow or out of reach.",
+            "Messages dropped because a peer was slow or unreachable.",
             ["peer"],
             registry=registry,
         )
@@ -178,41 +184,41 @@ class ClusterMetrics:
             registry=registry,
         )
         self._proposals = Counter(
-            "callfs_raft_proposals_total", "Proposals that have ended, by how.", ["outcome"], registry=registry
+            "callfs_raft_proposals_total", "Finished proposals, by outcome.", ["outcome"], registry=registry
         )
         self._proposal_seconds = Durations(
             "callfs_raft_proposal_duration_seconds",
-            "From a proposal to its result.",
+            "Time from a proposal to its result.",
             buckets=PROPOSAL_BUCKETS,
             registry=registry,
         )
         self._disk_full = Gauge(
-            "callfs_raft_disk_full", "1 while the node lacks room for its metadata.", registry=registry
+            "callfs_raft_disk_full", "1 while the node's metadata disk is full.", registry=registry
         )
         self._elections = Counter(
-            "callfs_raft_elections_total", "Elections that this node stood for.", registry=registry
+            "callfs_raft_elections_total", "Elections started by this node.", registry=registry
         )
         self._leader_changes = Counter(
-            "callfs_raft_leader_changes_total", "Leaders that the node saw come.", registry=registry
+            "callfs_raft_leader_changes_total", "Leader changes seen by this node.", registry=registry
         )
         self._log_seconds = Histogram(
             "callfs_raft_log_write_duration_seconds",
-            "How long a group of writes took to be durable, fsync included.",
+            "Time to make a batch of log writes durable, including fsync.",
             buckets=LOG_BUCKETS,
             registry=registry,
         )
         self._snapshots = Counter(
             "callfs_raft_snapshots_total",
-            "Copies of the state, by what became of them.",
+            "Snapshot events: taken, sent, installed or failed.",
             ["event"],
             registry=registry,
         )
         self._peers: set[str] = set()
-        # Looked up once: the library's own look-up costs more than the counting.
+        # Cache the child metric, because the label lookup costs more than the increment.
         self._applied = self._proposals.labels("applied")
 
     def peer_connected(self, node_id: str, connected: bool) -> None:
-        """Note whether there is a connection to a peer."""
+        """Record whether a peer is connected."""
         if node_id:
             self._ways[node_id] = connected
             self._connected.labels(node_id).set(int(connected))
@@ -222,11 +228,13 @@ class ClusterMetrics:
         self._lost.labels(node_id).inc()
 
     def peer_refused(self, reason: str) -> None:
-        """Count a refused connection. Reasons that the other side makes up can't make series."""
+        """
+        Count a refused connection. Unknown reasons count as ``other``, so that a peer cannot create new series.
+        """
         self._refused.labels(reason if reason in _REASONS else "other").inc()
 
     def raft_proposal(self, outcome: str, seconds: float) -> None:
-        """Count a proposal that has ended without a result."""
+        """Count a proposal that finished without a result."""
         self._proposals.labels(outcome).inc()
         self._proposal_seconds.observe((seconds,))
 
@@ -236,11 +244,11 @@ class ClusterMetrics:
         self._proposal_seconds.observe(seconds)
 
     def raft_snapshot(self, event: str) -> None:
-        """Count a snapshot by what became of it."""
+        """Count a snapshot event."""
         self._snapshots.labels(event).inc()
 
     def raft_disk_full(self, full: bool) -> None:
-        """Note whether the node lacks room for its metadata."""
+        """Record whether the node's metadata disk is full."""
         self._disk_full.set(int(full))
 
     def raft_election(self) -> None:
@@ -248,11 +256,11 @@ class ClusterMetrics:
         self._elections.inc()
 
     def raft_leader_changed(self) -> None:
-        """Count a change of the leader."""
+        """Count a leader change."""
         self._leader_changes.inc()
 
     def raft_log_written(self, seconds: float) -> None:
-        """Count a group of durable writes."""
+        """Record the duration of a batch of log writes."""
         self._log_seconds.observe(seconds)
 
     def raft_status(self, status: Status, heartbeat_seconds: float) -> None:
@@ -279,7 +287,7 @@ class ClusterMetrics:
         self._error(component, error_type)
 
     def _show_peers(self, status: Status) -> None:
-        """Export how far the followers are behind; only a leader knows that."""
+        """Export each follower's lag, which only the leader knows."""
         for peer in status.peers:
             self._lag.labels(peer.node_id).set(max(0, status.last_index - peer.match))
         now = {peer.node_id for peer in status.peers}
@@ -288,7 +296,7 @@ class ClusterMetrics:
         self._peers = now
 
     def _show_ways(self, status: Status) -> None:
-        """Export the connections to all members, also to those never reached; nodes that have left are dropped."""
+        """Export the connection state of every member, even if never reached. Drop disconnected former members."""
         members = {member.node_id for member in status.membership.members} - {status.node_id}
         for node_id in members:
             self._connected.labels(node_id).set(int(self._ways.setdefault(node_id, False)))

@@ -1,4 +1,4 @@
-"""A node of the cluster: the Raft core with a clock, a log on disk, peers and a state machine."""
+"""A cluster node: the Raft core combined with a clock, a log on disk, a transport and a state machine."""
 
 from __future__ import annotations
 
@@ -39,33 +39,35 @@ from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.disk_space import SpaceReserve
 
 MAX_COMMAND_BYTES = 8 * 1024 * 1024
-"""A command has to fit into a message between peers."""
+"""The maximum size of a command, which must fit in one message between peers."""
 
 T = TypeVar("T")
 
 _NOT_FORMED = "this node isn't part of a metadata cluster yet; nothing was changed"
-_STOPPED = "this node doesn't take part in the metadata cluster any more; nothing was changed"
-_FULL = "the disk of this node's metadata is full; nothing was changed"
+_STOPPED = "this node no longer participates in the metadata cluster; nothing was changed"
+_FULL = "the metadata disk of this node is full; nothing was changed"
 
 
 @implementer(IReplicator)
 class RaftNode:
     """
-    Takes part in a cluster between :meth:`start` and :meth:`stop`.
+    A node that participates in a cluster between :meth:`start` and :meth:`stop`.
 
-    :param settings: this node and its cluster.
-    :param reactor: time, threads and sockets; its clock must not jump.
-    :param pool: threads for files; running while the node does.
-    :param log: of this node; opened and closed by it.
-    :param state: what commands are applied to; opened and closed by it.
-    :param transport: to the peers; started and stopped by it.
-    :param instant: the wall clock in microseconds, for the age of clients alone.
-    :param random: for election timeouts; must not repeat itself after a restart (``random.SystemRandom()``).
-    :param token_bytes: makes the cluster's id and nonces.
-    :param observer: is told what happens.
-    :param failed: called once, with a message for the operator, when a running node can't go on (a failed disk, an
-        entry that it doesn't know). It takes no part any more then; the process is to end.
-    :param reserve: room in the folder of the log that is released when the disk is full.
+    :param settings: the settings of this node and its cluster.
+    :param reactor: the reactor used for timers, threads and sockets. Its clock must be monotonic.
+    :param pool: the thread pool for file operations. It must run for as long as the node does.
+    :param log: this node's log. The node opens and closes it.
+    :param state: the state machine. The node opens and closes it.
+    :param transport: the transport to the peers. The node starts and stops it.
+    :param wall_clock: returns the time in microseconds. It is used only to expire client sessions.
+    :param random: the source of election timeouts. It must not repeat after a restart (use
+        ``random.SystemRandom()``).
+    :param token_bytes: generates the cluster ID and nonces.
+    :param observer: the receiver of cluster events.
+    :param on_failed: called once, with a message for the operator, if a running node cannot continue, for example
+        after a disk failure or an unsupported entry. The node then stops participating, and the process should
+        exit.
+    :param reserve: reserved space in the log's directory, which is released when the disk is full.
     """
 
     _log = Logger()
@@ -114,17 +116,18 @@ class RaftNode:
         self._stopped_because = ""
         self._stopping: Deferred[None] | None = None
 
-    # Its life
+    # Lifecycle
 
     def start(self, wait_for_room: bool = True) -> Deferred[None]:
         """
-        Open everything and start to take part. A cluster that is to be formed waits for all its nodes first.
+        Open the log and the state machine, and start participating. A bootstrap first waits for all initial nodes.
 
-        :param wait_for_room: don't fail where the disk is full or can't be written to, but wait until it can.
-        :raises callfs.cluster.log.file.LogUnusable: the log can't be used, or doesn't fit the state.
-        :raises callfs.cluster.interfaces.StateUnusable: the state can't be used.
-        :raises callfs.cluster.bootstrap.CannotForm: no cluster may be formed out of these nodes.
-        :raises twisted.internet.error.CannotListenError: the address isn't free.
+        :param wait_for_space: whether to wait, instead of failing, while the disk is full or read-only.
+        :raises callfs.cluster.log.file.LogUnusable: the log cannot be used, or is inconsistent with the state
+            machine.
+        :raises callfs.cluster.interfaces.StateUnusable: the state machine cannot be used.
+        :raises callfs.cluster.bootstrap.BootstrapFailed: a cluster cannot be formed from the configured nodes.
+        :raises twisted.internet.error.CannotListenError: the address is in use.
         """
         self._starting = Deferred.fromCoroutine(self._start(wait_for_room))
         return self._starting
@@ -154,12 +157,12 @@ class RaftNode:
 
     def _inconsistent(self, finding: str) -> LogUnusable:
         return LogUnusable(
-            f"{finding}. Remove the node from the cluster ('callfs cluster remove {self._settings.node_id}'), move "
-            f"{self._disk_log.folder} away, and let it join again ('callfs cluster join')"
+            f"{finding}. Remove the node from the cluster ('callfs cluster remove {self._settings.node_id}'), "
+            f"move {self._disk_log.folder} aside, and join the node again ('callfs cluster join')"
         )
 
     async def _form(self) -> PersistedState:
-        """Find the other nodes, and write the first membership."""
+        """Discover the other nodes, and write the initial membership."""
         cluster_id = new_store_id(self._token_bytes)
         self._formation = ClusterFormation(self._settings, self._identity(), self._transport, self._reactor)
         write = first_write(await self._formation.membership(cluster_id))
@@ -174,7 +177,9 @@ class RaftNode:
         return PersistedState(hard_state=write.hard_state, entries=write.entries)
 
     def _uninterrupted(self, work: Deferred[T]) -> Deferred[T]:
-        """Shield a thread from cancellation: stopping the node waits for it, and closes what it opened."""
+        """
+        Shield threaded work from cancellation. Stopping the node waits for it, and then closes what it opened.
+        """
         opened = self._opened = Deferred[None]()
 
         def ended(result: T | Failure) -> T | Failure:
@@ -194,7 +199,7 @@ class RaftNode:
                 random=self._random,
             )
         except ValueError as error:
-            raise self._inconsistent(f"the raft log of this node contradicts itself ({error})") from error
+            raise self._inconsistent(f"the raft log of this node is inconsistent ({error})") from error
         self._member = ClusterMember(
             core,
             self._identity,
@@ -213,12 +218,12 @@ class RaftNode:
         self._member.start(campaign)
 
     def wind_down(self) -> None:
-        """Prepare to stop: no request waits any more for a leader that can't be elected."""
+        """Prepare to stop. From now on, requests do not wait for a leader that cannot be elected."""
         if self._member is not None:
             self._member.wind_down()
 
     def stop(self) -> Deferred[None]:
-        """Transfer the leadership, refuse what waits, and close everything. A second call waits for the first."""
+        """Transfer leadership, fail pending requests, and close everything. A second call waits for the first."""
         if self._stopping is None:
             self._stopping = Deferred.fromCoroutine(self._stop())
         return shielded(self._stopping)
@@ -237,7 +242,7 @@ class RaftNode:
 
     @returns_deferred
     async def _end(self, reason: str) -> None:
-        """Stop taking part."""
+        """Stop participating in the cluster."""
         self._stopped_because = self._stopped_because or reason
         if self._member is not None:
             await self._member.stop()
@@ -246,7 +251,7 @@ class RaftNode:
             await self._transport.stop()
 
     def _halt(self, reason: str) -> None:
-        self._log.critical("the raft node stops: {reason}", event="raft_halted", reason=reason)
+        self._log.critical("the raft node is stopping: {reason}", event="raft_halted", reason=reason)
         self._observer.error("raft", "halted")
         self._stopped_because = reason
         self._failed(reason)
@@ -263,7 +268,7 @@ class RaftNode:
             api_endpoint=self._settings.api_endpoint,
         )
 
-    # What a store asks (IReplicator)
+    # IReplicator, called by the metadata store
 
     def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
         """Replicate a command, and return its result."""
@@ -277,19 +282,19 @@ class RaftNode:
         return member.proposals.propose(command, version)
 
     def read_barrier(self) -> Deferred[int]:
-        """Fires when this node's state contains everything that was acknowledged before the call."""
+        """Wait until this node's state contains everything that was acknowledged before the call."""
         member = self._participating()
         return fail(member) if isinstance(member, Exception) else member.reads.add()
 
     def version(self) -> int:
-        """Return the newest version that all members know."""
+        """Return the highest command version that all members support."""
         return OLDEST_VERSION if self._member is None else self._member.core.committed_version
 
     def status(self) -> ClusterStatus:
         """
         Return this node's view of the cluster.
 
-        :raises callfs.errors.MetadataUnavailable: it isn't open yet.
+        :raises callfs.errors.MetadataUnavailable: the node has not started yet.
         """
         member = self._member
         if member is None or self._stored is None:
@@ -305,7 +310,7 @@ class RaftNode:
         )
 
     def membership(self) -> Membership:
-        """Return the members as this node knows them."""
+        """Return the membership known to this node."""
         return NO_MEMBERSHIP if self._member is None else self._member.core.membership
 
     @returns_deferred
@@ -315,12 +320,12 @@ class RaftNode:
 
     @returns_deferred
     async def remove(self, node_id: str) -> Membership:
-        """Remove a node for good."""
+        """Permanently remove a node."""
         return (await self._ask_leader(Remove(node_id))).membership
 
     @returns_deferred
     async def transfer(self, node_id: str) -> None:
-        """Transfer the leadership to a voter."""
+        """Transfer leadership to a voter."""
         await self._ask_leader(Transfer(node_id))
 
     async def _ask_leader(self, asking: RpcRequest) -> Changed:
@@ -331,7 +336,8 @@ class RaftNode:
             raise member
         if member.core.status().removed:
             raise ChangeRefused(
-                "removed", f"node {self._settings.node_id} was removed from its cluster: ask one of its members"
+                "removed",
+                f"node {self._settings.node_id} was removed from its cluster: use a current member instead",
             )
         return await member.leader_client.ask(asking, member.rpc_handlers, self._identity())
 
@@ -340,30 +346,30 @@ class RaftNode:
             return MetadataUnavailable(_STOPPED, 60)
         return self._member or MetadataUnavailable(_NOT_FORMED)
 
-    # What the transport calls (Receiver)
+    # Receiver, called by the transport
 
     def admit(self, peer: PeerIdentity) -> str | None:
-        """Admit every peer that knows the secret; the core decides by node and disk what counts."""
+        """Admit any peer that knows the secret. The core uses node and disk IDs to decide whose messages count."""
         if self._formation is not None:
             self._formation.heard(peer)
         return "stopped" if self._stopped_because else None
 
     def opened(self, peer: PeerIdentity) -> None:
-        """Note that a peer was reached."""
+        """Handle a new outgoing connection to a peer."""
         if self._member is not None:
             self._member.wake()
 
     def reached_by(self, peer: PeerIdentity) -> None:
-        """Note where a peer says that it is."""
-        # One that was stopped before it heard of its cluster is a member all the same: its disk says so.
+        """Record the address that a connecting peer announces."""
+        # Do not check the peer's cluster ID: a member that stopped before learning it is identified by its disk.
         if self._member is not None and not self._stopped_because and self._cluster_id:
             self._member.reached_by(peer)
 
     def message(self, peer: PeerIdentity, payload: bytes) -> None:
         """
-        Process a peer's message. A node without a cluster joins the first one that talks to it.
+        Process a peer's message. A node without a cluster adopts the first cluster that sends it a message.
 
-        :raises callfs.cluster.transport.frames.Malformed: it can't be decoded.
+        :raises callfs.cluster.transport.frames.MalformedFrame: the message cannot be decoded.
         """
         member = self._member
         if member is None or self._stopped_because or not peer.cluster_id:
@@ -375,7 +381,7 @@ class RaftNode:
 
     def _adopt(self, peer: PeerIdentity) -> None:
         self._log.info(
-            "this node belongs to the cluster of {node} from now on",
+            "this node now belongs to the cluster of {node}",
             event="raft_adopted",
             node=peer.node_id,
             cluster_id=peer.cluster_id,
@@ -389,7 +395,7 @@ class RaftNode:
             self._transport.identity_changed()
 
     def asked(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
-        """Answer a peer's request."""
+        """Respond to a peer's request."""
         member = self._participating()
         if isinstance(member, Exception) or not self._cluster_id or peer.cluster_id != self._cluster_id:
             return fail(DeclinedQuestion("not_leader"))

@@ -1,12 +1,14 @@
 """
-The peers that a node keeps connections to: all members, and non-members that contact it, so that they get answers.
+The peers that a node connects to: all members, plus non-members that contact it and need responses.
 
-A member is sought where the membership says, and when it isn't found there, in turn wherever else it may be: where
-it said itself that it is when it reached this node, and where this node's configuration has it. So a member that
-moved is found before the membership knows, and a cluster whose nodes all moved at once comes together when one of
-them is told where the others are. A wrong address does no harm: the node there has to prove its name.
-With TLS its certificate has to be for its id, or for the host where the membership or the configuration has it: its
-own word isn't enough.
+A member is first dialed at its address in the membership. If that fails, the node cycles through the other
+candidates: the address that the member announced when it connected, and the address in this node's configuration. A
+member that moved is therefore found before the membership is updated. If all nodes move at the same time, the
+cluster recovers once one node is configured with the others' addresses.
+
+A wrong address is harmless, because the node at that address must authenticate its ID. With TLS, its certificate
+must name its ID or a host from the membership or the configuration. An address that the peer announces is not
+sufficient.
 """
 
 from __future__ import annotations
@@ -18,13 +20,13 @@ from callfs.cluster.interfaces import ITransport, PeerIdentity
 from callfs.raft.membership import Member, Membership
 
 REMEMBERED_SECONDS = 30.0
-"""How long a connection to a silent non-member is kept."""
+"""How long to keep the connection to an idle non-member."""
 
 SEARCH_SECONDS = 3.0
-"""How long a member is sought in one place, at first: more than it takes to connect. Twice as long each time."""
+"""How long to try a member's address at first. It exceeds the connect timeout, and doubles with each attempt."""
 
 MAX_SEARCH_SECONDS = 60.0
-"""The longest; who comes back tells anyway where it is."""
+"""The maximum time to try one address. A member that comes back announces its address anyway."""
 
 MAX_NON_MEMBERS = 16
 
@@ -32,12 +34,12 @@ MAX_NON_MEMBERS = 16
 @dataclass
 class _MemberAddress:
     """
-    The address of one member, as far as it is known.
+    The known addresses of one member.
 
-    :ivar at: where it is sought.
-    :ivar since: when that began, or when it was last seen to be connected.
-    :ivar announced: where it was by its own word, or that of another node which reached it.
-    :ivar moves: how often it was sought elsewhere since it was there.
+    :ivar current: the address being dialed.
+    :ivar since: when dialing that address began, or when the member was last seen connected.
+    :ivar announced: the address reported by the member itself, or by another node that reached it.
+    :ivar attempts: the number of address switches since the member was last connected.
     """
 
     member: Member
@@ -47,25 +49,24 @@ class _MemberAddress:
     moves: int = 0
 
     def candidates(self, configured: str | None) -> Sequence[str]:
-        """The addresses where it may be, each once, that of the membership first."""
+        """Return the distinct candidate addresses, starting with the one in the membership."""
         candidates = (self.member.raft_address, self.announced, configured)
         return tuple(dict.fromkeys(place for place in candidates if place is not None))
 
     def search_seconds(self) -> float:
-        """How long to try one address."""
+        """Return how long to try the current address."""
         return min(SEARCH_SECONDS * 2.0 ** min(self.moves, 10), MAX_SEARCH_SECONDS)
 
 
 class PeerAddressBook:
     """
-    Keeps the transport's list of peers up to date.
+    The address book that keeps the transport's list of peers up to date.
 
-    A fresh node has no peers until a leader talks to it, and a removed one isn't in the list of the others any
-    more.
+    A new node has no peers until a leader contacts it. A removed node is dropped from the other nodes' lists.
 
-    :param node_id: this node.
-    :param seconds: a clock that never jumps.
-    :param configured: node id to raft address, by the configuration.
+    :param node_id: this node's ID.
+    :param monotonic: a monotonic clock, in seconds.
+    :param configured: the Raft addresses from the configuration, by node ID.
     """
 
     def __init__(
@@ -85,14 +86,16 @@ class PeerAddressBook:
 
     def begin(self) -> None:
         """
-        Connect to the configured peers until there is a membership. A member that was stopped before it had one can
-        announce its address only to nodes that it dials itself.
+        Connect to the configured peers until there is a membership.
+
+        A member that was stopped before it received a membership can announce its address only to nodes that it
+        dials itself.
         """
         self._has_no_membership = not self._members
         self._update_transport()
 
     def update_members(self, membership: Membership) -> None:
-        """Take a new membership."""
+        """Switch to a new membership."""
         others = [member for member in membership.members if member.node_id != self._node_id]
         self._members = {member.node_id: self._address_of(member) for member in others}
         self._has_no_membership = self._has_no_membership and not membership.members
@@ -108,7 +111,7 @@ class PeerAddressBook:
         return member_address
 
     def heard_from(self, peer: PeerIdentity) -> None:
-        """Note a message from a node, and connect to it if it isn't a member."""
+        """Record a message from a peer, and connect back to it if it is not a member."""
         if peer.node_id in self._members:
             self.reached_by(peer)
             return
@@ -120,13 +123,13 @@ class PeerAddressBook:
             self._update_transport()
 
     def reached_by(self, peer: PeerIdentity) -> None:
-        """Note a connection from a member, which says where it is, and dial it there at once."""
+        """Record the address that a connecting member announces, and dial it there immediately."""
         member_address = self._members.get(peer.node_id)
         if member_address is not None and peer.disk_id == member_address.member.disk_id:
             self._announced(member_address, peer.raft_address)
 
     def heard_of(self, node_id: str, address: str) -> None:
-        """Note the address at which another node reaches a member."""
+        """Record the address at which another node reaches a member."""
         member_address = self._members.get(node_id)
         if member_address is not None:
             self._announced(member_address, address)
@@ -140,13 +143,13 @@ class PeerAddressBook:
             self._update_transport()
 
     def moved_peers(self) -> Mapping[str, str]:
-        """Return the members that this node reaches at another address than the membership has."""
+        """Return the members that are connected at a different address than the membership records."""
         elsewhere = {name: each.at for name, each in self._members.items() if each.at != each.member.raft_address}
         connected = self._transport.connected() if elsewhere else ()
         return {name: address for name, address in elsewhere.items() if name in connected}
 
     def look(self) -> None:
-        """Forget silent non-members, and try the next address of members that aren't found."""
+        """Drop idle non-members, and try the next address of members that are not connected."""
         now = self._seconds()
         oldest = now - REMEMBERED_SECONDS
         gone = [name for name, (_, at) in self._non_members.items() if at < oldest or name in self._members]
@@ -185,7 +188,7 @@ class PeerAddressBook:
         self._transport.set_peers({**configured, **non_members, **members}, self._trusted_addresses())
 
     def _trusted_addresses(self) -> Mapping[str, Sequence[str]]:
-        """The members' addresses, without what they say of themselves."""
+        """Return the members' addresses from the membership and the configuration, excluding announced ones."""
         known = {name: [member_address.member.raft_address] for name, member_address in self._members.items()}
         for name, address in self._configured.items():
             if name in known and address not in known[name]:

@@ -1,16 +1,16 @@
 """
-The commands proposed on this node, until their results are known.
+Tracks the commands proposed on this node until their results are known.
 
 ::
 
-    due ──► placed here, or sent to the leader ──► placed there ──► applied here: the result
-     ▲                        │                          │
-     └──── refused, unsent ───┴── no answer: unsure ─────┴── another entry took the place
+    queued ──► appended here, or forwarded ──► in the leader's log ──► applied here: result
+      ▲                     │                          │
+      └─ rejected, not sent ┴─ no response: uncertain ─┴─ overwritten by another entry
 
-A result is taken from this node's own state machine, which all entries reach; so an answer that gets lost loses
-nothing. A place that is taken by an entry of a later term is lost for certain, and so are all places of earlier
-terms behind it, since terms never fall along a log (thesis 3.5). A proposal whose fate isn't known is repeated
-under the same number.
+Results come from the local state machine, which applies every entry, so a lost response loses nothing. If an entry
+of a later term takes a proposal's index, the proposal is definitely lost. So are all proposals of earlier terms at
+higher indexes, because terms never decrease along a log (thesis 3.5). A proposal with an unknown outcome is retried
+with the same sequence number.
 """
 
 from __future__ import annotations
@@ -28,42 +28,44 @@ from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnkno
 from callfs.ids import TokenBytes
 
 MAX_OPEN = 16_384
-"""Commands of one node that may wait; more are refused."""
+"""The maximum number of pending commands per node. Further commands are rejected."""
 
 MAX_FORWARDED_BYTES = 1024 * 1024
-"""Requests in one question to the leader, together; at least one goes, however long."""
+"""
+The maximum total size of the requests forwarded to the leader in one RPC. A single larger request is still sent.
+"""
 
 _FINAL = frozenset(("TOO_NEW", "MALFORMED", "TOO_LARGE"))
-"""Refusals that waiting doesn't change."""
+"""The refusals that a retry cannot resolve."""
 
-_CROWDED = "too many changes wait; nothing was changed"
+_CROWDED = "too many changes are pending; nothing was changed"
 _FULL = "the disk of the metadata cluster is full; nothing was changed"
 _NO_LEADER = "the metadata cluster has no leader, or it is too busy; nothing was changed"
-_TOO_NEW = "not all nodes of the cluster know this kind of change yet: finish the upgrade; nothing was changed"
+_TOO_NEW = "not all nodes of the cluster support this kind of change yet: finish the upgrade; nothing was changed"
 _TOO_LARGE = "the change is too large for the metadata cluster; nothing was changed"
-_UNKNOWN = "the metadata cluster didn't say in time what became of this change: look before repeating it"
+_UNKNOWN = "the metadata cluster didn't confirm this change in time: check whether it was applied before retrying"
 
 
 class ProposalObserver(Protocol):
     """Callbacks for the results of proposals."""
 
     def raft_proposal(self, outcome: str, seconds: float) -> None:
-        """A proposal has ended without a result: ``unavailable``, ``unknown``."""
+        """Report a proposal that finished without a result. The outcome is ``unavailable`` or ``unknown``."""
 
     def raft_applied(self, seconds: Sequence[float]) -> None:
-        """Proposals were applied, each after so long."""
+        """Report applied proposals, with the latency of each."""
 
 
 class Proposal(msgspec.Struct, eq=False, gc=False):
     """
-    A command that its caller waits for.
+    A command whose caller is waiting for the result.
 
-    :ivar version: the one that it needs, and once it was sent the one that it was sent with.
-    :ivar sequence: its number among those of this client; another one under the next client.
-    :ivar place: where it is in the log as far as known.
-    :ivar sent: it was handed out, and what became of that isn't known yet.
-    :ivar unsure: it may be in the log at a place that isn't known.
-    :ivar skipped: it may have been carried out without this node seeing its result.
+    :ivar version: the version that the command requires. Once it is sent, the version it was sent with.
+    :ivar sequence: its sequence number in the client session. It is renumbered in a new session.
+    :ivar position: its position in the log, if known.
+    :ivar sent: whether an attempt is in flight.
+    :ivar uncertain: whether it may be in the log at an unknown position.
+    :ivar skipped: whether it may have been executed without this node seeing the result.
     """
 
     command: bytes
@@ -79,20 +81,20 @@ class Proposal(msgspec.Struct, eq=False, gc=False):
 
     @property
     def may_happen(self) -> bool:
-        """Whether it is or may be in the log."""
+        """Whether the command is or may be in the log."""
         return self.sent or self.unsure or self.place is not None
 
 
 class Proposals:
     """
-    Tracks each command from its proposal to its result, and proposes it again where that is safe.
+    A tracker that follows each command from proposal to result, and retries it when that is safe.
 
-    :param seconds: a clock that never jumps.
-    :param instant: the wall clock, in microseconds.
-    :param token_bytes: makes the nonces by which the node recognises its clients.
-    :param timeout_seconds: how long a caller waits.
-    :param version: returns the newest version that all members know; it never falls.
-    :param wake: called when :meth:`take` has something.
+    :param monotonic: a monotonic clock, in seconds.
+    :param wall_clock: returns the time in microseconds.
+    :param token_bytes: generates the nonces by which the node recognizes its own client registrations.
+    :param timeout_seconds: how long a caller waits for a result.
+    :param version: returns the highest version that all members support, which never decreases.
+    :param wake: called when :meth:`take` has proposals to return.
     """
 
     def __init__(
@@ -116,10 +118,10 @@ class Proposals:
         self._client = 0
         self._registering: Proposal | None = None
         self._next_sequence = 1
-        # Dictionaries as sets that keep their order.
+        # These dictionaries serve as ordered sets.
         self._due: dict[Proposal, None] = {}
         self._later: dict[Proposal, None] = {}
-        # All that wait, by number, and those in the log by index, so that looking for either costs nothing.
+        # Pending proposals by sequence number, and appended ones by log index, for constant-time lookups.
         self._open: dict[int, Proposal] = {}
         self._places: dict[int, Proposal] = {}
         self._applied = Place(0, 0)
@@ -141,13 +143,14 @@ class Proposals:
 
     @property
     def are_open(self) -> bool:
-        """Whether a caller on this node waits for a command."""
+        """Whether a local caller is waiting for a command."""
         return bool(self._open)
 
     def take(self) -> list[tuple[Proposal, bytes]]:
         """
-        Return the encoded commands to propose now, in order; each is then reported to :meth:`placed`,
-        :meth:`refused` or :meth:`unanswered`.
+        Return the encoded commands to propose now, in order.
+
+        The caller must report each one to :meth:`appended`, :meth:`refused` or :meth:`unanswered`.
         """
         if not self._due:
             return []
@@ -165,7 +168,7 @@ class Proposals:
         ]
 
     def reported(self, proposals: Sequence[Proposal], outcomes: Sequence[Place | Refused]) -> None:
-        """Take the outcomes of proposals that were handed out, in the same order."""
+        """Record the outcome of proposing each of these proposals. Both sequences are in the same order."""
         for proposal, outcome in zip(proposals, outcomes, strict=True):
             if isinstance(outcome, Place):
                 self.placed(proposal, outcome)
@@ -173,7 +176,7 @@ class Proposals:
                 self.refused(proposal, outcome.reason)
 
     def placed(self, proposal: Proposal, place: Place) -> None:
-        """Note that a proposal is in the log at that position, unless another entry takes it."""
+        """Record that a proposal was appended at ``position``. Another entry may still overwrite it."""
         proposal.sent = False
         if self._is_passed(place):
             self._again(proposal)
@@ -182,15 +185,15 @@ class Proposals:
             earlier = self._places.get(place.index, proposal)
             self._places[place.index] = proposal
             if earlier is not proposal:
-                # Both may yet be the one that stays there: no leader's word on its own place is the last.
+                # Either proposal may still commit at this index, because no leader's uncommitted entry is final.
                 earlier.unsure = True
                 self._lost(earlier)
 
     def refused(self, proposal: Proposal, reason: str) -> None:
-        """Note that this attempt certainly didn't put it into the log."""
+        """Record that this attempt definitely did not append the proposal."""
         proposal.sent = False
         proposal.refusal = reason
-        # A leader that doesn't know yet what is committed will know it soon, or will be another one.
+        # The rejection is transient if the leader's view is stale: it will soon catch up or be replaced.
         passes = reason == "TOO_NEW" and proposal.version <= self._version()
         if reason in _FINAL and not passes and proposal is not self._registering:
             self._give_up(proposal)
@@ -198,13 +201,13 @@ class Proposals:
             self._again(proposal)
 
     def unanswered(self, proposal: Proposal) -> None:
-        """Note that this attempt may have put it into the log."""
+        """Record that this attempt may have appended the proposal."""
         proposal.sent = False
         proposal.unsure = True
         self._again(proposal)
 
     def applied(self, steps: Sequence[Step], outcomes: Sequence[Outcome]) -> None:
-        """Take the outcomes of committed entries; the state machine contains them, or is about to."""
+        """Process the outcomes of committed entries, which the state machine has applied or is about to apply."""
         term_before, self._applied = self._applied.term, Place(steps[-1].term, steps[-1].index)
         if not self._open and self._registering is None:
             self._places.clear()
@@ -231,7 +234,9 @@ class Proposals:
         self._answer(answered)
 
     def jumped(self, index: int) -> None:
-        """Note that a snapshot replaced the state: the outcomes of the entries up to ``index`` weren't seen."""
+        """
+        Record that a snapshot was installed, so the outcomes of the entries up to ``index`` were not observed.
+        """
         for proposal in self._all():
             if proposal.unsure or proposal.sent or (proposal.place is not None and proposal.place.index <= index):
                 proposal.unsure = proposal.skipped = True
@@ -240,14 +245,14 @@ class Proposals:
         self._wake()
 
     def try_again(self) -> None:
-        """Propose again what was refused."""
+        """Requeue the proposals that are waiting for a retry."""
         if self._later:
             self._due.update(self._later)
             self._later = {}
             self._wake()
 
     def expire(self) -> None:
-        """Fail what has waited too long."""
+        """Fail the proposals that have timed out."""
         oldest = self._seconds() - self._timeout_seconds
         for proposal in list(self._open.values()):
             if proposal.begun > oldest:
@@ -255,7 +260,7 @@ class Proposals:
             self._give_up(proposal)
 
     def close(self, reason: str) -> None:
-        """Fail everything, and refuse what comes from now on."""
+        """Fail all pending proposals, and reject future ones."""
         self._closed = reason
         for proposal in list(self._open.values()):
             self._give_up(proposal)
@@ -268,7 +273,7 @@ class Proposals:
         return proposal is self._registering or self._open.get(proposal.sequence) is proposal
 
     def _is_passed(self, place: Place) -> bool:
-        """Whether the entry at this position, if it was seen at all, was another one."""
+        """Return whether the applied entries have passed this position without yielding the proposal's result."""
         return place.index <= self._applied.index or place.term < self._applied.term
 
     def _again(self, proposal: Proposal) -> None:
@@ -276,7 +281,7 @@ class Proposals:
             self._later[proposal] = None
 
     def _lost(self, proposal: Proposal) -> None:
-        """Propose it again: another entry has its position."""
+        """Requeue a proposal whose position was taken by another entry."""
         place, proposal.place = proposal.place, None
         if place is not None and self._places.get(place.index) is proposal:
             del self._places[place.index]
@@ -286,18 +291,19 @@ class Proposals:
 
     def _forget_older_places(self) -> None:
         """
-        Give up all positions that were passed. Seldom needed, since entries are looked up by index as they are
-        applied.
+        Discard all superseded positions, and requeue their proposals.
+
+        This is rarely needed, because proposals are looked up by index as entries are applied.
         """
         for index, proposal in list(self._places.items()):
             if proposal.place is None or self._is_passed(proposal.place):
                 self._places.pop(index, None)
                 self._lost(proposal)
 
-    # Clients
+    # Client sessions
 
     def _register(self) -> list[tuple[Proposal, bytes]]:
-        """Return the request that makes this process a client; it goes first and alone."""
+        """Return the request that registers this process as a client. It is sent first, with no other requests."""
         registering = self._registering
         if registering is None:
             registering = self._registering = Proposal(self._token_bytes(NONCE_BYTES), UNVERSIONED, self._seconds())
@@ -320,9 +326,11 @@ class Proposals:
 
     def _forgotten(self, refused: Proposal) -> None:
         """
-        Start again as a new client, because the cluster has forgotten this one. All entries are seen here, so a
-        command without a result wasn't executed, and never will be under the old client; except for what was
-        skipped.
+        Start a new client session, because the current one has expired.
+
+        This node sees every entry, so a command without a result was not executed, and never will be in the old
+        session. Such commands are retried. The exception is commands marked as skipped, which fail with an unknown
+        outcome.
         """
         self._client = 0
         skipped = [proposal for proposal in self._open.values() if proposal.skipped]
@@ -337,10 +345,12 @@ class Proposals:
             self._fail(proposal, OutcomeUnknown(_UNKNOWN), "unknown")
         self._wake()
 
-    # Ends
+    # Completion
 
     def _answer(self, answered: Sequence[tuple[Proposal, Applied]]) -> None:
-        """Call the callers back, last of all and together: they may propose more."""
+        """
+        Deliver the results in one batch. This must be the last step, because callers may propose more commands.
+        """
         if not answered:
             return
         for waiting in (self._due, self._later):

@@ -1,4 +1,4 @@
-"""Linearizable reads that wait until this node's state contains everything acknowledged before them."""
+"""Linearizable reads, which wait until the local state contains everything acknowledged before they began."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ from callfs.errors import MetadataUnavailable
 from callfs.raft.types import SafeRead
 
 HELD_UP_SECONDS = 2.0
-"""How long a read waits on a node that can't follow the others: a full disk is tried again every second."""
+"""The read timeout on a node that cannot replicate. A write to a full disk is retried every second."""
 
 _NOT_CONFIRMED = "no majority of the metadata cluster confirmed this read in time"
 
 
 class _Batch:
-    """The reads of one turn of the reactor, served by one request to raft."""
+    """The reads of one reactor iteration, which share one ReadIndex request."""
 
-    __slots__ = ("begun", "waiting")
+    __slots__ = ("started_at", "waiting")
 
-    def __init__(self, begun: float) -> None:
-        self.begun = begun
+    def __init__(self, started_at: float) -> None:
+        self.started_at = started_at
         self.waiting: list[Deferred[int]] = []
 
 
 class WaitingReads:
     """
-    Queues reads, and asks raft once for all that came in one turn of the reactor.
+    A queue of reads that makes one ReadIndex request per reactor iteration.
 
-    :param seconds: a clock that never jumps.
+    :param monotonic: a monotonic clock, in seconds.
     :param timeout_seconds: how long a caller waits.
-    :param wake: called when :meth:`take` has something.
-    :param held_up: says why this node can't follow the others just now, so that waiting long is of no use; or
-        nothing.
+    :param wake: called when :meth:`take` has tokens to return.
+    :param stall_reason: returns the reason this node currently cannot replicate, or ``None``. If there is one,
+        reads time out early.
     """
 
     def __init__(
@@ -70,16 +70,16 @@ class WaitingReads:
 
     @property
     def are_due(self) -> bool:
-        """Whether :meth:`take` has something."""
+        """Whether :meth:`take` has tokens to return."""
         return bool(self._due)
 
     @property
     def are_asked(self) -> bool:
-        """Whether raft hasn't answered a request yet."""
+        """Whether any request to the core is outstanding."""
         return bool(self._asked)
 
     def take(self) -> Sequence[int]:
-        """Return the tokens to ask raft for."""
+        """Return the tokens to request from the core."""
         due, self._due, self._gathering = self._due, [], None
         tokens = []
         for batch in due:
@@ -89,7 +89,7 @@ class WaitingReads:
         return tokens
 
     def safe(self, reads: Sequence[SafeRead]) -> None:
-        """Serve these reads."""
+        """Complete the reads that the core reported as safe."""
         for read in reads:
             batch = self._asked.pop(read.token, None)
             for waiting in batch.waiting if batch is not None else ():
@@ -97,35 +97,35 @@ class WaitingReads:
                     waiting.callback(read.index)
 
     def failed(self, tokens: Sequence[int]) -> None:
-        """Note that raft had no answer for these; they are asked for again."""
+        """Record that the core could not confirm these reads. They will be retried."""
         self._failed += [self._asked.pop(token) for token in tokens if token in self._asked]
 
     def try_again(self) -> None:
-        """Ask again for what failed."""
+        """Requeue the failed reads."""
         if self._failed:
             self._due += self._failed
             self._failed = []
             self._wake()
 
     def expire(self) -> None:
-        """Fail what has waited too long."""
+        """Fail the reads that have timed out."""
         reason, limit_seconds = self._held_up(), self._timeout_seconds
         if reason is not None:
             limit_seconds = min(limit_seconds, HELD_UP_SECONDS)
         oldest = self._seconds() - limit_seconds
-        if self._gathering is not None and self._gathering.begun <= oldest:
+        if self._gathering is not None and self._gathering.started_at <= oldest:
             self._gathering = None
         for batches in (self._due, self._failed):
-            for batch in [each for each in batches if each.begun <= oldest]:
+            for batch in [each for each in batches if each.started_at <= oldest]:
                 batches.remove(batch)
                 _fail(batch, reason or _NOT_CONFIRMED)
         for token, batch in list(self._asked.items()):
-            if batch.begun <= oldest:
+            if batch.started_at <= oldest:
                 del self._asked[token]
                 _fail(batch, reason or _NOT_CONFIRMED)
 
     def close(self, reason: str) -> None:
-        """Fail everything, and refuse what comes from now on."""
+        """Fail all pending reads, and reject future ones."""
         self._closed = reason
         for batch in [*self._due, *self._failed, *self._asked.values()]:
             _fail(batch, reason)

@@ -1,9 +1,9 @@
 """
-The loop that feeds the core and carries out what it returns, once in a turn of the reactor.
+The loop that feeds the core and executes its output, once per reactor iteration.
 
-Everything that the turn brings (messages, proposals, reads, a finished write) goes into the core at once; what it
-wants done is taken in one go at the end, so that under load entries, messages and writes go in batches, and nothing
-waits when there is none.
+Inputs (messages, proposals, reads and completed writes) go into the core immediately. Its output is collected once,
+at the end of the iteration. Entries, messages and writes are therefore batched under load, and are not delayed when
+the node is idle.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ Batch = list[tuple[Proposal, bytes]]
 
 class ReadyLoop:
     """
-    Takes ``Core.ready()`` until there is nothing left, and carries it out.
+    The loop that calls ``Core.ready()`` and executes the results until no work is left.
 
-    :param node_id: this node.
-    :param forward_seconds: how long the leader may take to place forwarded commands.
-    :param failed: called when something raised that mustn't: the node can't go on then.
+    :param node_id: this node's ID.
+    :param forward_seconds: how long to wait for the leader to append forwarded commands.
+    :param on_failed: called after an unexpected exception, from which the node cannot recover.
     """
 
     _log = Logger()
@@ -84,7 +84,9 @@ class ReadyLoop:
         self._is_running = False
 
     def wake(self) -> None:
-        """Run at the end of this turn of the reactor. Work that comes up during a run is done in it."""
+        """
+        Schedule a run at the end of this reactor iteration. Work that arises during a run is handled in that run.
+        """
         if self._scheduled is None and not self._stopped and not self._is_running:
             self._scheduled = self._clock.callLater(0, self._run)
 
@@ -101,12 +103,12 @@ class ReadyLoop:
             self._scheduled = None
 
     def guarded(self, work: Callable[..., None], *args: object) -> None:
-        """Call the core; if it raises, which it mustn't, the node stops."""
+        """Call into the core, and stop the node if that raises an exception."""
         try:
             work(*args)
         except Exception:
-            self._log.failure("raft failed in a way that mustn't happen", event="raft_broken")
-            self._failed("raft failed in a way that mustn't happen: see the log")
+            self._log.failure("unexpected error in raft", event="raft_broken")
+            self._failed("unexpected error in raft: see the log")
 
     def _tick(self) -> None:
         self._core.tick()
@@ -124,7 +126,8 @@ class ReadyLoop:
             self.wake()
 
     def _process_ready(self) -> None:
-        # Once a turn: where no other node is asked, who reads again and again would never let go of the reactor.
+        # Take reads once per iteration. On a single node, a caller that reads in a loop would otherwise starve the
+        # reactor.
         for token in self._reads.take():
             self._core.read(token)
             self._applier.apply_now()
@@ -133,7 +136,7 @@ class ReadyLoop:
             ready = self._core.ready()
             if ready is None:
                 return
-            # Who gets a result may ask for the next thing at once.
+            # A caller that receives a result may submit its next request immediately.
             self._execute(ready)
 
     def _execute(self, ready: Ready) -> None:
@@ -141,13 +144,13 @@ class ReadyLoop:
             self._peer_addresses.update_members(ready.membership)
             self._event_logger.membership(ready.membership)
         if ready.write is not None:
-            # First, because its thread has a way to go to the disk, and can begin while messages are sent.
+            # Queue the write first, so that its thread can start the disk I/O while the messages are sent.
             self._disk_log.write(ready.write)
         self._send(ready.messages)
         if ready.write is not None and ready.write.entries and self._proposals.are_open:
             self._applier.expect(ready.write.entries)
         if ready.committed:
-            # A write goes first: its thread needs the interpreter for a moment, and callers wait for the disk.
+            # Let a write go first: its thread briefly needs the GIL, and callers are waiting for the disk.
             self._applier.add(
                 ready.committed,
                 later=ready.write is not None,
@@ -166,7 +169,7 @@ class ReadyLoop:
             self._reads.try_again()
 
     def _send(self, messages: Sequence[Outgoing]) -> None:
-        """Send messages; what several peers get is encoded once."""
+        """Send messages. A message that goes to several peers is encoded only once."""
         encoded: Message | None = None
         for outgoing in messages:
             if outgoing.message is not encoded:
@@ -203,7 +206,7 @@ class ReadyLoop:
         asked.addCallbacks(self._forwarded, self._not_forwarded, callbackArgs=(batch,), errbackArgs=(batch,))
 
     def _cancel_former_leaders(self) -> None:
-        """Stop waiting for a former leader, which may be frozen: the new one is asked again."""
+        """Cancel requests to a former leader, which may be hung. They are retried with the new leader."""
         leader = self._core.leader
         for asked, asked_node in list(self._forwarded_to.items()):
             if leader not in (None, asked_node):

@@ -1,4 +1,4 @@
-"""Requests between nodes: the handlers, and the client that finds the leader."""
+"""RPCs between nodes: the request handlers, and the client that sends requests to the leader."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ from callfs.runtime.deferreds import TaskGroup, returns_deferred
 
 _PAUSE_SECONDS = 0.05
 _NO_LEADER = "the metadata cluster has no leader; nothing was changed"
-_UNKNOWN = "the leader of the metadata cluster didn't say what became of this: look before repeating it"
+_UNKNOWN = (
+    "the leader of the metadata cluster didn't confirm this request: check whether it was applied before retrying"
+)
 
 
 def place(
@@ -52,11 +54,12 @@ def place(
     """
     Propose requests in order, and return the outcome of each.
 
-    Only commands of the version that all members know go into the log. One of a newer version would stop a member.
-    One of an older version follows older rules, and comes from a node that hasn't heard yet that those have ended;
-    it sends the command again when it has. A client's registration has no version.
+    Only commands of the cluster's version, the highest that all members support, are appended. A newer command
+    would stop a member that cannot apply it. An older command follows obsolete rules, and comes from a node that
+    has not seen the version change yet. That node resends the command once it has. Client registrations have no
+    version.
 
-    :param versions: of the requests where they are this node's own, so that they needn't be read.
+    :param versions: the requests' versions if they originate on this node, which avoids decoding them.
     """
     known = core.membership.version
     if versions is None:
@@ -73,7 +76,7 @@ def place(
 
 def _mismatch(version: int | None, known: int) -> Refused:
     if version is None:
-        # Every node would have to stop at what is no request.
+        # A malformed request in the log would stop every node.
         return Refused("MALFORMED")
     return Refused("TOO_NEW" if version > known else "TOO_OLD")
 
@@ -93,16 +96,16 @@ def _placed(core: Core, requests: Sequence[bytes]) -> list[Place | Refused]:
         if taken.refusal is Refusal.TOO_LARGE:
             outcomes.append(Refused(taken.refusal.name))
         elif taken.refusal is not None:
-            # It is so for all that are left.
+            # The same refusal applies to all remaining requests.
             outcomes += [Refused(taken.refusal.name)] * (len(requests) - len(outcomes))
     return outcomes
 
 
 class RpcHandlers:
     """
-    Answers the requests of peers.
+    The handlers for requests from peers.
 
-    :param heard_of: called with a member's id and where another node reaches it.
+    :param on_address_reported: called with a member's ID and the address at which another node reaches it.
     """
 
     def __init__(
@@ -120,15 +123,15 @@ class RpcHandlers:
         self._tasks = TaskGroup()
 
     def stop(self) -> None:
-        """Cancel the requests under way."""
+        """Cancel the requests in flight."""
         self._tasks.stop()
 
     @returns_deferred
     async def answer(self, peer: PeerIdentity, payload: bytes) -> bytes:
         """
-        Decode a request, and return the encoded response.
+        Decode and handle a request, and return the encoded response.
 
-        :raises DeclinedQuestion: it isn't for this node, or not understood.
+        :raises RequestDeclined: the request is malformed, or this node cannot handle it.
         """
         try:
             request = decode_rpc_request(payload)
@@ -162,10 +165,10 @@ class RpcHandlers:
 
 class LeaderClient:
     """
-    Sends a request to the leader, which may be this node, until there is a response.
+    A client that sends a request to the leader, which may be this node, and retries until it gets a response.
 
-    :param node_id: this node.
-    :param timeout_seconds: for how long.
+    :param node_id: this node's ID.
+    :param timeout_seconds: how long to keep retrying.
     """
 
     def __init__(
@@ -179,17 +182,17 @@ class LeaderClient:
         self._tasks = TaskGroup()
 
     def stop(self) -> None:
-        """Fail the requests under way."""
+        """Fail the requests in flight."""
         self._tasks.stop()
 
     def ask(self, request: RpcRequest, own: RpcHandlers, identity: PeerIdentity) -> Deferred[Changed]:
         """
-        Send a request. It must be safe to repeat: without a response it is sent again.
+        Send a request to the leader. It must be idempotent, because it is resent if no response arrives.
 
-        :param own: answers when this node leads.
-        :raises ChangeRefused: the leader refuses.
+        :param local_handlers: the handlers to use if this node is the leader.
+        :raises ChangeRefused: the leader refused the request.
         :raises callfs.errors.MetadataUnavailable: there is no leader.
-        :raises callfs.errors.OutcomeUnknown: there was no answer.
+        :raises callfs.errors.OutcomeUnknown: no response arrived.
         """
         return self._tasks.run(self._ask(request, own, identity))
 
@@ -224,13 +227,13 @@ class LeaderClient:
     ) -> RpcResponse:
         leader = self._core.leader
         if leader is None:
-            raise Unsent("nobody leads")
+            raise Unsent("there is no leader")
         if leader == self._node_id:
             return await own.reply(identity, request)
         return decode_rpc_response(await self._response_from(leader, encode(request), seconds))
 
     async def _response_from(self, leader: str, question: bytes, seconds: float) -> bytes:
-        """Return the leader's response. A silent one, which may be frozen, isn't waited for once another leads."""
+        """Return the leader's response. Stop waiting if the leader changes, because the old one may be hung."""
         asked = self._transport.ask(leader, question, seconds)
         superseded = False
 
@@ -247,7 +250,7 @@ class LeaderClient:
             return await asked
         except CancelledError:
             if superseded:
-                raise Unanswered("another node leads by now") from None
+                raise Unanswered("the leader has changed") from None
             raise
         finally:
             looking.stop()

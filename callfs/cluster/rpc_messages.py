@@ -1,4 +1,4 @@
-"""The requests between nodes besides Raft's own messages, and their responses."""
+"""The RPC requests and responses between nodes, other than Raft's own messages."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from callfs.raft.messages import Count
 from callfs.raft.types import SnapshotMeta
 
 CHUNK_BYTES = 256 * 1024
-"""The pieces that a state is sent in: heartbeats on the same connection wait for one of them at most."""
+"""The size of a snapshot chunk. A heartbeat on the same connection is delayed by at most one chunk."""
 
 _CHECKSUM_BYTES = 8
 
@@ -19,13 +19,13 @@ class _Value(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Forward(_Value, frozen=True, array_like=True, tag=1):
-    """Asks the leader to propose these requests, in order; answered by :class:`Places` at once."""
+    """A request to the leader to propose these requests in order. It responds immediately with :class:`Places`."""
 
     requests: tuple[bytes, ...]
 
 
 class Join(_Value, frozen=True, array_like=True, tag=2):
-    """Asks the leader to add a node; answered by :class:`Changed` or :class:`NotChanged`."""
+    """A request to the leader to add a node. The response is :class:`Changed` or :class:`NotChanged`."""
 
     node_id: str
     raft_address: str
@@ -33,13 +33,13 @@ class Join(_Value, frozen=True, array_like=True, tag=2):
 
 
 class Remove(_Value, frozen=True, array_like=True, tag=3):
-    """Asks the leader to remove a node; answered by :class:`Changed` or :class:`NotChanged`."""
+    """A request to the leader to remove a node. The response is :class:`Changed` or :class:`NotChanged`."""
 
     node_id: str
 
 
 class Announce(_Value, frozen=True, array_like=True, tag=4):
-    """Announces the sender's addresses and version; answered by :class:`Changed` or :class:`NotChanged`."""
+    """The sender's current addresses and version. The response is :class:`Changed` or :class:`NotChanged`."""
 
     raft_address: str
     api_endpoint: str
@@ -47,13 +47,13 @@ class Announce(_Value, frozen=True, array_like=True, tag=4):
 
 
 class Transfer(_Value, frozen=True, array_like=True, tag=5):
-    """Asks the leader to transfer the leadership; answered by :class:`Changed` or :class:`NotChanged`."""
+    """A request to the leader to transfer leadership. The response is :class:`Changed` or :class:`NotChanged`."""
 
     node_id: str
 
 
 class Offer(_Value, frozen=True, array_like=True, tag=6):
-    """Offers a snapshot; answered by :class:`Wanted`."""
+    """An offer to send a snapshot. The response is :class:`Wanted`."""
 
     meta: SnapshotMeta
     size: Count
@@ -61,7 +61,7 @@ class Offer(_Value, frozen=True, array_like=True, tag=6):
 
 
 class Chunk(_Value, frozen=True, array_like=True, tag=7):
-    """A part of the snapshot with this digest; answered by :class:`Wanted`."""
+    """A chunk of the snapshot that has the given digest. The response is :class:`Wanted`."""
 
     sha256: bytes
     offset: Count
@@ -70,14 +70,16 @@ class Chunk(_Value, frozen=True, array_like=True, tag=7):
 
 
 class Install(_Value, frozen=True, array_like=True, tag=8):
-    """Asks to install the snapshot; answered by :class:`Wanted`, with ``finished`` once it is installed."""
+    """A request to install the snapshot. The response is :class:`Wanted`, with ``finished`` set on success."""
 
     sha256: bytes
 
 
 class PeerMoved(_Value, frozen=True, array_like=True, tag=9):
     """
-    Says where the sender reaches a member that isn't where the membership has it; answered by :class:`Changed`.
+    A report that the sender reaches a member at a different address than the membership records.
+
+    The response is :class:`Changed`.
     """
 
     node_id: str
@@ -96,8 +98,10 @@ class Place(_Value, frozen=True, array_like=True, tag=1, gc=False):
 
 class Refused(_Value, frozen=True, array_like=True, tag=2, gc=False):
     """
-    The reason why a request isn't in the log: a name of ``callfs.raft.errors.Refusal``, ``MALFORMED``, or that its
-    version isn't the membership's: ``TOO_NEW``, ``TOO_OLD``.
+    The reason a request was not appended to the log.
+
+    It is the name of a ``callfs.raft.errors.Refusal``, or ``MALFORMED``. It is ``TOO_NEW`` or ``TOO_OLD`` if the
+    request's version differs from the cluster's.
     """
 
     reason: str
@@ -110,13 +114,13 @@ class Places(_Value, frozen=True, array_like=True, tag=1):
 
 
 class Changed(_Value, frozen=True, array_like=True, tag=2):
-    """Says that a change is made, or was before; with the present membership."""
+    """A confirmation that a change was made or was already in effect, with the current membership."""
 
     membership: Membership
 
 
 class NotChanged(_Value, frozen=True, array_like=True, tag=3):
-    """Says that a change was refused; ``reason`` is a code, the message is for the operator."""
+    """A refusal of a change. ``reason`` is a code, and ``message`` is intended for the operator."""
 
     reason: str
     message: str
@@ -124,10 +128,10 @@ class NotChanged(_Value, frozen=True, array_like=True, tag=3):
 
 class Wanted(_Value, frozen=True, array_like=True, tag=4):
     """
-    Says which part of a snapshot is needed next.
+    The receiver's progress in a snapshot transfer.
 
-    :param offset: the next piece begins there.
-    :param finished: nothing is: the state is in place, or isn't of use any more.
+    :param offset: the offset of the next chunk that it needs.
+    :param finished: whether the transfer is over, because the snapshot is installed or no longer needed.
     """
 
     offset: Count
@@ -142,28 +146,28 @@ _RESPONSES: msgspec.msgpack.Decoder[RpcResponse] = msgspec.msgpack.Decoder(RpcRe
 
 
 class NotUnderstood(Exception):
-    """Raised for bytes that aren't a request or a response."""
+    """The data is not a valid RPC request or response."""
 
 
 def decode_rpc_request(data: bytes) -> RpcRequest:
     """
     Decode a request.
 
-    :raises NotUnderstood: it is none.
+    :raises MalformedRpc: the data is not a valid request.
     """
     try:
         return _REQUESTS.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise NotUnderstood("no question") from None
+        raise NotUnderstood("malformed RPC request") from None
 
 
 def decode_rpc_response(data: bytes) -> RpcResponse:
     """
     Decode a response.
 
-    :raises NotUnderstood: it is none.
+    :raises MalformedRpc: the data is not a valid response.
     """
     try:
         return _RESPONSES.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise NotUnderstood("no answer") from None
+        raise NotUnderstood("malformed RPC response") from None

@@ -14,19 +14,19 @@ TICKS_PER_HEARTBEAT = 2
 @dataclass(frozen=True, kw_only=True)
 class ClusterSettings:
     """
-    The section ``raft`` of the configuration, as far as the cluster itself needs it.
+    The settings from the ``raft`` configuration section that the cluster layer needs.
 
-    :param node_id: this node.
-    :param raft_address: ``host:port`` where its peers reach it.
-    :param api_endpoint: the base URL of its API; may be empty.
-    :param bootstrap: form a cluster out of this node and ``peers``, if there is no log yet.
-    :param peers: node id to raft address.
-    :param api_peer_endpoints: node id to the base URL of its API, for a cluster that is formed.
-    :param apply_timeout_seconds: how long a caller waits.
-    :param forward_timeout_seconds: how long a leader is waited for.
-    :param snapshot_interval_seconds: the log is cut as often, if there is anything to cut.
-    :param snapshot_threshold: and whenever so many entries were applied since.
-    :param max_log_bytes: and whenever it is longer than this; all of it is in memory.
+    :param node_id: this node's ID.
+    :param raft_address: the ``host:port`` that peers connect to.
+    :param api_endpoint: the base URL of this node's API. It may be empty.
+    :param bootstrap: whether to form a cluster from this node and ``peers`` if there is no log yet.
+    :param peers: Raft addresses by node ID.
+    :param api_peer_endpoints: API base URLs by node ID, used when bootstrapping.
+    :param apply_timeout_seconds: how long a caller waits for a result.
+    :param forward_timeout_seconds: how long to wait for the leader's response to forwarded commands.
+    :param snapshot_interval_seconds: the interval between log compactions, provided there are entries to compact.
+    :param snapshot_threshold: the number of newly applied entries that also triggers a compaction.
+    :param max_log_bytes: the log size that also triggers a compaction. The whole log is kept in memory.
     """
 
     node_id: str
@@ -45,7 +45,7 @@ class ClusterSettings:
 
     @property
     def tick_seconds(self) -> float:
-        """The length of the core's tick."""
+        """The duration of one tick of the core."""
         return self.heartbeat_interval_seconds / TICKS_PER_HEARTBEAT
 
     def core_settings(self) -> Settings:

@@ -1,9 +1,9 @@
 """
-The raft log on disk.
+The Raft log on disk.
 
-====================  =======================================================================
-``file.py``           The SQLite file: opened, checked and read at a start, written to later
-``writer.py``         The thread that writes it
-``lost_majority.py``  A new cluster from one survivor (``callfs cluster recover``)
-====================  =======================================================================
+====================  ===============================================================================
+``file.py``           The SQLite file: verified and loaded at startup, and written afterward
+``writer.py``         The thread that writes the file
+``lost_majority.py``  Recovery from quorum loss using one surviving node (``callfs cluster recover``)
+====================  ===============================================================================
 """

@@ -1,14 +1,14 @@
 """
-The file of the raft log: SQLite in WAL mode, durable with every commit, with a checksum in each row.
+The Raft log file: SQLite in WAL mode, with an fsync on every commit and a checksum in every row.
 
 ::
 
-    facts     identity (of the node and its disk), hard_state, point (where the log was cut), cluster
-    runs      the log after the point: what was written together, in one row, with one checksum
+    facts     identity (node ID and disk ID), hard_state, point (the compaction point), cluster
+    runs      the entries after the compaction point; each batch is one row with one checksum
 
-SQLite heals a torn end of its own write-ahead log. What it can't heal, what it would take for such an end although
-more follows, and rows whose checksum is wrong, make the file unusable: a node that goes on with a log that isn't
-its own may vote twice or lose what was acknowledged.
+SQLite recovers from a torn write at the end of its write-ahead log. Any other corruption makes the file unusable.
+That includes a bad checksum, and a bad frame that SQLite would mistake for the end although later commits follow. A
+node that continued with a damaged log could vote twice or lose acknowledged entries.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from callfs.runtime.sqlite_wal import first_lost_frame
 
 FILE_NAME = "log.sqlite3"
 APPLICATION_ID = 0x4341524C
-"""``CARL``, in the header of every log of CallFS."""
+"""The SQLite application ID of every CallFS Raft log (``CARL`` in ASCII)."""
 
 VERSION = 2
-"""No release ever wrote version 1, which had a row for each entry."""
+"""The schema version. Version 1 had one row per entry and was never released."""
 
 _SCHEMA = f"""
 BEGIN IMMEDIATE;
@@ -61,14 +61,14 @@ _RUN: msgspec.msgpack.Decoder[tuple[Entry, ...]] = msgspec.msgpack.Decoder(tuple
 
 
 class LogUnusable(CannotTakePart):
-    """Raised when the log can't be used. The message tells the operator what is wrong and what to do."""
+    """The log cannot be used. The message tells the operator what is wrong and what to do."""
 
 
 class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     """
-    Identifies the node and the disk that a log belongs to.
+    The node and the disk that a log belongs to.
 
-    :param disk_id: random, made with the file.
+    :param disk_id: a random ID, generated when the file is created.
     """
 
     node_id: str
@@ -77,9 +77,9 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
 
 class StoredLog(msgspec.Struct, frozen=True):
     """
-    The content of the file.
+    The content of the log file.
 
-    :param cluster_id: of the cluster whose words the node has listened to; empty for none so far.
+    :param cluster_id: the ID of the cluster that the node has accepted messages from, or an empty string.
     """
 
     identity: DiskIdentity
@@ -92,16 +92,18 @@ def _checksum(*parts: bytes) -> bytes:
 
 
 def _run_checksum(first: int, last: int, data: bytes) -> int:
-    """Return the CRC-32 of a run, which takes a fifth of the time of a digest and is enough against decay."""
+    """Return the CRC-32 of a run. It is five times faster than a digest, and sufficient to detect bit rot."""
     return zlib.crc32(data, zlib.crc32(b"%d %d " % (first, last)))
 
 
 class LogFile:
     """
-    The log file and its one connection, for one thread at a time. One process owns it from :meth:`open` on.
+    The log file and its single connection, for use by one thread at a time.
 
-    :param folder: ``raft.data_dir``; made when it isn't there.
-    :param node_id: this node; a log of another one is refused.
+    The process holds an exclusive lock on the file from :meth:`open` on.
+
+    :param directory: ``raft.data_dir``, which is created if it does not exist.
+    :param node_id: this node's ID. A log that belongs to another node is rejected.
     """
 
     def __init__(self, folder: Path, node_id: str) -> None:
@@ -109,22 +111,23 @@ class LogFile:
         self._node_id = node_id
         self._connection: sqlite3.Connection | None = None
         self.written_bytes = 0
-        """What was written in all, about, in whole pages."""
-        # Nothing is stored beyond it, whatever was rolled back.
+        """The approximate total number of bytes written, allowing for whole pages."""
+        # An upper bound on the stored indexes. It remains valid after a rollback.
         self._furthest = UNLIMITED
 
     @property
     def connection(self) -> sqlite3.Connection:
-        """The connection."""
+        """The open SQLite connection."""
         assert self._connection is not None
         return self._connection
 
     def open(self, token_bytes: TokenBytes) -> StoredLog:
         """
-        Open the file, or make one; it blocks.
+        Open or create the file. This blocks.
 
-        :param token_bytes: makes the disk's id.
-        :raises LogUnusable: it is damaged, another node's or program's, in use, or can't be made.
+        :param token_bytes: generates the disk ID.
+        :raises LogUnusable: the file is damaged, is in use, belongs to another node or program, or cannot be
+            created.
         """
         try:
             self._prepare_folder()
@@ -151,9 +154,9 @@ class LogFile:
 
     def carry_out(self, write: Write) -> None:
         """
-        Execute one write in the open transaction, in the order that :class:`callfs.raft.types.Write` asks for.
+        Execute one write in the open transaction, in the order that :class:`callfs.raft.types.Write` specifies.
 
-        :raises sqlite3.Error: nothing of the transaction may be committed.
+        :raises sqlite3.Error: the write failed, and the transaction must not be committed.
         """
         if write.discard_log:
             self.connection.execute("DELETE FROM runs")
@@ -169,7 +172,9 @@ class LogFile:
             self.put_fact("hard_state", write.hard_state)
 
     def _make_way(self, index: int) -> None:
-        """Delete the stored entries from ``index`` on; a run that has earlier ones as well keeps those."""
+        """
+        Delete the stored entries from ``index`` on. A run that starts before ``index`` keeps its earlier entries.
+        """
         overlapping = "SELECT first, last, entries, checksum FROM runs WHERE last >= ? ORDER BY last LIMIT 1"
         for row in self.connection.execute(overlapping, (index,)).fetchall():
             kept = tuple(entry for entry in self._run(*row) if entry.index < index)
@@ -186,7 +191,7 @@ class LogFile:
         )
 
     def put_fact(self, name: str, value: Any) -> None:
-        """Store a single value."""
+        """Store a named value in the ``facts`` table."""
         data = msgspec.msgpack.encode(value)
         self.written_bytes += _PAGE_BYTES
         self.connection.execute(
@@ -205,7 +210,7 @@ class LogFile:
     def _check_write_ahead_log(self) -> None:
         lost = first_lost_frame(self.path)
         if lost is not None:
-            raise self._damaged(f"frame {lost} of its write-ahead log is bad, and durable commits follow")
+            raise self._damaged(f"frame {lost} of its write-ahead log is corrupt, and durable commits follow it")
 
     def _connect(self) -> sqlite3.Connection:
         connection = sqlite3.connect(
@@ -216,7 +221,7 @@ class LogFile:
             check_same_thread=False,
         )
         try:
-            # One connection of one process: the lock is taken once and held, and no shared memory is needed.
+            # With a single connection, the lock is acquired once and held, and no shared memory is needed.
             connection.execute("PRAGMA locking_mode = EXCLUSIVE")
             mode = connection.execute("PRAGMA journal_mode = WAL").fetchall()[0][0]
             connection.execute("PRAGMA synchronous = FULL")
@@ -230,18 +235,18 @@ class LogFile:
         if mode != "wal":
             connection.close()
             raise LogUnusable(
-                f"the file system of {self.path} can't carry SQLite's write-ahead log: use a local disk"
+                f"the file system of {self.path} doesn't support SQLite's write-ahead log: use a local disk"
             )
         return connection
 
     def _settle(self) -> None:
         """
-        Make durable what the file contains.
+        Make the file's current content durable.
 
-        A process that was killed in the midst of a commit may have left one that is whole, but in the memory of the
-        operating system only. This node is about to promise what it finds, so a power failure mustn't take it back.
+        A process that was killed during a commit may have left a complete commit that exists only in the page
+        cache. This node is about to acknowledge the entries it finds, so they must survive a power failure.
         """
-        # The write-ahead log is synchronised before anything is brought from it into the database.
+        # A checkpoint fsyncs the write-ahead log before copying it into the database.
         checkpoint_if_possible(self.connection, self.path.parent)
 
     def _recognise(self, token_bytes: TokenBytes) -> None:
@@ -253,9 +258,9 @@ class LogFile:
         elif application != APPLICATION_ID:
             raise LogUnusable(f"{self.path} is the database of another program")
         elif version > VERSION:
-            raise LogUnusable(f"the raft log {self.path} was made by a newer CallFS: install that version again")
+            raise LogUnusable(f"the raft log {self.path} was created by a newer CallFS: reinstall that version")
         elif version < VERSION:
-            raise self._damaged("it was made before the first release of CallFS")
+            raise self._damaged("it was created before the first release of CallFS")
         found = self.connection.execute("PRAGMA quick_check(1)").fetchall()[0][0]
         if found != "ok":
             raise self._damaged(str(found))
@@ -263,7 +268,8 @@ class LogFile:
             self._make_identity(token_bytes)
 
     def _make_identity(self, token_bytes: TokenBytes) -> None:
-        # A crash may have come between the schema and this; but nothing else is ever stored without an identity.
+        # A crash may have occurred right after the schema was created, but no data is ever stored without an
+        # identity.
         others = self.connection.execute(
             "SELECT (SELECT count(*) FROM facts) + (SELECT count(*) FROM runs)"
         ).fetchall()[0][0]
@@ -278,8 +284,8 @@ class LogFile:
         assert identity is not None
         if identity.node_id != self._node_id:
             raise LogUnusable(
-                f"the raft log {self.path} belongs to node {identity.node_id!r}, this node is {self._node_id!r}: "
-                "is raft.data_dir or raft.node_id right?"
+                f"the raft log {self.path} belongs to node {identity.node_id!r}, but this node is "
+                f"{self._node_id!r}: check raft.data_dir and raft.node_id"
             )
         point = self._fact("point", SnapshotMeta, SnapshotMeta(0, 0, NO_MEMBERSHIP))
         hard_state = self._fact("hard_state", HardState, HardState(0, None, 0))
@@ -305,7 +311,7 @@ class LogFile:
     def _entries(self, cut_at: int) -> tuple[Entry, ...]:
         entries: list[Entry] = []
         for row in self.connection.execute("SELECT first, last, entries, checksum FROM runs ORDER BY last"):
-            # The cut may have gone through the first run.
+            # The first run may start before the compaction point.
             run = [entry for entry in self._run(*row) if entry.index > cut_at]
             expected = cut_at + len(entries) + 1
             if run and run[0].index != expected:
@@ -321,7 +327,7 @@ class LogFile:
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
             raise self._damaged(f"entries {first} to {last} can't be read: {error}") from error
         if [entry.index for entry in run] != list(range(first, last + 1)):
-            raise self._damaged(f"entries {first} to {last} aren't in their row")
+            raise self._damaged(f"the row for entries {first} to {last} contains other entries")
         return run
 
     def _explained(self, error: sqlite3.Error) -> LogUnusable:
@@ -337,8 +343,8 @@ class LogFile:
 
     def _damaged(self, finding: str) -> LogUnusable:
         return LogUnusable(
-            f"the raft log {self.path} is damaged ({finding}), so this node can't take part with it. Remove the "
-            f"node from the cluster ('callfs cluster remove {self._node_id}', on another node), move the folder "
-            f"{self.path.parent} away, start the node with an empty one, and let it join again "
+            f"the raft log {self.path} is damaged ({finding}), so this node can't participate in the cluster. "
+            f"Remove the node from the cluster ('callfs cluster remove {self._node_id}', on another node), move "
+            f"the directory {self.path.parent} aside, start the node with an empty one, and join it again "
             "('callfs cluster join')"
         )

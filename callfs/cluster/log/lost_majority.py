@@ -1,14 +1,13 @@
 """
-Recovery after the majority of a cluster is lost for ever: one surviving node begins a new cluster.
+Recovery from a permanent loss of quorum, in which one surviving node starts a new cluster.
 
-Raft itself has no way out of this, because it can't tell lost nodes from unreachable ones; an operator can. The
-survivor's log gets one more entry, a membership with this node alone, under an id that no cluster had before, from
-a disk that none knows. All entries before it count as committed: what a majority had acknowledged and this node has
-is kept, and what may or may not have been committed becomes committed. The state stays the store that it was.
+Raft cannot recover from this automatically, because only an operator can distinguish lost nodes from unreachable
+ones. Recovery appends one entry to the survivor's log: a membership with only this node, a new cluster ID and a new
+disk ID. All earlier entries then count as committed. Acknowledged entries that this node has are preserved, and
+entries whose outcome was unknown become committed. The state machine keeps its store identity.
 
-Nodes of the old cluster don't belong to the new one, and the other way round: the handshake refuses them by the
-cluster's id, so none of them can vote, lead, or overwrite anything here before its folder was emptied and it
-joined.
+The old and new clusters have different IDs, so the handshake refuses connections between them. An old node cannot
+vote, lead or overwrite anything in the new cluster until its directory has been emptied and it has joined again.
 """
 
 from __future__ import annotations
@@ -29,21 +28,23 @@ from callfs.runtime.failpoints import Failpoint, no_failpoint
 
 class NothingToRecover(Exception):
     """
-    Raised when this node can't, or needn't, begin a cluster; nothing was changed. The message is for the operator.
+    This node cannot or need not start a new cluster. Nothing was changed.
+
+    The message is intended for the operator.
     """
 
 
 @dataclass(frozen=True, kw_only=True)
 class Survivor:
     """
-    Describes what a stopped node has of its cluster.
+    A summary of the cluster data on a stopped node.
 
-    :param membership: the newest that its log or state has.
-    :param last_index: of the newest entry.
-    :param committed: the node knew that entries up to here were committed.
-    :param log_lost: there was no log, only the state, which may lack what was acknowledged last.
-    :param outdated: the log ended before the state and is of no use; the state is what counts.
-    :param belongs: the node is a voter of that membership, from this disk.
+    :param membership: the latest membership in its log or state machine.
+    :param last_index: the index of its last entry.
+    :param committed: the highest index that the node knew to be committed.
+    :param log_lost: whether the log is missing. The state machine alone may lack the latest acknowledged entries.
+    :param outdated: whether the log ends before the state machine's applied index, and is therefore ignored.
+    :param is_voter: whether the node, with its current disk, is a voter in that membership.
     """
 
     node_id: str
@@ -57,17 +58,18 @@ class Survivor:
 
     @property
     def others(self) -> tuple[Member, ...]:
-        """The members besides this node."""
+        """The members other than this node."""
         return tuple(member for member in self.membership.members if member.node_id != self.node_id)
 
 
 class Recovery:
     """
-    Makes a stopped node the first of a new cluster; all methods block.
+    The procedure that turns a stopped node into the first node of a new cluster. All methods block.
 
-    :param folder: ``raft.data_dir``.
-    :param state: what the node's state contains; the caller keeps the state from being used meanwhile.
-    :param token_bytes: makes the new ids.
+    :param directory: ``raft.data_dir``.
+    :param state: the state machine's last applied entry. The caller must keep the state machine from being used
+        during recovery.
+    :param token_bytes: generates the new IDs.
     """
 
     def __init__(self, folder: Path, node_id: str, state: SnapshotMeta, token_bytes: TokenBytes) -> None:
@@ -78,9 +80,9 @@ class Recovery:
 
     def examine(self) -> Survivor:
         """
-        Return what there is to go on with. Nothing is changed.
+        Return a summary of the data available for recovery, without changing anything.
 
-        :raises NothingToRecover: the node belongs to no cluster, or is its only voter anyway.
+        :raises NothingToRecover: the node has no cluster, or is already its only voter.
         :raises callfs.cluster.log.file.LogUnusable: the daemon is running, or the log is damaged.
         """
         if not (self._folder / FILE_NAME).exists():
@@ -96,14 +98,13 @@ class Recovery:
         """
         Make this node the only voter of a new cluster, in one durable transaction.
 
-        :param raft_address: where this node's peers will reach it.
+        :param raft_address: the address that this node's peers will connect to.
         :param api_endpoint: the base URL of its API.
-        :param version: the newest kind of command that its state machine knows.
-        :param failpoint: called before and after the commit, with the name of the step.
+        :param version: the highest command version that its state machine supports.
+        :param failpoint: called with the name of the step, before and after the commit.
         :return: the new membership.
         :raises NothingToRecover: see :meth:`examine`.
-        :raises callfs.cluster.log.file.LogUnusable: the daemon is running, or the log is damaged or can't be
-            written.
+        :raises callfs.cluster.log.file.LogUnusable: the daemon is running, or the log is damaged or unwritable.
         """
         survivor = self.examine()
         log = LogFile(self._folder, self._node_id)
@@ -130,13 +131,13 @@ class Recovery:
         return membership
 
     def _started_from(self, saved: PersistedState) -> PersistedState:
-        """Return what the node would start from."""
+        """Return the persisted state that the node would start from."""
         try:
             return with_state(saved, self._state)
         except ValueError as error:
             raise NothingToRecover(
-                f"the state of this node is older than its log ({error}), so entries are missing for ever: recover "
-                "from another node, or restore the state from a copy that is newer"
+                f"the state of this node is older than its log ({error}), so entries are permanently missing: "
+                "recover from another node, or restore the state from a newer copy"
             ) from error
 
     def _survivor(self, stored: StoredLog | None, saved: PersistedState) -> Survivor:
@@ -149,7 +150,8 @@ class Recovery:
         belongs = own is not None and own.voter and own.disk_id == disk_id
         if belongs and membership.voters == (self._node_id,):
             raise NothingToRecover(
-                f"node {self._node_id} is the only voter of its cluster already: it needs no other, just start it"
+                f"node {self._node_id} is already the only voter of its cluster: no recovery is needed, just "
+                "start it"
             )
         return Survivor(
             node_id=self._node_id,
@@ -169,12 +171,14 @@ def _newest_membership(saved: PersistedState) -> Membership:
             try:
                 return decoded(entry.data)
             except (msgspec.DecodeError, msgspec.ValidationError) as error:
-                raise NothingToRecover(f"entry {entry.index} of the log holds no membership: {error}") from error
+                raise NothingToRecover(
+                    f"entry {entry.index} of the log contains a malformed membership: {error}"
+                ) from error
     return saved.point.membership
 
 
 def _last_write(survivor: Survivor, saved: PersistedState, membership: Membership) -> Write:
-    """Make the entry that commits all before it, in a term that no node of the old cluster has used here."""
+    """Return the write that commits all earlier entries, in a term higher than any this node has seen."""
     index, term = survivor.last_index + 1, max(saved.hard_state.term, survivor.last_term) + 1
     return Write(
         number=0,

@@ -1,9 +1,11 @@
 """
 The thread that writes a node's log to disk.
 
-All writes that came while one transaction was on its way to the disk go into the next one, with one fsync (group
-commit). They are reported in their order. A commit that fails for any reason but a full disk is never tried again:
-after a failed fsync it isn't known what is on the disk, and the next one may say that all is well.
+All writes that arrive while one transaction is being committed go into the next transaction and share one fsync
+(group commit). Writes are reported as durable in order.
+
+A failed commit is retried only if the disk is full. After a failed fsync the content of the disk is unknown, and
+the next fsync may falsely report success.
 """
 
 from __future__ import annotations
@@ -28,30 +30,32 @@ BLOCKED_RETRY_SECONDS = 1.0
 
 _CHECKPOINT_AFTER_BYTES = 4 * 1024 * 1024
 """
-After which SQLite's write-ahead log is brought into the database, and begun anew in the room that it has: there a
-commit changes nothing but data, and takes half the time of one that makes the file longer.
+The number of bytes written after which SQLite's write-ahead log is checkpointed.
+
+The write-ahead log then restarts within its allocated space. A commit there changes no file metadata, and takes
+half as long as one that extends the file.
 """
 
 
 class LogEvents(Protocol):
-    """Callbacks for the owner of the log, called on the reactor's thread."""
+    """Callbacks for the owner of the log, called on the reactor thread."""
 
     def log_persisted(self, number: int, seconds: float) -> None:
-        """All writes up to that number are durable; the last commit took so long."""
+        """Report that all writes up to ``number`` are durable, and how long the last commit took."""
 
     def log_blocked(self, obstacle: str | None) -> None:
         """
-        The disk can't be written to just now, for instance because it is full, and writes wait; or it can again.
+        Report that writes are blocked, for example by a full disk, or that they have resumed.
 
-        :param obstacle: what is in the way, for the operator; ``None`` when the writes are done.
+        :param obstacle: the cause, for the operator, or ``None`` once the blocked writes have completed.
         """
 
     def log_failed(self, reason: str) -> None:
-        """The disk failed. Nothing more is written, and what was under way may be durable or not."""
+        """Report a disk failure. Nothing more is written, and in-flight writes may or may not be durable."""
 
 
 class _Job:
-    """A part of a transaction."""
+    """One operation in a transaction."""
 
     __slots__ = ("cluster_id", "write")
 
@@ -62,14 +66,14 @@ class _Job:
 
 class DiskLog:
     """
-    Writes a node's log to disk. All methods but :meth:`open` and :meth:`begin` are called on the reactor's thread.
+    The writer of a node's log. Call all methods except :meth:`open` and :meth:`bootstrap` on the reactor thread.
 
-    :param folder: ``raft.data_dir``.
-    :param node_id: this node.
-    :param reactor: carries reports back.
-    :param token_bytes: makes the disk's id.
-    :param seconds: a clock that never jumps, callable from any thread.
-    :param failpoint: called on the log's thread before and after each commit, with the name of the step.
+    :param directory: ``raft.data_dir``.
+    :param node_id: this node's ID.
+    :param reactor: the reactor that receives the thread's reports.
+    :param token_bytes: generates the disk ID.
+    :param monotonic: a thread-safe monotonic clock, in seconds.
+    :param failpoint: called on the writer thread with the name of the step, before and after each commit.
     """
 
     def __init__(
@@ -96,15 +100,15 @@ class DiskLog:
 
     def open(self) -> StoredLog:
         """
-        Open the file, or create it. It blocks: call it in a thread.
+        Open or create the file. This blocks, so call it in a thread.
 
-        :raises callfs.cluster.log.file.LogUnusable: the node can't take part.
+        :raises callfs.cluster.log.file.LogUnusable: the log cannot be used.
         """
         return self._file.open(self._token_bytes)
 
     def begin(self, cluster_id: str, write: Write) -> None:
         """
-        Make the first write of a new cluster durable, before :meth:`start`. It blocks: call it in a thread.
+        Durably store the first write of a new cluster, before :meth:`start`. This blocks, so call it in a thread.
 
         :raises callfs.cluster.log.file.LogUnusable: the disk failed or is full.
         """
@@ -114,23 +118,23 @@ class DiskLog:
             raise LogUnusable(f"can't write to the raft log in {self.folder}: {error}") from error
 
     def start(self, events: LogEvents) -> None:
-        """Start the thread."""
+        """Start the writer thread."""
         self._started = True
         threading.Thread(target=self._run, args=(events,), name="callfs-raft-log", daemon=True).start()
 
     def write(self, write: Write) -> None:
-        """Queue a write; its number is reported when it is durable."""
+        """Queue a write. Its number is reported once it is durable."""
         self._put(_Job(write, None))
 
     def adopt(self, cluster_id: str) -> None:
-        """Remember the cluster that this node belongs to, durably before any later write."""
+        """Store the ID of this node's cluster. It becomes durable no later than any subsequent write."""
         self._put(_Job(None, cluster_id))
 
     def close(self) -> Deferred[None]:
         """
-        Finish what is queued, unless the disk is full or has failed, and let go of the file.
+        Finish the queued writes, unless the disk is full or has failed, and close the file.
 
-        :return: fires when it is closed.
+        :return: a Deferred that fires when the file is closed.
         """
         self._stopping = True
         self._queue.put(None)
@@ -143,7 +147,7 @@ class DiskLog:
     def _put(self, job: _Job) -> None:
         self._queue.put(job)
 
-    # From here on the log's own thread.
+    # The methods below run on the writer thread.
 
     def _run(self, events: LogEvents) -> None:
         try:
@@ -178,7 +182,7 @@ class DiskLog:
             self._checkpoint_if_due()
 
     def _take(self, wait_seconds: float | None) -> list[_Job]:
-        """Return all jobs that wait; none only when the log is being closed, or the time is over."""
+        """Return all queued jobs. The result is empty only if the log is closing or the wait timed out."""
         taken: list[_Job] = []
         waits = not self._stopping
         try:
@@ -192,10 +196,10 @@ class DiskLog:
 
     def _store(self, jobs: list[_Job]) -> str | None:
         """
-        Commit jobs, or return why the disk can't be written to just now.
+        Commit the jobs, or return the reason the disk is currently unwritable.
 
-        There are two attempts: the checkpoint between them frees the write-ahead log, and a quota may have been
-        raised since the write failed.
+        The commit is attempted twice. The checkpoint in between frees space in the write-ahead log, and a quota may
+        have been raised since the first failure.
         """
         try:
             self._commit(jobs)
@@ -233,11 +237,11 @@ class DiskLog:
         self._checkpoint()
 
     def _checkpoint_if_due(self) -> None:
-        """Checkpoint after the report, so that no caller waits for it."""
+        """Checkpoint if enough was written. This runs after the writes are reported, so no caller waits for it."""
         if self._file.written_bytes - self._bytes_at_checkpoint >= _CHECKPOINT_AFTER_BYTES:
             self._checkpoint()
 
     def _checkpoint(self) -> None:
-        """Checkpoint by hand: SQLite's automatic one hides a failed fsync, and just tries again another time."""
+        """Checkpoint explicitly, because SQLite's automatic checkpoint hides a failed fsync and retries later."""
         self._bytes_at_checkpoint = self._file.written_bytes
         checkpoint_if_possible(self._file.connection, self.folder)

@@ -1,8 +1,8 @@
 """
-Copies of the state for nodes that are too far behind for the log.
+Snapshot transfer to nodes that are too far behind to catch up from the log.
 
-===============  =====================================
-``sender.py``    Sends them to the peers that need one
-``receiver.py``  Receives and installs them
-===============  =====================================
+===============  ======================================
+``sender.py``    Sends snapshots to peers that need one
+``receiver.py``  Receives and installs snapshots
+===============  ======================================
 """

@@ -19,27 +19,27 @@ from callfs.cluster.transport.connection import DeclinedQuestion
 from callfs.runtime.deferreds import returns_deferred
 
 INCOMING = "incoming"
-"""The folder in ``raft.data_dir`` for states that aren't whole."""
+"""The subdirectory of ``raft.data_dir`` for partially received snapshots."""
 
 _SHA256_BYTES = 32
 _READ_BYTES = 1024 * 1024
 
 
 class InThread(Protocol):
-    """Calls a function that blocks, in a thread."""
+    """A callable that runs a blocking function in a thread."""
 
     def __call__(self, function: Callable[..., Any], *args: Any) -> Deferred[Any]: ...
 
 
 class SnapshotReceiver:
     """
-    Receives one snapshot at a time. What has arrived stays on disk, so that an interrupted transfer goes on.
+    A receiver of one snapshot at a time. Received chunks stay on disk, so an interrupted transfer can resume.
 
-    :param folder: ``raft.data_dir``.
-    :param in_thread: for the files.
-    :param wants: whether a state would bring this node on.
-    :param install: puts the state that is in a file in place; ``False`` when it is of no use any more. It declines
-        when it can't.
+    :param directory: ``raft.data_dir``.
+    :param in_thread: runs file operations in a thread.
+    :param wants: returns whether a snapshot would advance this node.
+    :param install: installs the snapshot in a file. It returns ``False`` if the snapshot is no longer needed, and
+        fails with ``RequestDeclined`` if it cannot be installed.
     """
 
     _log = Logger()
@@ -63,7 +63,7 @@ class SnapshotReceiver:
         self._offset = 0
 
     def offered(self, offer: Offer) -> Deferred[Wanted]:
-        """Answer the offer of a snapshot."""
+        """Respond to the offer of a snapshot."""
         return self._turn.run(self._offered, offer)
 
     def came(self, chunk: Chunk) -> Deferred[Wanted]:
@@ -71,11 +71,11 @@ class SnapshotReceiver:
         return self._turn.run(self._came, chunk)
 
     def complete(self, asking: Install) -> Deferred[Wanted]:
-        """Check the snapshot, and install it."""
+        """Verify the snapshot, and install it."""
         return self._turn.run(self._complete, asking)
 
     def settled(self) -> Deferred[None]:
-        """Fires when nothing is under way."""
+        """Return a Deferred that fires when no request is in progress."""
         return self._turn.run(lambda: None)
 
     @returns_deferred
@@ -97,7 +97,7 @@ class SnapshotReceiver:
             try:
                 await self._in_thread(self._write, offer, chunk)
             except OSError as error:
-                self._log.error("can't store a state that comes in: {error}", error=str(error))
+                self._log.error("can't store an incoming snapshot: {error}", error=str(error))
                 self._offer = None
                 raise DeclinedQuestion("disk") from error
             self._offset += len(chunk.data)
@@ -112,13 +112,15 @@ class SnapshotReceiver:
         try:
             whole = await self._in_thread(_is_whole, path, offer)
         except OSError as error:
-            # After a failed fsync it isn't known what is on the disk, and the next one may say that all is well.
-            self._log.error("can't make a state durable that came in: {error}", error=str(error))
+            # Discard the file: after a failed fsync its content is unknown, and the next fsync may falsely succeed.
+            self._log.error("can't make a received snapshot durable: {error}", error=str(error))
             self._offer = None
             await self._in_thread(_remove, path)
             raise DeclinedQuestion("disk") from error
         if not whole:
-            self._log.error("a state came in damaged: it is fetched anew", event="raft_snapshot_damaged")
+            self._log.error(
+                "a received snapshot is damaged and will be transferred again", event="raft_snapshot_damaged"
+            )
             self._offset = 0
             await self._in_thread(_remove, path)
             return Wanted(0, False)
@@ -130,7 +132,7 @@ class SnapshotReceiver:
         if installed:
             self._observer.raft_snapshot("installed")
             self._log.info(
-                "installed the state up to {index}", event="raft_snapshot_installed", index=offer.meta.index
+                "installed a snapshot up to index {index}", event="raft_snapshot_installed", index=offer.meta.index
             )
         return Wanted(offer.size, True)
 
@@ -142,10 +144,10 @@ class SnapshotReceiver:
     def _path(self, offer: Offer) -> Path:
         return self._folder / offer.sha256.hex()
 
-    # In threads
+    # The methods below run in a thread.
 
     def _prepare(self, offer: Offer) -> int:
-        """Remove all other files, and return how much of this one is there already."""
+        """Remove all other files, and return how many bytes of this snapshot were already received."""
         self._folder.mkdir(mode=0o700, exist_ok=True)
         path = self._path(offer)
         for other in self._folder.iterdir():
@@ -165,7 +167,7 @@ class SnapshotReceiver:
 
 
 def _is_whole(path: Path, offer: Offer) -> bool:
-    """Make the file durable, and compare its digest."""
+    """Make the file durable, and return whether its digest matches the offer."""
     if offer.size == 0 or not path.exists():
         return False
     digest = hashlib.sha256()

@@ -1,4 +1,4 @@
-"""Sends snapshots to peers that are too far behind for the log."""
+"""Sends snapshots to peers that are too far behind to catch up from the log."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ def chunk_checksum(data: bytes) -> bytes:
 
 
 class SnapshotObserver(Protocol):
-    """A callback for snapshots."""
+    """A callback for snapshot events."""
 
     def raft_snapshot(self, event: str) -> None:
-        """A snapshot was ``taken``, ``sent``, ``installed``, or ``failed``."""
+        """Report that a snapshot was ``taken``, ``sent`` or ``installed``, or has ``failed``."""
 
 
 class _Copy:
-    """A snapshot, and the number of peers that are getting it."""
+    """A snapshot, and the number of transfers that are using it."""
 
     def __init__(self, snapshot: ISnapshot) -> None:
         self.snapshot = snapshot
@@ -59,14 +59,14 @@ class _Copy:
 
 class SnapshotSender:
     """
-    Sends a snapshot to each peer that needs one; several peers share it.
+    A sender of snapshots to the peers that need one. Concurrent transfers share one snapshot.
 
-    A copy that didn't get there is kept for a while, so that it goes on where it was broken off.
+    A snapshot is cached for a while after a transfer ends, so that an interrupted transfer can resume.
 
-    :param take: makes a copy of the state as it is.
-    :param is_current: whether the log goes on from a copy that contains everything up to an index.
-    :param sent: called with the peer and the index when the peer has the state.
-    :param failed: called with the peer when it hasn't.
+    :param take: takes a snapshot of the current state.
+    :param is_current: returns whether the log still has all entries after the given snapshot index.
+    :param on_sent: called with the peer and the snapshot index once the peer has the snapshot.
+    :param on_failed: called with the peer if the transfer fails.
     """
 
     _log = Logger()
@@ -96,7 +96,7 @@ class SnapshotSender:
         self._stopped = False
 
     def send(self, node_id: str) -> None:
-        """Begin to send a snapshot, unless that peer is getting one."""
+        """Start sending a snapshot, unless a transfer to that peer is in progress."""
         if node_id in self._under_way or self._stopped:
             return
         sending = self._under_way[node_id] = Deferred.fromCoroutine(self._send(node_id))
@@ -105,7 +105,7 @@ class SnapshotSender:
 
     @returns_deferred
     async def stop(self) -> None:
-        """Cancel what is under way and release the snapshot."""
+        """Cancel all transfers, and release the snapshot."""
         self._stopped = True
         for sending in list(self._under_way.values()):
             sending.cancel()
@@ -125,7 +125,7 @@ class SnapshotSender:
             self._observer.raft_snapshot("failed")
             if not self._stopped:
                 self._log.warn(
-                    "couldn't send the state to {node}: {error}",
+                    "couldn't send a snapshot to {node}: {error}",
                     event="raft_snapshot_failed",
                     node=node_id,
                     error=str(error),
@@ -142,7 +142,10 @@ class SnapshotSender:
         if index:
             self._observer.raft_snapshot("sent")
             self._log.info(
-                "sent the state up to {index} to {node}", event="raft_snapshot_sent", index=index, node=node_id
+                "sent a snapshot up to index {index} to {node}",
+                event="raft_snapshot_sent",
+                index=index,
+                node=node_id,
             )
             self._sent(node_id, index)
         elif not self._stopped:
@@ -150,15 +153,16 @@ class SnapshotSender:
 
     async def _rest(self, node_id: str) -> None:
         """
-        Wait longer after each failure: a peer may have no room for long, and shouldn't get the whole state every
-        second.
+        Back off exponentially after failures.
+
+        A peer may be out of space for a long time, and should not be sent a full snapshot every second.
         """
         failures = self._failures.get(node_id, 0)
         if failures:
             seconds = min(_PAUSE_SECONDS * 2.0 ** min(failures - 1, 30), _LONGEST_REST_SECONDS)
             await deferLater(self._clock, seconds)
 
-    # The copy
+    # Snapshot cache
 
     async def _copy(self) -> _Copy:
         async with self._taking:
@@ -200,15 +204,13 @@ class SnapshotSender:
             copy.closing.cancel()
             copy.closing = None
         return copy.snapshot.close().addErrback(
-            lambda failure: self._log.failure("couldn't remove a copy of the state", failure)
+            lambda failure: self._log.failure("couldn't remove a snapshot", failure)
         )
 
-    # The way
+    # Transfer
 
     async def _deliver(self, node_id: str, snapshot: ISnapshot) -> None:
-        """
-        Send a snapshot in several attempts, each from where the last one ended; progress allows for more attempts.
-        """
+        """Send a snapshot, resuming after each interruption. Any progress resets the count of failed attempts."""
         attempts, reached = 0, 0
         while True:
             try:
@@ -238,5 +240,5 @@ class SnapshotSender:
     async def _ask(self, node_id: str, asking: RpcRequest, seconds: float = _ANSWER_SECONDS) -> Wanted:
         reply = decode_rpc_response(await self._transport.ask(node_id, encode(asking), seconds))
         if not isinstance(reply, Wanted):
-            raise NotUnderstood("an answer to another question")
+            raise NotUnderstood("unexpected response type")
         return reply

@@ -1,14 +1,14 @@
 """
-Authenticated connections between raft peers.
+Authenticated connections between Raft peers.
 
-===================  ============================================
+===================  ==================================================
 ``transport.py``     All connections of a node
-``link.py``          The link to one peer, which reconnects
-``connection.py``    One connection, as each of its sides sees it
-``handshake.py``     How two peers prove who they are
-``frames.py``        The frames on the wire
-``send_queue.py``    Frames that wait for a slow peer
+``link.py``          The automatically reconnecting link to one peer
+``connection.py``    The dialing and accepting sides of one connection
+``handshake.py``     Mutual authentication with the internal secret
+``frames.py``        The wire format
+``send_queue.py``    The bounded queue of frames for a slow peer
 ``tls.py``           Mutual TLS
-``certificates.py``  Whom a certificate names
-===================  ============================================
+``certificates.py``  Verification of the names in a peer's certificate
+===================  ==================================================
 """

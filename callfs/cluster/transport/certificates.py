@@ -1,19 +1,19 @@
 """
-Checks that the TLS certificate of a peer names the node that the peer says it is.
+Verifies that a peer's TLS certificate names the node that the peer claims to be.
 
-That a certificate is the authority's proves that its owner belongs here, not which node it is. So one of its
-subject alternative names has to be that of the node:
+A certificate signed by the CA proves that its owner belongs to the cluster, but not which node it is. One of its
+subject alternative names must therefore match the node:
 
 ======================  ==========================================================================================
-in the certificate      names
+Name                    Matches
 ======================  ==========================================================================================
-``DNS:node-1``          the node with this id, letter by letter
-``URI:callfs:node-1``   the same, for authorities that take no such id for a host name
-``DNS:host.example``    the node whose raft address has this host; case and a dot at the end don't count
-``IP:192.0.2.1``        the node whose raft address has this host
+``DNS:node-1``          the node with exactly this ID
+``URI:callfs:node-1``   the same, for CAs that do not accept the ID as a host name
+``DNS:host.example``    the node whose Raft address has this host, ignoring case and a trailing dot
+``IP:192.0.2.1``        the node whose Raft address has this host
 ======================  ==========================================================================================
 
-The common name isn't looked at (RFC 9525, section 2), and a wildcard counts for no node: it would fit every one.
+The common name is ignored (RFC 9525, section 2). Wildcards never match, because they would match every node.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ _IP = ipaddress.IPv4Address | ipaddress.IPv6Address
 @dataclass(frozen=True)
 class CertifiedNames:
     """
-    The subject alternative names of a certificate; those of other kinds are left out.
+    The DNS, IP and URI subject alternative names of a certificate. Other types are ignored.
 
-    :param hosts: of the kind DNS.
-    :param addresses: of the kind IP.
-    :param uris: of the kind URI.
+    :param hosts: the DNS names.
+    :param addresses: the IP addresses.
+    :param uris: the URIs.
     """
 
     hosts: tuple[str, ...] = ()
@@ -49,7 +49,7 @@ class CertifiedNames:
 
     @classmethod
     def of(cls, certificate: x509.Certificate) -> CertifiedNames:
-        """Read the names from a certificate; none if it has none, or none that can be read."""
+        """Extract the names from a certificate. The result is empty if they are missing or malformed."""
         try:
             names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
@@ -63,9 +63,9 @@ class CertifiedNames:
 
     def fit(self, node_id: str, raft_addresses: Iterable[str]) -> bool:
         """
-        Whether the certificate names a node.
+        Return whether the certificate names the given node.
 
-        :param raft_addresses: where it is or may be, ``host:port``.
+        :param raft_addresses: the node's possible addresses, as ``host:port``.
         """
         if node_id in self.hosts or _SCHEME + node_id in self.uris:
             return True
@@ -85,7 +85,7 @@ class CertifiedNames:
 
 
 def expected(node_id: str, raft_addresses: Iterable[str]) -> str:
-    """Return the names that a certificate of this node may have, for the operator."""
+    """Return the names that a certificate for this node may have, formatted for the operator."""
     hosts = [f"IP:{host}" if isinstance(host, _IP) else f"DNS:{host}" for host in _hosts(raft_addresses)]
     return " or ".join(dict.fromkeys([f"DNS:{node_id}", f"URI:{_SCHEME}{node_id}", *hosts]))
 
@@ -107,20 +107,21 @@ def _folded(host: str) -> str:
 
 
 MAX_TOLD = 64
-"""Peers whose refusal is remembered, so that it is said once and not with every attempt."""
+"""The maximum number of rejected peers that are remembered, so that a rejection is not logged on every attempt."""
 
 REFUSED = "certificate"
-"""The code of a refused handshake."""
+"""The reason code for a handshake that is refused because of the certificate."""
 
 
 class CertificateVerifier:
     """
-    Verifies the certificates of peers against their known addresses.
+    A verifier that checks peers' certificates against their known addresses.
 
-    A member is known by the membership and by this node's own configuration, and its own word isn't enough, because
-    the owner of a certificate for some host could say that the member has moved there. Of a node that isn't a
-    member nothing is known but the address that the operator gave, or that it says itself: who has the internal
-    secret may join.
+    A member's addresses come from the membership and this node's configuration. The address that a member announces
+    is not trusted, because the owner of a certificate for any host could claim that the member has moved there.
+
+    For a non-member, the only known address is the one that the operator gave or that the peer announces. Any node
+    that has the internal secret may join.
     """
 
     _log = Logger()
@@ -131,27 +132,28 @@ class CertificateVerifier:
 
     def know(self, known: Mapping[str, Sequence[str]]) -> bool:
         """
-        Take the members' addresses.
+        Update the members' addresses.
 
-        :param known: node id to the raft addresses that the membership and the configuration have for it.
-        :return: whether that is new, so that the connections are to be looked at again.
+        :param known: each node's Raft addresses according to the membership and the configuration, by node ID.
+        :return: whether they changed, in which case existing connections must be verified again.
         """
         before, self._known = self._known, {name: tuple(places) for name, places in known.items()}
         return before != self._known
 
     def met(self, names: CertifiedNames, node_id: str, address: str) -> str | None:
         """
-        Verify the certificate that a peer has shown.
+        Verify the certificate that a peer presented.
 
-        :param address: where it is, if it isn't a member.
-        :return: why the peer isn't believed, as a code; or nothing.
+        :param address: the peer's address, which is used only if it is not a member.
+        :return: a reason code if the certificate is rejected, otherwise ``None``.
         """
         return self._judged(names, node_id, self._known.get(node_id, (address,)))
 
     def probed(self, names: CertifiedNames, node_id: str, address: str) -> str | None:
         """
-        Verify the certificate shown at an address that the membership may get. So it has to be valid for that
-        address, or no other node could connect once the change is made.
+        Verify the certificate presented at an address that may be added to the membership.
+
+        The certificate must be valid for that address. Otherwise no other node could connect after the change.
         """
         return self._judged(names, node_id, (address,))
 
@@ -169,7 +171,7 @@ class CertificateVerifier:
             del self._told[next(iter(self._told))]
         self._told[node_id] = (found, wanted)
         self._log.warn(
-            "refused a raft connection with {node}: its certificate is for {found}, and has to be for {expected}",
+            "refused a raft connection with {node}: its certificate is for {found}, but must be for {expected}",
             event="raft_certificate_refused",
             node=node_id,
             found=found,

@@ -1,8 +1,8 @@
 """
-A connection between two peers: frames, keep-alive, and the two sides of the protocol.
+A connection between two peers: framing, keep-alive, and both sides of the protocol.
 
-Who dials sends messages and questions; who accepts sends the answers, on the same connection. Each side notices
-within ``idle_seconds`` that the other is gone without a word.
+The dialer sends messages and requests. The acceptor sends the responses on the same connection. Each side detects
+an unresponsive peer within ``idle_seconds``.
 """
 
 from __future__ import annotations
@@ -39,19 +39,19 @@ from callfs.cluster.transport.handshake import HANDSHAKE_FRAME_BYTES, Acceptor, 
 from callfs.runtime.tcp import send_now
 
 MAX_OPEN_QUESTIONS = 4096
-"""Questions of one connection that may be under way; more are declined as ``busy``."""
+"""The maximum number of in-flight requests per connection. Further requests are declined with ``busy``."""
 
 UNSURE = "failed"
-"""The code of the only answer that leaves open whether what was asked for happens."""
+"""The only decline reason that leaves it unknown whether the request takes effect."""
 
 _LOOKS_PER_IDLE_TIME = 4
 
 
 class Dropped(Exception):
     """
-    The reason why this side closed a connection.
+    The reason this side closed a connection.
 
-    :param reason: ``idle``, ``handshake_timeout``, ``malformed``, ``too_long``, ``replaced``, ``crowded``,
+    :param reason: ``idle``, ``handshake_timeout``, ``malformed``, ``too_long``, ``replaced``, ``crowded`` or
         ``stopped``.
     """
 
@@ -61,16 +61,16 @@ class Dropped(Exception):
 
 
 class Asked(Protocol):
-    """Answers the requests of a peer; fails with :class:`DeclinedQuestion` to decline."""
+    """A handler for a peer's requests. It declines one by failing with :class:`RequestDeclined`."""
 
     def __call__(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]: ...
 
 
 class DeclinedQuestion(Exception):
     """
-    Raised to decline a request. It changed nothing, except with the reason :data:`UNSURE`.
+    A request was declined. It had no effect, unless the reason is :data:`OUTCOME_UNKNOWN`.
 
-    :param reason: a code.
+    :param reason: the reason code.
     """
 
     def __init__(self, reason: str) -> None:
@@ -80,9 +80,9 @@ class DeclinedQuestion(Exception):
 
 class PeerConnection(TwistedProtocol):
     """
-    The part that both sides share: frames, and the detection of a silent peer.
+    The base class of both sides, which handles framing and the idle timeout.
 
-    :param idle_seconds: how long the other side may be silent; the handshake has to be over as soon.
+    :param idle_seconds: the idle timeout, which also limits the duration of the handshake.
     """
 
     transport: Any  # ITCPTransport and IConsumer
@@ -97,19 +97,19 @@ class PeerConnection(TwistedProtocol):
         self._watch_loop: LoopingCall | None = None
 
     def connectionMade(self) -> None:
-        """Start the watch for a silent peer."""
+        """Start the idle timer."""
         self.transport.setTcpNoDelay(True)
         self._watch_loop = LoopingCall(self._look)
         self._watch_loop.clock = self._clock
         self._watch_loop.start(self._idle_seconds / _LOOKS_PER_IDLE_TIME, now=False)
 
     def certified(self) -> CertifiedNames:
-        """Return the names in the peer's certificate; only with TLS."""
+        """Return the names in the peer's certificate. This requires TLS."""
         shown = self.transport.getPeerCertificate()
         return CertifiedNames() if shown is None else CertifiedNames.of(shown.to_cryptography())
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Stop the watch."""
+        """Stop the idle timer."""
         if self._watch_loop is not None and self._watch_loop.running:
             self._watch_loop.stop()
 
@@ -128,7 +128,7 @@ class PeerConnection(TwistedProtocol):
             self.drop(Dropped("malformed"))
 
     def drop(self, reason: Exception) -> None:
-        """Close the connection at once; the first reason counts."""
+        """Abort the connection. Only the first reason is recorded."""
         if self.dropped is None:
             self.dropped = reason
             self.transport.abortConnection()
@@ -145,7 +145,7 @@ class PeerConnection(TwistedProtocol):
         self._frames.limit_bytes = FrameBuffer().limit_bytes
 
     def _look(self) -> None:
-        # Looks are counted, not time: when this process itself was held up, what came meanwhile is read first.
+        # Count checks instead of elapsed time, so that after this process stalls, buffered input is read first.
         self._silent_looks += 1
         if self._silent_looks > _LOOKS_PER_IDLE_TIME:
             self.dropped = self.dropped or Dropped("idle" if self.peer is not None else "handshake_timeout")
@@ -155,7 +155,7 @@ class PeerConnection(TwistedProtocol):
 
     def _send(self, frame: Frame) -> None:
         self.transport.write(framed(encode(frame)))
-        # An entry goes this way twice before anybody gets an answer.
+        # Flush immediately, because each entry incurs this latency twice before its caller gets a result.
         send_now(self.transport)
 
     def _greet(self, body: bytes) -> None:
@@ -170,13 +170,13 @@ class PeerConnection(TwistedProtocol):
 
 class OutgoingConnection(PeerConnection):
     """
-    The side that dialled: sends messages and requests.
+    The dialing side of a connection, which sends messages and requests.
 
-    :param handshake: makes one, for this connection.
-    :param opened: called when both sides are proven.
-    :param answered: called with :class:`Answer` and :class:`Declined`.
-    :param writable: called with whether there is room for more.
-    :param lost: called once, with the reason, when the connection is gone.
+    :param handshake: creates the handshake for this connection.
+    :param on_opened: called when both sides are authenticated.
+    :param on_response: called with each :class:`Answer` and :class:`Declined`.
+    :param on_writable: called with whether the write buffer can take more data.
+    :param on_lost: called once, with the reason, when the connection is closed.
     """
 
     def __init__(
@@ -204,23 +204,23 @@ class OutgoingConnection(PeerConnection):
         self.transport.write(framed(self._handshake.first()))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Tell the owner why."""
+        """Report the reason to the owner."""
         super().connectionLost(reason)
         why = reason.value
         self._lost(self, self.dropped or (why if isinstance(why, Exception) else ConnectionDone()))
 
     def send(self, frame: Message | Question) -> None:
-        """Send a frame; the caller heeds what ``writable`` said."""
+        """Send a frame. The caller must respect the back-pressure signaled by ``on_writable``."""
         self._send(frame)
 
     # IPushProducer, called by the transport
 
     def pauseProducing(self) -> None:
-        """Tell the owner that the transport's buffer is full."""
+        """Notify the owner that the transport's buffer is full."""
         self._writable(False)
 
     def resumeProducing(self) -> None:
-        """Tell the owner that the transport's buffer is empty."""
+        """Notify the owner that the transport's buffer is empty."""
         self._writable(True)
 
     def stopProducing(self) -> None:
@@ -242,7 +242,7 @@ class OutgoingConnection(PeerConnection):
         if isinstance(frame, Answer | Declined):
             self._answered(frame)
         elif not isinstance(frame, Pong):
-            raise Malformed("a frame that only a dialer may send")
+            raise Malformed("received a frame that only a dialer may send")
 
     def _show_life(self) -> None:
         self._send(Ping())
@@ -250,13 +250,13 @@ class OutgoingConnection(PeerConnection):
 
 class IncomingConnection(PeerConnection):
     """
-    The side that was dialled: receives messages, and answers requests.
+    The accepting side of a connection, which receives messages and responds to requests.
 
-    :param handshake: makes one, for this connection.
-    :param opened: called when both sides are proven.
-    :param message: called with each message of the peer.
-    :param asked: answers the questions of the peer.
-    :param lost: called once when the connection is gone.
+    :param handshake: creates the handshake for this connection.
+    :param on_opened: called when both sides are authenticated.
+    :param on_message: called with each message from the peer.
+    :param on_request: handles the peer's requests.
+    :param on_lost: called once when the connection is closed.
     """
 
     def __init__(
@@ -285,7 +285,7 @@ class IncomingConnection(PeerConnection):
         self.transport.registerProducer(self, True)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Tell the owner."""
+        """Notify the owner."""
         super().connectionLost(reason)
         self._gone = True
         self._lost(self, self.dropped)
@@ -293,11 +293,11 @@ class IncomingConnection(PeerConnection):
     # IPushProducer, called by the transport
 
     def pauseProducing(self) -> None:
-        """Stop reading while the peer doesn't read its responses, so that they can't pile up."""
+        """Pause reading while the peer is not reading its responses, so that they cannot pile up."""
         self.transport.pauseProducing()
 
     def resumeProducing(self) -> None:
-        """Read again."""
+        """Resume reading."""
         self.transport.resumeProducing()
 
     def stopProducing(self) -> None:
@@ -307,7 +307,7 @@ class IncomingConnection(PeerConnection):
         try:
             reply = self._handshake.received(body)
         except HandshakeRefused as error:
-            # Who doesn't read what it is told is cut when the time of the handshake is over.
+            # If the peer does not read the refusal, the handshake timeout aborts the connection.
             self.dropped = error
             self.transport.write(framed(refusal(error)))
             self.transport.unregisterProducer()
@@ -325,7 +325,7 @@ class IncomingConnection(PeerConnection):
         elif isinstance(frame, Question):
             self._answer(self.peer, frame)
         elif not isinstance(frame, Ping):
-            raise Malformed("a frame that only an acceptor may send")
+            raise Malformed("received a frame that only an acceptor may send")
 
     def _answer(self, peer: PeerIdentity, question: Question) -> None:
         if self._questions >= MAX_OPEN_QUESTIONS:

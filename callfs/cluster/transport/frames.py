@@ -1,9 +1,9 @@
 """
-Frames between raft peers: four bytes of length, big-endian, then so many bytes.
+The wire format between Raft peers: a 4-byte big-endian length followed by that many bytes.
 
-A frame that is over the limit is refused when its length is known, before a byte of it is kept.
+An oversized frame is rejected as soon as its length is known, before its body is buffered.
 
-After the handshake each frame is one of the types below; Raft's messages are in them as bytes.
+After the handshake, each frame is one of the types below. Raft messages are carried in them as opaque bytes.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from collections.abc import Iterator
 import msgspec
 
 MAX_FRAME_BYTES = 16 * 1024 * 1024
-"""The longest frame, without its length, that a peer that proved itself may send."""
+"""The maximum size of a frame from an authenticated peer, excluding the length prefix."""
 
 _LENGTH_BYTES = 4
 
 
 class FrameTooLong(Exception):
-    """Raised for a frame over the limit."""
+    """A frame exceeds the size limit."""
 
 
 def framed(body: bytes) -> bytes:
     """
-    Put the length before a frame.
+    Prefix a frame body with its length.
 
-    :raises FrameTooLong: the receiver would refuse it.
+    :raises FrameTooLong: the body exceeds the receiver's limit.
     """
     if len(body) > MAX_FRAME_BYTES:
         raise FrameTooLong(f"a frame of {len(body)} bytes is over the limit of {MAX_FRAME_BYTES}")
@@ -35,9 +35,9 @@ def framed(body: bytes) -> bytes:
 
 class FrameBuffer:
     """
-    Collects received bytes until they are frames.
+    A buffer that assembles received bytes into frames.
 
-    :param limit_bytes: the longest frame accepted; it may be changed between two frames.
+    :param limit_bytes: the maximum frame size. It may be changed between frames.
     """
 
     def __init__(self, limit_bytes: int = MAX_FRAME_BYTES) -> None:
@@ -46,10 +46,11 @@ class FrameBuffer:
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """
-        Add bytes, and yield the frames that they complete, one at a time, so that a limit changed by one holds for
-        the next.
+        Add received bytes, and yield the completed frames.
 
-        :raises FrameTooLong: nothing that follows can be understood; the connection is to be closed.
+        Frames are yielded one at a time, so a limit that is changed while handling one frame applies to the next.
+
+        :raises FrameTooLong: the rest of the stream cannot be parsed, and the connection must be closed.
         """
         self._kept += data
         start = 0
@@ -71,35 +72,39 @@ class _Frame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class Ping(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=0):
-    """Shows that the dialer is alive."""
+    """A keep-alive from the dialer."""
 
 
 class Pong(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
-    """Shows that the acceptor is alive, and has received something lately."""
+    """A keep-alive from the acceptor, which also confirms that it recently received data."""
 
 
 class Message(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=2):
-    """A message that may be lost."""
+    """A one-way message, which may be lost."""
 
     payload: bytes
 
 
 class Question(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=3):
-    """A request; the dialer numbers them."""
+    """A request, numbered by the dialer."""
 
     number: int
     payload: bytes
 
 
 class Answer(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
-    """The response to the request of this number."""
+    """The response to the request with this number."""
 
     number: int
     payload: bytes
 
 
 class Declined(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=5):
-    """Declines the request of this number, which changed nothing; the reason is a code."""
+    """
+    A notice that the request with this number was declined. ``reason`` is a code.
+
+    The request had no effect, unless the reason is ``failed``.
+    """
 
     number: int
     reason: str
@@ -112,16 +117,16 @@ encode = msgspec.msgpack.Encoder().encode
 
 
 class Malformed(Exception):
-    """Raised for a frame that can't be decoded."""
+    """A frame cannot be decoded."""
 
 
 def decode(body: bytes) -> Frame:
     """
     Decode a frame.
 
-    :raises Malformed: it is none.
+    :raises MalformedFrame: the data is not a valid frame.
     """
     try:
         return _DECODER.decode(body)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise Malformed("a frame that isn't understood") from None
+        raise Malformed("malformed frame") from None

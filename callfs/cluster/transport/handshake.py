@@ -1,22 +1,23 @@
 """
-The handshake in which two peers prove that they know the internal secret, and who they are.
+The handshake in which two peers exchange identities and prove that they know the internal secret.
 
 =======================  ==================  ===================================================================
-sender                   message             contents
+Sender                   Message             Contents
 =======================  ==================  ===================================================================
-dialer                   :class:`Hello`      versions, own identity, the node it wants, a nonce
-acceptor                 :class:`Challenge`  the version chosen, own identity, a nonce
+dialer                   :class:`Hello`      supported versions, its identity, the target node, a nonce
+acceptor                 :class:`Challenge`  the chosen version, its identity, a nonce
 dialer                   :class:`Proof`      HMAC(secret, "dialer", Hello, Challenge)
 acceptor                 :class:`Proof`      HMAC(secret, "acceptor", Hello, Challenge)
-acceptor, instead        :class:`Refusal`    why not
+acceptor, on failure     :class:`Refusal`    the reason
 =======================  ==================  ===================================================================
 
-Both proofs cover every byte of both first messages, so both nonces, names, disks and the cluster are bound to them,
-and each says which side made it: a proof sent back to its maker, or carried into another conversation, is worth
-nothing. The dialer proves itself first, so that who merely connects gets nothing to guess secrets with.
+Each proof covers every byte of the first two messages, which binds it to both nonces and to the node, disk and
+cluster IDs. It also includes the sender's role. A proof therefore cannot be reflected to its sender or replayed in
+another handshake. The dialer authenticates first, so an unauthenticated client receives nothing that would let it
+guess the secret offline.
 
-Of several secrets the dialer uses the first and the acceptor the one that the dialer used, and all are accepted, so
-that a secret can be replaced node by node.
+If several secrets are configured, all are accepted. The dialer uses the first, and the acceptor uses the one that
+the dialer used. A secret can therefore be rotated one node at a time.
 """
 
 from __future__ import annotations
@@ -31,15 +32,15 @@ from callfs.cluster.interfaces import PeerIdentity
 
 LOWEST_VERSION = 1
 HIGHEST_VERSION = 1
-"""The versions of what follows the handshake that this program speaks."""
+"""The range of post-handshake protocol versions that this release supports."""
 
 HANDSHAKE_FRAME_BYTES = 8192
-"""The longest frame before both sides are proven."""
+"""The maximum frame size until both sides are authenticated."""
 
 NONCE_BYTES = 32
 
 Admit = Callable[[PeerIdentity], str | None]
-"""Says why a peer that is who it claims to be can't come in, as a code."""
+"""A function that returns a reason code to reject an authenticated peer, or ``None`` to admit it."""
 
 _MAGIC = "callfs-raft"
 _ACCEPTOR = b"callfs raft acceptor\0"
@@ -51,7 +52,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class Hello(_Message, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
-    """The dialer's first message; ``target`` is the node it wants, empty for any."""
+    """The dialer's first message. ``target`` is the node it expects, or an empty string for any node."""
 
     magic: str
     lowest_version: int
@@ -70,13 +71,13 @@ class Challenge(_Message, frozen=True, array_like=True, forbid_unknown_fields=Tr
 
 
 class Proof(_Message, frozen=True, array_like=True, forbid_unknown_fields=True, tag=3):
-    """Proves knowledge of the secret."""
+    """A proof that the sender knows the secret."""
 
     mac: bytes
 
 
 class Refusal(_Message, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
-    """The acceptor's last message when it refuses; the reason is a code of :class:`HandshakeRefused`."""
+    """The acceptor's final message if it refuses. ``reason`` is a code of :class:`HandshakeRefused`."""
 
     reason: str
 
@@ -87,12 +88,12 @@ _encode = msgspec.msgpack.Encoder().encode
 
 class HandshakeRefused(Exception):
     """
-    Raised when the handshake fails.
+    The handshake failed.
 
-    :param reason: ``malformed``, ``version``, ``secret``, ``node`` (another one is at this address), ``self`` (it
-        is this very node), ``cluster`` (it belongs to another one), ``certificate`` (it shows one that is
-        another's), or what the ``admit`` of the acceptor said.
-    :param told: whether the other side said so, rather than this one.
+    :param reason: ``malformed``, ``version``, ``secret``, ``node`` (a different node is at this address), ``self``
+        (the peer is this node), ``cluster`` (the peer belongs to another cluster), ``certificate`` (the certificate
+        is for another node), or a code from the acceptor's ``admit`` function.
+    :param by_peer: whether the other side refused, rather than this one.
     """
 
     def __init__(self, reason: str, *, told: bool = False) -> None:
@@ -117,10 +118,11 @@ def _mac(secret: bytes, role: bytes, hello: bytes, challenge: bytes) -> bytes:
 
 def _proven_with(secrets: Sequence[bytes], role: bytes, hello: bytes, challenge: bytes, mac: bytes) -> bytes:
     """
-    Return the secret that made the proof. All are compared, in constant time each, so that the time doesn't tell
-    which.
+    Return the secret that produced the proof.
 
-    :raises HandshakeRefused: none did.
+    Every secret is compared, each in constant time, so that timing does not reveal which one matched.
+
+    :raises HandshakeRefused: no secret matches.
     """
     fitting = [secret for secret in secrets if hmac.compare_digest(_mac(secret, role, hello, challenge), mac)]
     if not fitting:
@@ -145,12 +147,12 @@ class Dialer:
     """
     The dialer's side of the handshake.
 
-    :param identity: this node.
-    :param target: the node that is expected; empty for any.
-    :param secrets: at least one; the first makes the proof.
-    :param nonce: random, :data:`NONCE_BYTES` long.
-    :param admit: asked about a peer that is proven; says why it isn't wanted, or nothing.
-    :ivar peer: the other side, once :meth:`received` said that it is proven.
+    :param identity: this node's identity.
+    :param target: the expected node, or an empty string for any node.
+    :param secrets: one or more accepted secrets. The first is used for the proof.
+    :param nonce: :data:`NONCE_BYTES` random bytes.
+    :param admit: decides whether to admit the authenticated peer.
+    :ivar peer: the peer's identity, once :meth:`received` has authenticated it.
     """
 
     def __init__(
@@ -173,8 +175,8 @@ class Dialer:
         """
         Process the acceptor's next message.
 
-        :return: what to send next; nothing when :attr:`peer` is proven.
-        :raises HandshakeRefused: close the connection.
+        :return: the next message to send, or ``None`` once :attr:`peer` is authenticated.
+        :raises HandshakeRefused: the handshake failed, and the caller must close the connection.
         """
         message = _decoded(body)
         if isinstance(message, Refusal):
@@ -210,11 +212,11 @@ class Acceptor:
     """
     The acceptor's side of the handshake.
 
-    :param identity: this node.
-    :param secrets: at least one.
-    :param nonce: random, :data:`NONCE_BYTES` long.
-    :param admit: asked about a peer that is proven; says why it can't come in, or nothing.
-    :ivar peer: the other side, once it is proven and admitted.
+    :param identity: this node's identity.
+    :param secrets: one or more accepted secrets.
+    :param nonce: :data:`NONCE_BYTES` random bytes.
+    :param admit: decides whether to admit the authenticated peer.
+    :ivar peer: the peer's identity, once it is authenticated and admitted.
     """
 
     def __init__(
@@ -236,8 +238,9 @@ class Acceptor:
         """
         Process the dialer's next message.
 
-        :return: what to send next; it is the last when :attr:`peer` is set.
-        :raises HandshakeRefused: send :func:`refusal` and close the connection.
+        :return: the next message to send. It is the final one if :attr:`peer` is now set.
+        :raises HandshakeRefused: the handshake failed. The caller must send :func:`encode_refusal` and close the
+            connection.
         """
         message = _decoded(body)
         if isinstance(message, Hello) and self._hello is None:
@@ -268,5 +271,5 @@ class Acceptor:
 
 
 def refusal(error: HandshakeRefused) -> bytes:
-    """Encode the message with which an acceptor refuses."""
+    """Encode the acceptor's refusal message."""
     return _encode(Refusal(error.reason))

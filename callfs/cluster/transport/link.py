@@ -1,4 +1,4 @@
-"""The link to one peer: a connection that is made again whenever it breaks, and the frames that wait for it."""
+"""The link to one peer: a connection that reconnects automatically, and its queue of outgoing frames."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ from callfs.cluster.transport.tls import CertificateRefused, connection_error
 
 _ENVELOPE_BYTES = 64
 MAX_PAYLOAD_BYTES = MAX_FRAME_BYTES - _ENVELOPE_BYTES
-"""What a message or a question may carry."""
+"""The maximum payload of a message or a request."""
 
 
 class Unsent(Exception):
-    """Raised when a request certainly didn't reach the peer."""
+    """A request definitely did not reach the peer."""
 
 
 class Unanswered(Exception):
-    """Raised when a request may have reached the peer, but no response came."""
+    """A request may have reached the peer, but no response arrived."""
 
 
 class DeclinedByPeer(Exception):
     """
-    Raised when the peer declined a request.
+    The peer declined a request.
 
-    :param reason: a code; for all but ``failed`` it changed nothing.
+    :param reason: the reason code. The request had no effect, unless the code is ``failed``.
     """
 
     def __init__(self, reason: str) -> None:
@@ -50,13 +50,13 @@ class LinkObserver(Protocol):
     """Callbacks for connections and lost messages."""
 
     def peer_connected(self, node_id: str, connected: bool) -> None:
-        """A peer was connected, or disconnected."""
+        """Report that a peer was connected or disconnected."""
 
     def peer_message_lost(self, node_id: str) -> None:
-        """A message to a peer was dropped."""
+        """Report that a message to a peer was dropped."""
 
     def peer_refused(self, reason: str) -> None:
-        """A connection was refused or dropped, by either side."""
+        """Report that either side refused or dropped a connection."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,10 +64,10 @@ class LinkTiming:
     """
     The timeouts and retry intervals of a link.
 
-    :param connect_seconds: for making a connection.
-    :param idle_seconds: for a peer's silence, and for a handshake.
-    :param shortest_retry_seconds: before the first attempt after a lost connection; doubled with each attempt.
-    :param longest_retry_seconds: the most between two attempts.
+    :param connect_seconds: the connect timeout.
+    :param idle_seconds: the idle timeout, which also limits the duration of the handshake.
+    :param min_retry_seconds: the delay before the first attempt to reconnect. It doubles with each attempt.
+    :param max_retry_seconds: the maximum delay between attempts.
     """
 
     connect_seconds: float = 2.0
@@ -88,15 +88,15 @@ class _Dialling(Factory):
 
 class PeerLink:
     """
-    Keeps a connection to one peer.
+    A persistent connection to one peer.
 
-    :param node_id: the peer; empty for any.
-    :param endpoint: where it is.
-    :param handshake: makes a handshake for a new connection.
-    :param random: from 0 to 1, so that nodes that lost each other don't dial in step.
-    :param opened: called with who is there whenever a connection is proven.
-    :param failed: called with why an attempt came to nothing, or a connection ended.
-    :param is_probe: only to see who is there: whether it is connected is of no interest.
+    :param node_id: the peer's ID, or an empty string for any node.
+    :param endpoint: the peer's endpoint.
+    :param handshake: creates the handshake for a new connection.
+    :param random: returns a number from 0 to 1, used for jitter so that nodes do not redial in lockstep.
+    :param on_opened: called with the peer's identity whenever a connection is authenticated.
+    :param on_failed: called with the reason when an attempt fails or a connection ends.
+    :param is_probe: whether the link only identifies the peer. If so, its connection state is not reported.
     """
 
     _log = Logger()
@@ -144,20 +144,22 @@ class PeerLink:
 
     @property
     def problem(self) -> str:
-        """Why the peer isn't connected, for the operator; empty when it is, or as long as nothing is wrong."""
+        """
+        The reason the peer is not connected, for the operator. It is empty if connected, or if no error occurred.
+        """
         return "" if self._open is not None else self._last_error
 
     def certified(self) -> CertifiedNames:
-        """Return the names in the peer's certificate; only with TLS, and while it is connected."""
+        """Return the names in the peer's certificate. This requires TLS and an open connection."""
         assert self._open is not None
         return self._open.certified()
 
     def start(self) -> None:
-        """Start to dial."""
+        """Start connecting."""
         self._dial()
 
     def stop(self) -> Deferred[None]:
-        """Close the connection; fires when it is gone."""
+        """Close the connection. Return a Deferred that fires once it is closed."""
         if self._stopped is None:
             self._stopped = Deferred()
             if self._retry is not None and self._retry.active():
@@ -170,12 +172,12 @@ class PeerLink:
         return self._stopped
 
     def renew(self) -> None:
-        """Reconnect, because what the handshake said has changed."""
+        """Reconnect, because the information exchanged in the handshake has changed."""
         if self._latest is not None:
             self._latest.drop(Dropped("replaced"))
 
     def send(self, payload: bytes) -> bool:
-        """Send a message; false when it is certainly lost."""
+        """Send a message. Return ``False`` if it was dropped."""
         if self._open is None or len(payload) > MAX_PAYLOAD_BYTES or not self._put(Message(payload)):
             self._observer.peer_message_lost(self.node_id)
             return False
@@ -185,17 +187,17 @@ class PeerLink:
         """
         Send a request, and return the response.
 
-        :param seconds: how long to wait for the answer.
-        :return: the answer. Cancelled, the answer is thrown away when it comes.
-        :raises Unsent: it certainly didn't get there.
-        :raises Unanswered: it may have.
-        :raises DeclinedByPeer: it did, and the peer says no.
+        :param timeout_seconds: how long to wait for the response.
+        :return: the response. If the Deferred is canceled, a later response is discarded.
+        :raises RequestNotSent: the request definitely did not reach the peer.
+        :raises NoResponse: the request may have reached the peer.
+        :raises DeclinedByPeer: the peer received the request and declined it.
         """
         self._number += 1
         number = self._number
         answer: Deferred[bytes] = Deferred(lambda _: self._forget(number))
         if self._open is None or len(payload) > MAX_PAYLOAD_BYTES or not self._put(Question(number, payload)):
-            answer.errback(Unsent("there is no way to the peer just now"))
+            answer.errback(Unsent("the peer is currently unreachable"))
             return answer
         self._questions[number] = answer
         timer = self._clock.callLater(seconds, self._too_late, number)
@@ -221,9 +223,11 @@ class PeerLink:
         answer = self._questions.pop(number, None)
         if answer is not None:
             withdrawn = self._outbox.withdraw(number)
-            answer.errback(Unsent("the peer is too slow") if withdrawn else Unanswered("no answer in time"))
+            answer.errback(
+                Unsent("the peer is too slow") if withdrawn else Unanswered("timed out waiting for a response")
+            )
 
-    # The connection
+    # Connection management
 
     def _dial(self) -> None:
         self._retry = None
@@ -286,7 +290,7 @@ class PeerLink:
 
     def _disconnected(self, connection: OutgoingConnection, reason: Exception) -> None:
         if connection is not self._latest:
-            return  # an address may have several ways, of which the first that is open is used
+            return  # A host may resolve to several addresses, and only the first to connect is used.
         self._latest = None
         reason = connection_error(reason)
         if self._open is connection:
@@ -296,7 +300,9 @@ class PeerLink:
         unsent = set(self._outbox.clear())
         questions, self._questions = self._questions, {}
         for number, answer in questions.items():
-            answer.errback(Unsent("the way broke") if number in unsent else Unanswered("the way broke"))
+            answer.errback(
+                Unsent("the connection was lost") if number in unsent else Unanswered("the connection was lost")
+            )
         if isinstance(reason, Dropped | HandshakeRefused) and reason.reason not in ("stopped", "replaced"):
             self._observer.peer_refused(reason.reason)
         self._failed(reason)
@@ -304,8 +310,9 @@ class PeerLink:
 
     def _is_in_order(self, connection: OutgoingConnection, reason: Exception) -> bool:
         """
-        Whether a lost connection is no reason for a log line. A node that begins to belong to a cluster reconnects,
-        which is normal unless the next attempt fails too.
+        Return whether a disconnect is expected and should not be logged.
+
+        A node reconnects when it joins a cluster. That is normal unless the next attempt fails too.
         """
         if isinstance(reason, Dropped | HandshakeRefused):
             return reason.reason == "replaced"
@@ -331,8 +338,7 @@ class PeerLink:
 
     def _pause_seconds(self) -> float:
         """
-        The time to the next attempt: half fixed, half random, so that nodes that lost each other don't dial in
-        step.
+        Return the delay before the next attempt. Half of it is jitter, so that nodes do not redial in lockstep.
         """
         timing = self._timing
         longest = min(timing.shortest_retry_seconds * 2.0 ** min(self._failures, 30), timing.longest_retry_seconds)

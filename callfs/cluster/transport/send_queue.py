@@ -1,4 +1,4 @@
-"""The frames that wait for a slow peer, limited in number and bytes."""
+"""The queue of frames for a slow peer, limited by count and total size."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ class SendQueue:
     """
     A bounded first-in, first-out queue of frames.
 
-    :param most: how many may wait.
-    :param most_bytes: how long their payloads may be together; a single longer one may wait alone.
+    :param max_frames: the maximum number of queued frames.
+    :param max_bytes: the maximum total size of their payloads. A larger frame is accepted if the queue is empty.
     """
 
     def __init__(self, most: int = MAX_WAITING, most_bytes: int = MAX_WAITING_BYTES) -> None:
@@ -28,7 +28,7 @@ class SendQueue:
         return len(self._frames)
 
     def put(self, frame: Message | Question) -> bool:
-        """Add a frame; false when there is no room for it."""
+        """Add a frame. Return ``False`` if the queue is full."""
         size = len(frame.payload)
         if self._frames and (len(self._frames) >= self._most or self._bytes + size > self._most_bytes):
             return False
@@ -45,7 +45,7 @@ class SendQueue:
         return frame
 
     def withdraw(self, number: int) -> bool:
-        """Remove a request; false when it isn't here, so it may have been sent."""
+        """Remove a request. Return ``False`` if it is not queued, in which case it may have been sent."""
         for frame in self._frames:
             if isinstance(frame, Question) and frame.number == number:
                 self._frames.remove(frame)
@@ -54,7 +54,7 @@ class SendQueue:
         return False
 
     def clear(self) -> list[int]:
-        """Remove everything, and return the numbers of the requests."""
+        """Remove all frames, and return the numbers of the removed requests."""
         questions = [frame.number for frame in self._frames if isinstance(frame, Question)]
         self._frames.clear()
         self._bytes = 0

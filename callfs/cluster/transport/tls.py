@@ -1,5 +1,7 @@
 """
-Mutual TLS between raft peers: both show a certificate of the same authority. The handshake checks whom it names.
+Mutual TLS between Raft peers.
+
+Both sides present a certificate from the same CA. The names in it are checked during the Raft handshake.
 """
 
 from __future__ import annotations
@@ -28,29 +30,29 @@ from callfs.errors import CannotTakePart
 
 _REFUSALS = {
     "certificate verify failed": (
-        "its certificate has expired, or isn't from an authority of this node's raft.tls_ca_file"
+        "its certificate has expired, or wasn't issued by a CA in this node's raft.tls_ca_file"
     ),
     "alert certificate expired": "it refuses this node's certificate (raft.tls_cert_file), which has expired",
     "alert unknown ca": (
-        "it refuses this node's certificate (raft.tls_cert_file), which isn't from an authority that it trusts"
+        "it refuses this node's certificate (raft.tls_cert_file), which wasn't issued by a CA that it trusts"
     ),
     "certificate": "it refuses this node's certificate (raft.tls_cert_file)",
 }
-"""What OpenSSL says when a certificate is refused, and what it means; the first that fits counts."""
+"""Substrings of OpenSSL's certificate errors, and their explanations. The first match is used."""
 
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
 class TLSUnusable(CannotTakePart):
-    """Raised when the files of ``raft.tls_*`` can't be used. The message is for the operator."""
+    """The ``raft.tls_*`` files cannot be used. The message is intended for the operator."""
 
 
 class CertificateRefused(Exception):
-    """The reason why a connection failed: one side refuses the other's certificate."""
+    """A connection failed because one side rejected the other's certificate."""
 
 
 def connection_error(error: Exception) -> Exception:
-    """Return why a connection was lost: a :class:`CertificateRefused`, or the error as it is."""
+    """Translate a certificate error into :class:`CertificateRefused`. Return any other error unchanged."""
     if isinstance(error, SSL.Error):
         said = str(error)
         for words, meaning in _REFUSALS.items():
@@ -60,7 +62,7 @@ def connection_error(error: Exception) -> Exception:
 
 
 class _Credentials:
-    """The certificate, key and authorities that were read at one time."""
+    """The certificate, key and CA certificates from one load of the files."""
 
     def __init__(self, cert_file: Path, key_file: Path, ca_file: Path) -> None:
         chain = _PEM_CERTIFICATE.findall(cert_file.read_bytes())
@@ -71,8 +73,8 @@ class _Credentials:
         self.names = CertifiedNames.of(own.original.to_cryptography())
         issuers = [each for each in authorities if each.getSubject() == own.getIssuer()]
         self.expires_at = min(_expiry(own), max(map(_expiry, issuers), default=_expiry(own)))
-        # Both sides verify that the other's certificate is the authority's. Whom it names can be judged only when
-        # the other side has said who it is.
+        # Both sides verify that the CA issued the peer's certificate. Its names can be checked only after the peer
+        # has identified itself.
         self.options = CertificateOptions(
             privateKey=own.privateKey.original,
             certificate=own.original,
@@ -90,14 +92,14 @@ def _expiry(certificate: Certificate) -> float:
 @implementer(IOpenSSLServerConnectionCreator)
 class PeerTLS:
     """
-    The TLS certificate, key and authorities of a node.
+    A node's TLS certificate, private key and trusted CAs.
 
-    :param cert_file: the node's certificate, PEM, with any intermediate ones after it.
-    :param key_file: its private key, PEM.
-    :param ca_file: the authorities that peers' certificates must come from, PEM.
-    :param node_id: this node.
-    :param raft_address: where the others reach it.
-    :raises TLSUnusable: a file can't be read or isn't what it should be, or the certificate is another node's.
+    :param cert_file: the node's certificate in PEM format, followed by any intermediate certificates.
+    :param key_file: its private key in PEM format.
+    :param ca_file: the CAs that must have issued the peers' certificates, in PEM format.
+    :param node_id: this node's ID.
+    :param raft_address: the address that peers connect to.
+    :raises TLSUnusable: a file is unreadable or invalid, or the certificate does not name this node.
     """
 
     def __init__(self, cert_file: Path, key_file: Path, ca_file: Path, *, node_id: str, raft_address: str) -> None:
@@ -108,9 +110,9 @@ class PeerTLS:
 
     def reload(self) -> None:
         """
-        Read the files again, for all connections from now on.
+        Reload the files. New connections use the new credentials.
 
-        :raises TLSUnusable: they can't be used; what was read before is kept.
+        :raises TLSUnusable: the files cannot be used. The previous credentials stay in effect.
         """
         try:
             credentials = _Credentials(*self._files)
@@ -118,51 +120,51 @@ class PeerTLS:
             raise TLSUnusable(f"can't read {error.filename}: {error.strerror}") from error
         except (SSL.Error, crypto.Error, VerifyError, ValueError) as error:
             raise TLSUnusable(
-                "the files of raft.tls_cert_file, tls_key_file, tls_ca_file don't fit together"
+                "the files in raft.tls_cert_file, tls_key_file and tls_ca_file are invalid or don't match"
             ) from error
 
         places = (self._raft_address,)
         if not credentials.names.fit(self._node_id, places):
             raise TLSUnusable(
-                f"the certificate of raft.tls_cert_file is for {credentials.names}: no peer would take this node "
-                f"for {self._node_id}. It has to be for {expected(self._node_id, places)}, as a subject "
-                "alternative name"
+                f"the certificate in raft.tls_cert_file is for {credentials.names}, so no peer would accept this "
+                f"node as {self._node_id}. It must have the subject alternative name "
+                f"{expected(self._node_id, places)}"
             )
         self._credentials = credentials
 
     @property
     def expires_at(self) -> float:
-        """When the node's certificate or that of its authority expires, in seconds since 1970."""
+        """The Unix time at which the node's certificate or its CA's certificate expires, whichever is earlier."""
         return self._credentials.expires_at
 
     def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:
-        """Make the TLS state of an incoming connection."""
+        """Create the OpenSSL connection for an incoming connection."""
         return SSL.Connection(self._credentials.options.getContext(), None)
 
     def connection_to(self, host: str) -> SSL.Connection:
-        """Make the TLS state of a connection to ``host``."""
+        """Create the OpenSSL connection for an outgoing connection to ``host``."""
         connection = self.serverConnectionForTLS(None)
-        # Some proxies go by the name; for addresses there is no such thing (RFC 6066, section 3).
+        # Some proxies route by SNI, which does not allow IP addresses (RFC 6066, section 3).
         if not isIPAddress(host) and not isIPv6Address(host):
             connection.set_tlsext_host_name(host.encode("ascii"))
         return connection
 
     def accepting(self, factory: Factory) -> Any:
-        """Wrap a factory so that it accepts TLS connections with a certificate of the authority."""
+        """Wrap a factory so that it accepts TLS connections from peers with a certificate from the CA."""
         return TLSMemoryBIOFactory(self, False, factory)
 
     def dialling(self, endpoint: IStreamClientEndpoint, host: str) -> IStreamClientEndpoint:
         """
-        Wrap an endpoint so that it makes TLS connections to peers with a certificate of the authority.
+        Wrap an endpoint so that it connects over TLS to peers with a certificate from the CA.
 
-        :param host: a name or an IP address.
+        :param host: a host name or an IP address.
         """
         return wrapClientTLS(_Dialling(self, host), endpoint)
 
 
 @implementer(IOpenSSLClientConnectionCreator)
 class _Dialling:
-    """Makes the TLS state of each attempt, with the certificates of that moment."""
+    """A creator of client connections that uses the current credentials for each attempt."""
 
     def __init__(self, tls: PeerTLS, host: str) -> None:
         self._tls = tls

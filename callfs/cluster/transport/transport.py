@@ -1,4 +1,4 @@
-"""The connections between this node and all its peers, over TCP."""
+"""The TCP connections between this node and all its peers."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ from callfs.ids import TokenBytes
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 
 MAX_UNPROVEN = 64
-"""Connections whose handshake is under way; one more, and the oldest of them is closed."""
+"""The maximum number of incoming connections with a handshake in progress. Beyond it, the oldest is closed."""
 
 
 @implementer(ITransport)
 class PeerTransport:
     """
-    Connects to peers that know the internal secret, and have a certificate of their own where TLS is configured.
+    A transport to peers that know the internal secret and, if TLS is configured, have a matching certificate.
 
-    :param bind_address: ``host:port`` to listen on.
-    :param reactor: networking, names and time.
-    :param secrets: at least one; asked anew for every handshake, so that they can be replaced.
-    :param token_bytes: makes nonces.
-    :param random: from 0 to 1, for the pauses between attempts to connect.
-    :param observer: is told of connections and losses.
-    :param tls: certificates, or none for plain TCP.
-    :param dual_stack: whether ``:port`` may listen on ``::`` for IPv4, too.
+    :param bind_address: the ``host:port`` to listen on.
+    :param reactor: the reactor used for networking, name resolution and timers.
+    :param secrets: returns one or more secrets. It is called for every handshake, so that secrets can be rotated.
+    :param token_bytes: generates nonces.
+    :param random: returns a number from 0 to 1, used for jitter between connection attempts.
+    :param observer: the receiver of connection and message loss events.
+    :param tls: the TLS credentials, or ``None`` for plain TCP.
+    :param dual_stack: whether ``:port`` may listen on ``::`` for both IPv6 and IPv4.
     """
 
     _log = Logger()
@@ -70,7 +70,7 @@ class PeerTransport:
         self._links: dict[str, tuple[str, PeerLink]] = {}
         self._ending: set[Deferred[None]] = set()
         self._incoming: dict[str, IncomingConnection] = {}
-        # Dictionaries as sets that keep their order.
+        # This dictionary serves as an ordered set.
         self._accepted: dict[IncomingConnection, None] = {}
         self._twins: tuple[str, str, str] | None = None
         self._all_gone = Signal()
@@ -88,7 +88,7 @@ class PeerTransport:
         """
         Listen for peers.
 
-        :raises twisted.internet.error.CannotListenError: the address is taken or isn't this machine's.
+        :raises twisted.internet.error.CannotListenError: the address is in use or does not belong to this machine.
         """
         self._identity = identity
         self._receiver = receiver
@@ -101,7 +101,7 @@ class PeerTransport:
 
     @returns_deferred
     async def stop(self) -> None:
-        """Close all connections; fires when they are gone."""
+        """Close all connections, and wait until they are closed."""
         self._running = False
         if self._port is not None:
             await maybeDeferred(self._port.stopListening)
@@ -114,7 +114,7 @@ class PeerTransport:
         await gatherResults(list(self._ending))
 
     def set_peers(self, addresses: Mapping[str, str], known: Mapping[str, Sequence[str]] | None = None) -> None:
-        """Connect to these nodes and to no others; a connection whose address stays is left alone."""
+        """Connect to exactly these nodes. A connection whose address is unchanged is kept."""
         for node_id, (address, link) in list(self._links.items()):
             if addresses.get(node_id) != address:
                 del self._links[node_id]
@@ -151,19 +151,19 @@ class PeerTransport:
         """Send a request, and return the response."""
         if node_id not in self._links:
             answer: Deferred[bytes] = Deferred()
-            answer.errback(Unsent("this node has no way to the peer"))
+            answer.errback(Unsent("this node has no connection to the peer"))
             return answer
         return self._links[node_id][1].ask(payload, seconds)
 
     @returns_deferred
     async def probe(self, address: str, node_id: str, seconds: float) -> PeerIdentity:
-        """Find out which node is at an address, by the present connection or a new one."""
+        """Return the identity of the node at an address, using the existing connection if there is one."""
         known = self._links.get(node_id)
         if known is not None and known[0] == address and known[1].peer is not None:
             return known[1].peer
         endpoint = self._endpoint(address)
         if endpoint is None:
-            raise Unsent("this is no address (host:port)")
+            raise Unsent("invalid address (expected host:port)")
         found: Deferred[PeerIdentity] = Deferred()
         link = self._link(
             node_id,
@@ -175,11 +175,13 @@ class PeerTransport:
         )
         link.start()
         try:
-            return await with_timeout(found, seconds, self._reactor, lambda: Unsent("nobody answers there"))
+            return await with_timeout(
+                found, seconds, self._reactor, lambda: Unsent("no response from that address")
+            )
         except (CancelledError, HandshakeRefused, Unsent):
             raise
         except Exception as error:
-            raise Unsent(f"nobody answers there: {error}") from error
+            raise Unsent(f"no response from that address: {error}") from error
         finally:
             self._end(link)
 
@@ -230,7 +232,7 @@ class PeerTransport:
         endpoint = HostnameEndpoint(self._reactor, place.host, place.port, timeout=self._timing.connect_seconds)
         return endpoint if self._tls is None else self._tls.dialling(endpoint, place.host)
 
-    # Who comes in
+    # Incoming connections
 
     def _accept(self) -> IncomingConnection | None:
         unproven = [connection for connection in self._accepted if connection.peer is None]
@@ -239,7 +241,7 @@ class PeerTransport:
             return None
         silent = [connection for connection in unproven if connection.dropped is None]
         if len(silent) >= MAX_UNPROVEN:
-            # The one that has waited longest: a peer's handshake takes two round trips.
+            # Drop the oldest. A legitimate peer completes its handshake in two round trips.
             silent[0].drop(Dropped("crowded"))
         connection = IncomingConnection(
             self._reactor,
@@ -259,7 +261,7 @@ class PeerTransport:
         return connection
 
     def _certificate_refusal(self, connection: PeerConnection, peer: PeerIdentity) -> str | None:
-        """Why the certificate of a peer that has connected isn't accepted."""
+        """Return the reason code for rejecting an incoming peer's certificate, or ``None``."""
         if self._tls is None:
             return None
         return self._certificates.met(connection.certified(), peer.node_id, peer.raft_address)
@@ -276,8 +278,9 @@ class PeerTransport:
 
     def _admit(self, peer: PeerIdentity) -> str | None:
         """
-        Admit a peer, unless another node of its name is connected from another address. A node that has moved falls
-        silent at its old address; so this is a copy of it.
+        Admit a peer, unless a node with the same ID is connected from another address.
+
+        A node that has moved is no longer active at its old address, so the new peer must be a clone.
         """
         earlier = self._incoming.get(peer.node_id)
         if earlier is None or earlier.peer is None or earlier.peer.raft_address == peer.raft_address:
@@ -286,7 +289,7 @@ class PeerTransport:
         if self._twins != places:
             self._twins = places
             self._log.error(
-                "node {node} is at {known}, and a copy of it at {other}: stop the one that is too much",
+                "node {node} is running at {known}, and a copy of it at {other}: stop the duplicate",
                 event="raft_twin",
                 node=peer.node_id,
                 known=earlier.peer.raft_address,
