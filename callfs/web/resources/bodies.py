@@ -1,4 +1,4 @@
-"""Reads small request bodies: JSON into frozen values, or none at all; refuses the body of a form."""
+"""Decoding of small JSON request bodies, and rejection of unexpected bodies and multipart forms."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 def decode(raw: bytes, wanted: type[T]) -> T:
     """
-    Decode a JSON object into ``wanted``.
+    Decode a JSON object into an instance of ``struct_type``.
 
-    :raises BadRequest: it is no JSON or no object, lacks a field, or has unknown ones (all are named) or one of the
-        wrong type.
+    :raises BadRequest: the body is not a JSON object, or a field is missing, unknown or of the wrong type. The
+        message lists the unknown fields.
     """
     if not raw.strip(b" \t\r\n"):
         raise BadRequest("the body is empty; a JSON object is expected")
@@ -30,7 +30,7 @@ def _decoded(raw: bytes, wanted: Any) -> Any:
     try:
         return msgspec.json.decode(raw, type=wanted)
     except msgspec.ValidationError as error:
-        raise BadRequest(f"the JSON body can't be used: {error}") from None
+        raise BadRequest(f"invalid JSON body: {error}") from None
     except msgspec.DecodeError as error:
         raise BadRequest(f"the body isn't JSON: {error}") from None
     except UnicodeDecodeError:
@@ -44,14 +44,14 @@ def _refuse_unknown(found: dict[str, Any], wanted: type[msgspec.Struct]) -> None
     unknown = sorted(set(found) - set(known))
     if unknown:
         shown = ", ".join(f"'{name[:64]}'" for name in unknown[:10])
-        raise BadRequest(f"the JSON body has unknown fields: {shown}; known are {', '.join(known)}")
+        raise BadRequest(f"the JSON body has unknown fields: {shown}; the valid fields are {', '.join(known)}")
 
 
 async def refuse_body(request: Request, reason: str) -> None:
     """
-    Make sure that the request has no body.
+    Check that the request has no body.
 
-    :raises BadRequest: it has one; ``reason`` is the message.
+    :raises BadRequest: the request has a body. ``reason`` is used as the message.
     """
     if request.body.declared_length:
         raise BadRequest(reason)
@@ -64,13 +64,14 @@ async def refuse_body(request: Request, reason: str) -> None:
 
 def refuse_form(request: Request) -> None:
     """
-    Refuse a body that has its content in the envelope of a form, before any of it is read.
+    Reject a ``multipart/form-data`` body before reading any of it.
 
-    :raises UnsupportedMediaType: stored as it is, the file would begin and end with lines of the form.
+    :raises UnsupportedMediaType: the body is a form. Storing it verbatim would put the form's boundaries and
+        headers into the file.
     """
     media_type = (request.header("content-type") or "").partition(";")[0].strip().lower()
     if media_type == "multipart/form-data" and request.body.declared_length != 0:
         raise UnsupportedMediaType(
-            "a form isn't taken apart here: send the bytes of the file themselves as the body, as curl -T FILE, "
+            "multipart forms are not supported: send the raw file content as the body, as curl -T FILE, "
             "requests.put(url, data=file) and fetch(url, {method: 'PUT', body: file}) do"
         )

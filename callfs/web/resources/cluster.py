@@ -1,4 +1,4 @@
-"""Serves the metadata cluster to peers and commands at ``/v1/internal/raft``, also before the daemon is ready."""
+"""The metadata cluster API for peers and the CLI, ``/v1/internal/raft``. It is served before the node is ready."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ class _Chosen(msgspec.Struct, frozen=True):
 
 class ClusterResource:
     """
-    Membership and state of the metadata cluster, on any of its nodes.
+    Membership and status of the metadata cluster, available on every member.
 
-    :param replicator: this node's part in it; ``None`` on a node whose metadata is elsewhere.
-    :param tick_seconds: how long one of the ticks is that silence is counted in
+    :param replicator: this node's Raft member, or ``None`` if the node uses another metadata store.
+    :param tick_seconds: the length of a Raft tick, the unit in which time since last contact is counted
         (:attr:`callfs.cluster.settings.ClusterSettings.tick_seconds`).
     """
 
@@ -54,7 +54,7 @@ class ClusterResource:
 
     @route(router, "/v1/internal/raft/join", methods=("POST",), access=Access.INTERNAL)
     async def join(self, request: Request) -> Response:
-        """Let a node in, as a learner first; joining twice changes nothing."""
+        """Add a node to the cluster, initially as a learner. The request is idempotent."""
         replicator = self._present()
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Joining)
         address, endpoint = _raft_address(asked.raft_addr), _endpoint(asked.api_endpoint)
@@ -63,13 +63,13 @@ class ClusterResource:
 
     @route(router, "/v1/internal/raft/status", access=Access.INTERNAL)
     async def status(self, request: Request) -> Response:
-        """What this node knows of the cluster and of itself; it asks nobody, so it answers without a quorum."""
+        """Return this node's view of the cluster. No other node is contacted, so this works without a quorum."""
         found = status_as_json(self._present().status(), self._tick_seconds)
         return json_response(request, found, headers=_UNCACHED)
 
     @route(router, "/v1/internal/raft/remove", methods=("POST",), access=Access.INTERNAL)
     async def remove(self, request: Request) -> Response:
-        """Remove a node for good; removing twice changes nothing."""
+        """Remove a node from the cluster permanently. The request is idempotent."""
         replicator = self._present()
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Chosen)
         membership = await _carried_out(replicator.remove(_node_id(asked.node_id)))
@@ -79,7 +79,7 @@ class ClusterResource:
 
     @route(router, "/v1/internal/raft/transfer-leader", methods=("POST",), access=Access.INTERNAL)
     async def transfer(self, request: Request) -> Response:
-        """Hand the leadership to a voter."""
+        """Transfer leadership to a voter."""
         replicator = self._present()
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Chosen)
         await _carried_out(replicator.transfer(_node_id(asked.node_id)))
@@ -87,16 +87,16 @@ class ClusterResource:
 
     def _present(self) -> IReplicator:
         if self._replicator is None:
-            raise NotFound("this node belongs to no metadata cluster: its metadata_store.type isn't raft")
+            raise NotFound("this node is not part of a metadata cluster: its metadata_store.type is not raft")
         return self._replicator
 
 
 def status_as_json(status: ClusterStatus, tick_seconds: float) -> dict[str, Any]:
     """
-    A node's view of the cluster as it is answered.
+    Convert a node's view of the cluster to the JSON response.
 
-    :param tick_seconds: how long a tick is.
-    :return: ``peers`` is empty on a node that doesn't lead.
+    :param tick_seconds: the length of a Raft tick.
+    :return: the JSON object. ``peers`` is empty unless the node is the leader.
     """
     raft = status.raft
     return {
@@ -151,9 +151,9 @@ def _peer(peer: PeerStatus, last_index: int, tick_seconds: float) -> dict[str, A
 
 async def _carried_out(change: Awaitable[T]) -> T:
     """
-    A change's result.
+    Wait for a membership or leadership change and return its result.
 
-    :raises Conflict: it was refused; ``reason`` in the details is the refusal's code.
+    :raises Conflict: the change was refused. ``reason`` in the error details holds the refusal code.
     """
     try:
         return await change
@@ -163,7 +163,7 @@ async def _carried_out(change: Awaitable[T]) -> T:
 
 def _node_id(text: str) -> str:
     if _NODE_ID.fullmatch(text) is None:
-        raise BadRequest("a node's id has 1 to 64 of A-Z a-z 0-9 . _ -")
+        raise BadRequest("a node ID must be 1 to 64 characters from A-Z a-z 0-9 . _ -")
     return text
 
 

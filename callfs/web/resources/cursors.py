@@ -1,8 +1,9 @@
 """
-Encodes and checks cursors: where the next page of a listing begins, as text that a client hands back unread.
+Opaque pagination cursors, which mark where the next page of a listing begins.
 
-A cursor carries the listing that it belongs to and a checksum, so that a cut, changed or misplaced one is refused
-instead of starting somewhere. It isn't a secret and gives no right: access is decided with every page.
+A cursor includes a checksum over its position and the listing it belongs to. A cursor that is truncated, modified
+or used with another listing is therefore rejected instead of resuming at an arbitrary position. A cursor is not a
+secret and grants no access: permissions are checked for every page.
 """
 
 from __future__ import annotations
@@ -17,17 +18,17 @@ from callfs.paths import MAX_PATH_BYTES, MAX_SEGMENT_BYTES
 
 _VERSION = b"\x01"
 _SUM_BYTES = 8
-# A listing also shows what is in a folder whose path is as long as a path can be.
+# A listing also includes the children of a directory whose own path has the maximum length.
 _MAX_BYTES = _SUM_BYTES + MAX_PATH_BYTES + 1 + MAX_SEGMENT_BYTES
 _FORM = re.compile(rf"[A-Za-z0-9_-]{{12,{-(-_MAX_BYTES * 4 // 3)}}}")
 
 
 def encode_cursor(directory: str, recursive: bool, after: str) -> str:
     """
-    Encode a cursor as ``[A-Za-z0-9_-]+``.
+    Encode a cursor as a string that matches ``[A-Za-z0-9_-]+``.
 
-    :param directory: the canonical path that is listed.
-    :param after: what the engine wants back for the next page.
+    :param directory: the canonical path of the listed directory.
+    :param after: the continuation key that the file system returned for the next page.
     """
     payload = after.encode("utf-8")
     return base64.urlsafe_b64encode(_checksum(directory, recursive, payload) + payload).decode("ascii").rstrip("=")
@@ -35,11 +36,11 @@ def encode_cursor(directory: str, recursive: bool, after: str) -> str:
 
 def decode_cursor(cursor: str, directory: str, recursive: bool) -> str:
     """
-    Return what :func:`encode_cursor` was given as ``after``.
+    Return the ``after`` value that was passed to :func:`encode_cursor`.
 
-    :raises BadRequest: it is no cursor, or one of another listing.
+    :raises BadRequest: the cursor is malformed or belongs to another listing.
     """
-    refusal = BadRequest("the cursor isn't one that this listing returned as next_cursor")
+    refusal = BadRequest("invalid cursor: use the next_cursor value that this listing returned")
     if _FORM.fullmatch(cursor) is None:
         raise refusal
     try:

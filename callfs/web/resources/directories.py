@@ -1,7 +1,7 @@
 """
-Lists directories: ``/v1/directories/{path}``, and what ``/v1/files/{path}`` says of a directory.
+Directory listings, for ``/v1/directories/{path}`` and for ``/v1/files/{path}`` on a directory.
 
-The file system is asked for a little at a time, so that memory stays constant and the reactor free.
+Entries are fetched from the file system in small pages, which keeps memory use constant and the reactor responsive.
 """
 
 from __future__ import annotations
@@ -29,10 +29,11 @@ PAGE_ENTRIES = 500
 @dataclass(frozen=True, kw_only=True)
 class Listing:
     """
-    Lists one directory, page by page.
+    A paginated listing of one directory.
 
-    :param max_depth: the deepest level shown, the directory's own children being 0; ``None`` without ``recursive``.
-    :param after: where to begin: what the engine gave for the page before, or empty.
+    :param max_depth: the deepest level to include, where the directory's children are level 0. ``None`` unless
+        ``recursive`` is set.
+    :param after: the continuation key of the previous page, or an empty string to start at the beginning.
     """
 
     filesystem: Filesystem
@@ -44,7 +45,7 @@ class Listing:
     after: str = ""
 
     async def page(self, after: str, limit: int) -> Page:
-        """A page; errors of :meth:`callfs.fs.filesystem.Filesystem.list_page`."""
+        """Fetch one page. Raises the same errors as :meth:`callfs.fs.filesystem.Filesystem.list_page`."""
         return await self.filesystem.list_page(
             self.principal,
             self.path,
@@ -55,14 +56,14 @@ class Listing:
         )
 
     async def first_page(self, limit: int | None = None) -> Page:
-        """The page to begin with: its errors are those of the request, as nothing has been sent yet."""
+        """Fetch the first page. Nothing has been sent at this point, so an error can still become the response."""
         return await self.page(self.after, PAGE_ENTRIES if limit is None else min(limit, PAGE_ENTRIES))
 
     async def pages(self, first: Page, limit: int | None = None) -> AsyncIterator[tuple[Page, list[bytes]]]:
         """
-        ``first`` and the pages after it, each with its entries encoded.
+        Yield ``first`` and the following pages, each with its JSON-encoded entries.
 
-        :param limit: entries in all; ``None`` without limit.
+        :param limit: the maximum total number of entries, or ``None`` for no limit.
         """
         page, count = first, len(first.entries)
         while True:
@@ -73,7 +74,7 @@ class Listing:
             count += len(page.entries)
 
     async def json_array(self, first: Page) -> AsyncIterator[bytes]:
-        """All entries as one JSON array; an error in the middle leaves it without its end, so a client notices."""
+        """Stream all entries as one JSON array. After an error the array is unterminated, so clients notice."""
         before = b"["
         async for _, entries in self.pages(first):
             if entries:
@@ -82,7 +83,7 @@ class Listing:
         yield b"[]" if before == b"[" else b"]"
 
     async def json_lines(self, first: Page, limit: int | None) -> AsyncIterator[bytes]:
-        """An entry a line."""
+        """Stream the entries as newline-delimited JSON."""
         async for _, entries in self.pages(first, limit):
             if entries:
                 yield b"\n".join(entries) + b"\n"
@@ -93,22 +94,22 @@ MAX_DEPTH = 1000
 MAX_LIMIT = 10_000
 
 PARAMETERS = (
-    Parameter("recursive", "Everything below, not the children alone.", boolean()),
+    Parameter("recursive", "List all descendants instead of only the direct children.", boolean()),
     Parameter(
         "max_depth",
-        "The deepest level shown, 0 for the children.",
+        "The deepest level to include; 0 lists only the direct children.",
         integer(minimum=0, maximum=MAX_DEPTH, default=DEFAULT_DEPTH),
     ),
-    Parameter("limit", "Items in this page.", integer(minimum=1, maximum=MAX_LIMIT)),
-    Parameter("cursor", "next_cursor of the page before.", text(pattern="^[A-Za-z0-9_-]+$")),
+    Parameter("limit", "The maximum number of items in this page.", integer(minimum=1, maximum=MAX_LIMIT)),
+    Parameter("cursor", "The next_cursor value of the previous page.", text(pattern="^[A-Za-z0-9_-]+$")),
 )
 
 
 class DirectoryResource:
     """
-    Serves listings of a directory, or of the whole tree below it.
+    Listings of a directory or of its whole subtree.
 
-    :param instance_id: this node.
+    :param instance_id: the ID of this node.
     """
 
     router = Klein()
@@ -122,10 +123,12 @@ class DirectoryResource:
         "/v1/directories/{path}",
         methods=("GET", "HEAD"),
         parameters=PARAMETERS,
-        hint="directories are made by POST /v1/files/<path>/, with the slash at the end, and changed there, too",
+        hint="to create a directory, use POST /v1/files/<path>/ with a trailing slash; modify it at the same URL",
     )
     async def list(self, request: Request) -> Response:
-        """A page of a directory's entries, or of everything below it; or all of them, one a line."""
+        """
+        List one page of a directory's children or descendants, or stream all entries as newline-delimited JSON.
+        """
         recursive = parse_boolean("recursive", request.query("recursive"))
         cursor = request.query("cursor")
         limit = request.query("limit")
@@ -157,7 +160,7 @@ class DirectoryResource:
 
 
 def _max_depth(text: str | None) -> int:
-    """What is no number counts as absent; what is over the limit as the limit."""
+    """Parse ``max_depth``. A non-numeric value selects the default, and a large one is clamped to the maximum."""
     number = parse_integer_or_none(text)
     if number is None:
         return DEFAULT_DEPTH
@@ -167,7 +170,7 @@ def _max_depth(text: str | None) -> int:
 
 
 async def _page_document(listing: Listing, first: Page, limit: int) -> tuple[bytes, int]:
-    """The JSON object for up to ``limit`` entries, gathered little by little, and how many they are."""
+    """Build the JSON response for up to ``limit`` entries, page by page. Return it with the number of entries."""
     items: list[bytes] = []
     after = None
     async for page, entries in listing.pages(first, limit):

@@ -1,4 +1,4 @@
-"""Answers reads of a file: conditions, ranges, headers."""
+"""Responses to file downloads: preconditions, ranges and headers."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from callfs.web.semantics import conditional, ranges, representation
 
 def headers_only(request: Request, inode: Inode, instance_id: str, *, attached: bool = False) -> Response:
     """
-    Answer HEAD for a file. A range changes nothing (RFC 9110, section 14.2).
+    Build the response to a HEAD request for a file. ``Range`` is ignored (RFC 9110, section 14.2).
 
-    :raises callfs.errors.PreconditionFailed: a condition doesn't hold.
+    :raises callfs.errors.PreconditionFailed: a precondition is not met.
     """
     if _is_known(request, inode):
         return _not_modified(inode, _cache_control(request, inode))
@@ -26,10 +26,10 @@ def headers_only(request: Request, inode: Inode, instance_id: str, *, attached: 
 
 def unchanged(request: Request, inode: Inode, *, derived: bool = False) -> Response | None:
     """
-    Answer a conditional GET that needs no bytes; ``None`` for one that does.
+    Return a 304 response if a conditional GET needs no content, otherwise ``None``.
 
-    :param derived: for what only has the file's entity tag, such as a shard, and none of its kept headers.
-    :raises callfs.errors.PreconditionFailed: a condition doesn't hold.
+    :param derived: whether the resource, such as a shard, shares the file's entity tag but not its stored headers.
+    :raises callfs.errors.PreconditionFailed: a precondition is not met.
     """
     if not _is_known(request, inode):
         return None
@@ -38,10 +38,10 @@ def unchanged(request: Request, inode: Inode, *, derived: bool = False) -> Respo
 
 def content(request: Request, opened: OpenFile, instance_id: str, *, attached: bool = False) -> Response:
     """
-    Answer GET for a file; takes over the reader, also when it fails.
+    Build the response to a GET request for a file. Takes ownership of the reader, even on failure.
 
-    :raises callfs.errors.PreconditionFailed: a condition doesn't hold.
-    :raises callfs.errors.RangeNotSatisfiable: no range lies in the file.
+    :raises callfs.errors.PreconditionFailed: a precondition is not met.
+    :raises callfs.errors.RangeNotSatisfiable: none of the requested ranges overlaps the file.
     """
     try:
         response = _content(request, opened, instance_id, attached)
@@ -54,7 +54,7 @@ def content(request: Request, opened: OpenFile, instance_id: str, *, attached: b
 
 
 def all_of(opened: OpenFile) -> BlobBody:
-    """The whole file as a body; of an empty one no piece."""
+    """Return a body that covers the whole file. The body of an empty file has no ranges."""
     size = opened.inode.size
     return BlobBody(opened.reader, (ByteRange(0, size),) if size else ())
 
@@ -77,12 +77,12 @@ def partial(
     reader: IBlobReader, whole: Mapping[str, str], parts: tuple[ByteRange, ...], size: int, boundary: str
 ) -> Response:
     """
-    Answer a read of parts of a blob; takes over the reader.
+    Build a 206 response for ranges of a blob. Takes ownership of the reader.
 
-    :param whole: the headers of the whole.
-    :param parts: at least one.
-    :param size: bytes of the whole.
-    :param boundary: holds the id of this request, which is random: stored content can't have foreseen it.
+    :param full_headers: the headers that a response with the full content would have.
+    :param parts: the requested ranges; at least one.
+    :param size: the size of the blob in bytes.
+    :param boundary: the multipart boundary. It contains the random request ID, so stored content cannot predict it.
     """
     headers = dict(whole)
     if len(parts) == 1:
@@ -102,7 +102,8 @@ def _is_known(request: Request, inode: Inode) -> bool:
 
 
 def _not_modified(inode: Inode, cache_control: dict[str, str]) -> Response:
-    # A cache puts these headers in the place of those that it has (RFC 9111, section 3.2): the sandbox has to stay.
+    # A cache replaces its stored headers with these (RFC 9111, section 3.2), so the sandbox policy must be
+    # repeated.
     return Response(status=304, headers=representation.validators(inode) | cache_control, policy=Policy.STORED)
 
 
@@ -111,7 +112,7 @@ _known: dict[str, tuple[Inode, str, SharedHeaders]] = {}
 
 
 def _shared_headers(inode: Inode, instance_id: str) -> SharedHeaders:
-    """The headers of a file, made once for as long as its inode doesn't change."""
+    """Return the response headers of a file. They are cached until the inode changes."""
     found = _known.get(inode.id)
     if found is not None and (found[0] is inode or found[0] == inode) and found[1] == instance_id:
         return found[2]
@@ -135,14 +136,14 @@ def _headers(request: Request, inode: Inode, instance_id: str, attached: bool) -
 def _cache_control(request: Request, inode: Inode) -> dict[str, str]:
     kept = (inode.headers or {}).get("cache-control", "")
     if _by_cookie(request) and "public" not in kept.lower():
-        # A cookie let it in. Caches that many share look at Authorization alone (RFC 9111, section 3.5): to them
-        # this would be a file for everybody, unless its owner says that it is one.
+        # The request was authenticated by a cookie. Shared caches only check Authorization (RFC 9111, section 3.5)
+        # and would treat the file as public. Mark it private unless its owner has marked it public.
         kept = f"{kept}, private" if kept else "private"
     return {"Cache-Control": kept} if kept else {}
 
 
 def only_for_reader(request: Request) -> dict[str, str]:
-    """What an answer that isn't the file itself says to caches that many share, where a cookie let it in."""
+    """Return headers that keep a listing or manifest out of shared caches if the request used cookie auth."""
     return {"Cache-Control": "private"} if _by_cookie(request) else {}
 
 

@@ -1,4 +1,4 @@
-"""Checks the JSON body of a PATCH, and translates it for the file system."""
+"""Validation of the JSON body of a PATCH request, and its translation into a file system request."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """The JSON body of a PATCH."""
+    """The JSON body of a PATCH request."""
 
     name: str | UnsetType = UNSET
     destination: str | UnsetType = UNSET
@@ -48,14 +48,14 @@ def move_request(
     preconditions: Preconditions,
 ) -> MoveRequest:
     """
-    Translate a PATCH into a request to the file system.
+    Translate a PATCH body into a request to the file system.
 
-    :param source: what is at the path now.
-    :param overwrite: what the query says.
-    :raises BadRequest: the change can't be understood, or changes nothing.
-    :raises callfs.errors.InvalidPath: a bad name or destination.
-    :raises NotADirectory: the destination of a file ends in a slash.
-    :raises PermissionDenied: ``owner`` by somebody who is no administrator.
+    :param source: the inode that is currently at the path.
+    :param overwrite: the value of the ``overwrite`` query parameter.
+    :raises BadRequest: the change is invalid or has no effect.
+    :raises callfs.errors.InvalidPath: the name or destination is invalid.
+    :raises NotADirectory: the source is a file and the destination ends with a slash.
+    :raises PermissionDenied: a user who is not an administrator specified ``owner``.
     """
     destination = _destination(change, source)
     attributes = _attributes(change, principal)
@@ -63,7 +63,7 @@ def move_request(
     backend = None if change.backend is UNSET else placements.of_relocation(change.backend, instance)
     relocates = backend is not None or instance is not None
     if destination == source.path and not relocates and not (attributes.any() and change.destination is UNSET):
-        raise BadRequest("there is nothing to change: the file is there already, and nothing else is asked for")
+        raise BadRequest("nothing to change: the file is already at that path and no other change was requested")
     return MoveRequest(
         source=source.path,
         destination=destination,
@@ -79,7 +79,7 @@ def move_request(
 
 def _destination(change: Change, source: Inode) -> str:
     if change.name is not UNSET and change.destination is not UNSET:
-        raise BadRequest("give either name or destination, not both")
+        raise BadRequest("specify either name or destination, not both")
     if change.name is not UNSET:
         return paths.join(paths.parent(source.path), paths.valid_name(change.name))
     if change.destination is UNSET:
@@ -90,7 +90,7 @@ def _destination(change: Change, source: Inode) -> str:
     if destination == paths.ROOT:
         raise BadRequest("the root can't be the destination of a move")
     if paths.says_directory(change.destination) and not source.is_directory:
-        raise NotADirectory("the destination ends like a directory, but the source is a file")
+        raise NotADirectory("the destination has a trailing slash, but the source is a file")
     return destination
 
 
@@ -105,10 +105,13 @@ def _attributes(change: Change, principal: Principal) -> AttributeChanges:
 
 
 def _headers(changes: dict[str, str]) -> dict[str, str]:
-    """Changes of the kept headers by name in lower case; an empty text takes one away."""
+    """Validate changes to the stored headers and key them by lowercase name. An empty value removes a header."""
     named = {name.lower(): value.strip() for name, value in changes.items()}
     if unknown := named.keys() - {name.lower() for name in KEPT_HEADERS}:
-        raise BadRequest(f"{', '.join(sorted(unknown))} isn't kept with a file: {', '.join(KEPT_HEADERS)} are")
+        raise BadRequest(
+            f"{', '.join(sorted(unknown))} cannot be stored with a file; the supported headers are "
+            f"{', '.join(KEPT_HEADERS)}"
+        )
     for name, value in named.items():
         if not servable(value):
             raise BadRequest(f"{name} must be at most {MOST_KEPT_CHARACTERS} visible ASCII characters")
@@ -117,7 +120,7 @@ def _headers(changes: dict[str, str]) -> dict[str, str]:
 
 def _mode(text: str) -> int:
     if _MODE.fullmatch(text) is None:
-        raise BadRequest('mode must be three or four octal digits in a text, for example "0644"')
+        raise BadRequest('mode must be a string of three or four octal digits, for example "0644"')
     return int(text, 8)
 
 

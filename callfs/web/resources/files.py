@@ -1,4 +1,4 @@
-"""Serves files: ``/v1/files/{path}``."""
+"""The file API, ``/v1/files/{path}``."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from callfs.web.resources import file_download, file_patch
 from callfs.web.resources.bodies import decode, refuse_body, refuse_form
 from callfs.web.resources.directories import Listing
 from callfs.web.resources.folder_archive import archive_response
-from callfs.web.resources.folder_archive import is_wanted as is_archive_wanted
+from callfs.web.resources.folder_archive import is_wanted as is_archive_requested
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.resources.placement_options import PARAMETERS as PLACEMENT
 from callfs.web.resources.placement_options import Placements
@@ -44,24 +44,30 @@ PATTERN = "/v1/files/{path}"
 MAX_PATCH_BYTES = 1024 * 1024
 READING = (
     Parameter("download", "Adds Content-Disposition: attachment.", boolean()),
-    Parameter("archive", "zip: a directory with all in it, as a ZIP archive.", text(enum=["zip"])),
-    Parameter("manifest", "The shard manifest of an erasure-coded file; 400 for another.", boolean()),
+    Parameter("archive", "zip: download a directory and its contents as a ZIP archive.", text(enum=["zip"])),
+    Parameter("manifest", "Return the shard manifest of an erasure-coded file; 400 for any other file.", boolean()),
 )
-CREATING = (Parameter("copy_from", "The path of a file whose content to copy; send no body."), *PLACEMENT)
-REPLACING = (Parameter("overwrite", "false: only create, 412 if something is there.", boolean()), *CREATING)
+CREATING = (
+    Parameter("copy_from", "The path of a file to copy the content from. The request must have no body."),
+    *PLACEMENT,
+)
+REPLACING = (
+    Parameter("overwrite", "false: only create the file, and return 412 if the path exists.", boolean()),
+    *CREATING,
+)
 NewPlace = tuple[str | None, Coding | None]
-"""Backend and coding that a client wants for a new file."""
+"""The backend and erasure coding that a client requested for a new file."""
 MAX_BYTES_AT_HAND = 64 * 1024
-"""A body up to this that has arrived with its headers is handed on as it is."""
+"""Maximum size of a body that is passed on as bytes, without streaming, if it arrived with its headers."""
 
 
 class FileResource:
     """
-    Reads, writes, moves and deletes files and directories by path.
+    Routes that read, write, move and delete files and directories by path.
 
-    :param placements: the backends and instances that a client may ask for.
-    :param max_upload_bytes: over it a body is refused with 413.
-    :param external_url: the base of the URLs that clients see; its path, such as ``/store``, is in ``Location``.
+    :param placements: validates the backend and node that a client requests.
+    :param max_upload_bytes: the maximum body size. Larger bodies are rejected with 413.
+    :param external_url: the base URL that clients use. Its path, such as ``/store``, is the prefix of ``Location``.
     """
 
     router = Klein()
@@ -78,11 +84,11 @@ class FileResource:
 
     @route(router, PATTERN, methods=("GET", "HEAD"), parameters=READING)
     async def read(self, request: Request) -> Response:
-        """A file's content, or a directory's entries."""
+        """Return the content of a file or the entries of a directory."""
         attached = parse_boolean("download", request.query("download"))
         if parse_boolean("manifest", request.query("manifest")):
             return await self._manifest(request)
-        if is_archive_wanted(request):
+        if is_archive_requested(request):
             return await archive_response(self._filesystem, request, request.principal, request.path)
         if request.method == "HEAD":
             inode = await self._stat(request)
@@ -90,7 +96,8 @@ class FileResource:
                 return self._directory_head(request, inode)
             return file_download.headers_only(request, inode, self._instance_id, attached=attached)
         if conditional.is_conditional(request.headers):
-            # Decided without the bytes: those of another node would set out for nothing, or may be out of reach.
+            # Evaluate the preconditions before opening the content. If it is on another node, opening it would
+            # start a needless transfer, or fail if that node is unreachable.
             inode = await self._stat(request)
             if not inode.is_directory and (answer := file_download.unchanged(request, inode)) is not None:
                 return answer
@@ -113,8 +120,8 @@ class FileResource:
         source = request.query("copy_from")
         if request.directory_expected:
             if source is not None:
-                raise BadRequest("copy_from makes a file, but the path ends like a directory")
-            await refuse_body(request, "a directory is created without a body")
+                raise BadRequest("copy_from creates a file, but the path has a trailing slash")
+            await refuse_body(request, "a request that creates a directory must not have a body")
             return await self._filesystem.create_directory(
                 request.principal, request.path, conditional.for_writing(request.headers)
             )
@@ -128,7 +135,7 @@ class FileResource:
     async def put(self, request: Request) -> Response:
         """Create a file, or replace its content, from the body or from another file."""
         if request.directory_expected:
-            raise NotAFile("PUT writes a file, but the path ends like a directory")
+            raise NotAFile("PUT writes a file, but the path has a trailing slash")
         place = self._placements.of_creation(request)
         conditions = conditional.for_writing(request.headers)
         if request.parameters:
@@ -140,7 +147,12 @@ class FileResource:
         upload = self._upload(request, conditions, place)
         return self._written(await self._filesystem.put_file(request.principal, request.path, upload))
 
-    @route(router, PATTERN, methods=("PATCH",), parameters=(Parameter("overwrite", "As in the body.", boolean()),))
+    @route(
+        router,
+        PATTERN,
+        methods=("PATCH",),
+        parameters=(Parameter("overwrite", "Same as overwrite in the body.", boolean()),),
+    )
     async def change(self, request: Request) -> Response:
         """Rename or move a file or directory, or change its attributes."""
         if request.path == paths.ROOT:
@@ -149,7 +161,7 @@ class FileResource:
         overwrite = parse_boolean("overwrite", request.query("overwrite"))
         inode = await self._stat(request)
         if not access.may_write(request.principal, inode):
-            raise PermissionDenied("only the owner may move or change this")
+            raise PermissionDenied("only the owner may move or change this file or directory")
         check_preconditions(inode, conditions)
         wanted = file_patch.move_request(
             decode(await request.body.read(MAX_PATCH_BYTES), file_patch.Change),
@@ -170,7 +182,7 @@ class FileResource:
         router,
         PATTERN,
         methods=("DELETE",),
-        parameters=(Parameter("recursive", "With everything inside.", boolean()),),
+        parameters=(Parameter("recursive", "Delete a directory and all of its contents.", boolean()),),
     )
     async def delete(self, request: Request) -> Response:
         """Delete a file, an empty directory, or with ``recursive`` a whole tree."""
@@ -190,7 +202,7 @@ class FileResource:
         return Response(status=201 if written.created else 200, headers=headers)
 
     async def _conflict(self, error: FileAlreadyExists) -> FileAlreadyExists:
-        """The refusal as the client gets it; the owner's address is looked up where that is another node."""
+        """Build the conflict error for the client. If the existing file is on another node, look up its URL."""
         owner = self._placements.other_node(error)
         endpoint = None if owner is None else await self._filesystem.api_endpoint(owner)
         return self._placements.conflict(error, endpoint)
@@ -225,10 +237,10 @@ class FileResource:
     async def _copy(
         self, request: Request, source: str, conditions: Preconditions, place: NewPlace, replace: bool = False
     ) -> Written:
-        await refuse_body(request, "copy_from takes the content from another file: send no body")
+        await refuse_body(request, "a request with copy_from must not have a body")
         path = paths.canonical(source)
         if path == paths.ROOT or paths.says_directory(source):
-            raise NotADirectory("copy_from must be the path of a file, without a slash at its end")
+            raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
         backend, coding = place
         return await self._filesystem.copy_file(
             request.principal, path, request.path, conditions, backend, replace=replace, coding=coding
@@ -237,11 +249,12 @@ class FileResource:
     def _upload(self, request: Request, conditions: Preconditions, place: NewPlace) -> Upload:
         refuse_form(request)
         if "content-range" in request.headers:
-            # RFC 9110, section 14.5: whoever doesn't know partial PUT must not take the part for the whole.
+            # RFC 9110, section 14.5: a server without partial PUT support must not store the part as the whole
+            # file.
             raise BadRequest("Content-Range isn't supported here: send the whole file")
         declared = request.body.declared_length
         if declared is not None and declared > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the body is larger than the {self._max_upload_bytes} bytes that are allowed")
+            raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
         at_hand = request.body.at_hand(MAX_BYTES_AT_HAND)
         return Upload(
             body=aiter(request.body) if at_hand is None else at_hand,

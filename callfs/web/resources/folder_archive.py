@@ -1,8 +1,8 @@
 """
-Answers downloads of whole folders, as ZIP archives that are made while they are sent: nothing is stored in between.
+Directory downloads as ZIP archives, which are generated while they are sent and never stored.
 
-The files go in as they are, not compressed. An archive whose reading broke off has no directory at its end, so that
-no program takes it for whole.
+Files are added without compression. If reading fails, the archive ends without its central directory, so no program
+mistakes it for a complete one.
 """
 
 from __future__ import annotations
@@ -24,33 +24,33 @@ _PAGE = 500
 _SECOND = 1_000_000
 _SENT_BYTES = 64 * 1024
 _LEFT_OUT = (FileNotFound, NotAFile, NotADirectory, PermissionDenied)
-"""It went while the others were read, or isn't the user's to read."""
+"""Errors that skip a file: it was removed while the archive was being built, or the user may not read it."""
 
 
 def archive_name(path: str) -> str:
-    """What the archive of a folder is called."""
+    """Return the file name for the archive of a directory."""
     return f"{paths.name(path) or _ROOT_NAME}.{ZIP}"
 
 
 def is_wanted(request: Request) -> bool:
     """
-    Whether the request asks for an archive.
+    Return whether the request asks for an archive.
 
-    :raises callfs.errors.BadRequest: of a form that there isn't.
+    :raises callfs.errors.BadRequest: the archive format is not supported.
     """
     wanted = request.query("archive")
     if wanted not in (None, ZIP):
-        raise BadRequest("archive can only be zip")
+        raise BadRequest("archive must be zip")
     return wanted is not None
 
 
 async def archive_response(filesystem: Filesystem, request: Request, principal: Principal, path: str) -> Response:
     """
-    Answer GET and HEAD for the archive of a folder.
+    Build the response to a GET or HEAD request for the archive of a directory.
 
-    :param principal: whose rights decide what is in it.
-    :raises callfs.errors.FileNotFound: nothing is there.
-    :raises callfs.errors.NotADirectory: a file is there.
+    :param principal: the user whose permissions determine which files are included.
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: the path is a file.
     """
     await filesystem.stat(principal, path, directory_expected=True)
     headers = {
@@ -64,15 +64,15 @@ async def archive_response(filesystem: Filesystem, request: Request, principal: 
 
 async def archive(filesystem: Filesystem, principal: Principal, folder: str) -> AsyncIterator[bytes]:
     """
-    Read everything in a folder that the principal may read.
+    Stream a ZIP archive of everything in a directory that the principal may read.
 
-    :param folder: its path; its name comes before all others in the archive.
-    :raises callfs.errors.FileNotFound: nothing is there, or it went meanwhile.
-    :raises callfs.errors.NotADirectory: a file is there.
-    :raises callfs.errors.PeerUnavailable: the bytes of a file can't be read just now.
+    :param directory: the path of the directory. Its name is the prefix of every name in the archive.
+    :raises callfs.errors.FileNotFound: the directory does not exist or was removed during the download.
+    :raises callfs.errors.NotADirectory: the path is a file.
+    :raises callfs.errors.PeerUnavailable: the content of a file is temporarily unavailable.
     """
     stream = ZipStream()
-    # Small files go out together.
+    # Batch small files into larger writes.
     waiting, waiting_bytes = [], 0
     async for piece in _pieces(stream, filesystem, principal, folder):
         waiting.append(piece)
@@ -113,9 +113,9 @@ def _folder(stream: ZipStream, inode: Inode, above: int) -> bytes:
 
 async def _file(stream: ZipStream, opened: OpenFile, above: int) -> AsyncIterator[bytes]:
     """
-    Read a file.
+    Stream the archive entry of one file.
 
-    :param above: how many characters of the path aren't part of its name in the archive.
+    :param prefix_length: the number of leading characters of the path to omit from the name in the archive.
     """
     inode, size = opened.inode, opened.inode.size
     try:
@@ -124,7 +124,7 @@ async def _file(stream: ZipStream, opened: OpenFile, above: int) -> AsyncIterato
             length = min(PIECE_BYTES, size - start)
             data = await opened.reader.read(start, length)
             if len(data) != length:
-                raise PeerUnavailable(f"the bytes of {inode.path} can't be read just now")
+                raise PeerUnavailable(f"the content of {inode.path} is temporarily unavailable")
             yield stream.add(data)
         yield stream.end()
     finally:

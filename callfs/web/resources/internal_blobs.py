@@ -1,4 +1,4 @@
-"""Serves the raw blobs of this node to its peers: ``/v1/internal/blobs/{id}``."""
+"""Raw access to this node's blobs for its peers, ``/v1/internal/blobs/{id}``."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ Work = Callable[[IBlobBackend, str, Request], Awaitable[Response]]
 
 class InternalBlobResource:
     """
-    Reads, stores and deletes blobs on this node's local disk for other nodes.
+    Routes that let other nodes read, store and delete blobs on this node's local disk.
 
-    Every answer, a refusal too, says in ``X-CallFS-Instance-ID`` which node gave it. A request may say in the same
-    header which node it is meant for; another one then refuses it, so that a mistyped endpoint does no harm.
+    Every response, including errors, identifies this node in ``X-CallFS-Instance-ID``. A request may name its
+    intended node in the same header. Any other node rejects the request, so a mistyped endpoint does no harm.
 
-    :param backend: the local disk; ``None`` on a node without one.
-    :param instance_id: this node.
+    :param backend: the local disk backend, or ``None`` if this node has none.
+    :param instance_id: the ID of this node.
     """
 
     router = Klein()
@@ -65,27 +65,27 @@ class InternalBlobResource:
 
     @route(router, BLOBS, methods=("GET", "HEAD"), access=Access.INTERNAL)
     async def read(self, request: Request) -> Response:
-        """A blob's bytes, or the part that ``Range`` asks for."""
+        """Return the content of a blob, or the part that ``Range`` selects."""
         return await self._answered(request, _head if request.method == "HEAD" else _read)
 
     @route(router, BLOBS, methods=("PUT",), access=Access.INTERNAL)
     async def store(self, request: Request) -> Response:
-        """Store the body as a new blob, durably; nothing is stored unless all of it came."""
+        """Durably store the body as a new blob. Nothing is stored unless the whole body arrives."""
         return await self._answered(request, _store)
 
     @route(router, BLOBS, methods=("DELETE",), access=Access.INTERNAL)
     async def delete(self, request: Request) -> Response:
-        """Delete a blob; one that isn't there is no error."""
+        """Delete a blob. Deleting a missing blob succeeds."""
         return await self._answered(request, _delete)
 
     async def _answered(self, request: Request, work: Work) -> Response:
-        """Do the work, and sign the answer with this node's id."""
+        """Run ``handler`` and add this node's ID to the response."""
         try:
             response = await work(self._local(request), _blob_id(request), request)
         except BlobMissing:
-            response = _refusal(FileNotFound("there is no blob of this id here"))
+            response = _refusal(FileNotFound("blob not found on this node"))
         except BlobTaken as error:
-            # Here the peer chose the id.
+            # The peer chose the ID, so a collision is reported as a conflict.
             response = _refusal(Conflict(error.message))
         except CallFSError as error:
             response = _refusal(error)
@@ -94,9 +94,9 @@ class InternalBlobResource:
     def _local(self, request: Request) -> IBlobBackend:
         meant = request.header(INSTANCE_HEADER)
         if meant is not None and meant != self._instance_id:
-            raise Conflict(f"this request is meant for another node than {self._instance_id}")
+            raise Conflict(f"this request is addressed to another node, not {self._instance_id}")
         if self._backend is None:
-            raise ServiceUnavailable(f"the node {self._instance_id} keeps no blobs on a local disk")
+            raise ServiceUnavailable(f"node {self._instance_id} does not store blobs on a local disk")
         return self._backend
 
 
@@ -108,7 +108,7 @@ def _refusal(error: CallFSError) -> Response:
 def _blob_id(request: Request) -> str:
     blob_id = request.captured["id"]
     if _ID.fullmatch(blob_id) is None:
-        raise BadRequest("a blob's id has 1 to 64 letters, digits, '_' and '-'")
+        raise BadRequest("a blob ID must be 1 to 64 letters, digits, '_' or '-'")
     return blob_id
 
 
@@ -121,7 +121,7 @@ async def _read(backend: IBlobBackend, blob_id: str, request: Request) -> Respon
     reader = await backend.open(blob_id)
     try:
         modified_at = None
-        with suppress(BlobMissing):  # deleted just now; who has it open reads it to its end
+        with suppress(BlobMissing):  # just deleted; an open reader can still read to the end
             modified_at = (await backend.stat(blob_id)).modified_at
         response = _content(reader, _headers(reader.size, modified_at), request)
     except BaseException:
@@ -152,7 +152,7 @@ async def _delete(backend: IBlobBackend, blob_id: str, request: Request) -> Resp
 
 async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
     if not is_blob_id(blob_id):
-        raise BadRequest("no blob can be stored under this id")
+        raise BadRequest("this ID is not valid for a new blob")
     wanted = digests.expected(request.headers)
     try:
         existing = await backend.open(blob_id)
@@ -169,7 +169,7 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
 async def _stored(
     backend: IBlobBackend, blob_id: str, request: Request, wanted: tuple[tuple[str, bytes], ...]
 ) -> CommittedBlob:
-    """Take the body in; what breaks off leaves nothing."""
+    """Store the body as a new blob. An interrupted upload leaves nothing behind."""
     hashers: dict[str, Hasher] = {
         algorithm: hashlib.new(algorithm, usedforsecurity=False) for algorithm, _ in wanted if algorithm != "sha256"
     }
@@ -177,14 +177,14 @@ async def _stored(
     try:
         staged = await backend.stage(blob_id, _declared_size(request), tuple(hashers.values()))
     except ValueError:
-        raise Conflict("a blob of this id is being stored just now") from None
+        raise Conflict("another request is storing a blob with this ID") from None
     try:
         async for piece in request.body:
             await staged.write(piece)
     except BaseException:
         await shielded(staged.abort())
         raise
-    # From here on it doesn't matter whether the sender is still there.
+    # The body is complete, so finish even if the sender disconnects.
     return await shielded(_finished(backend, blob_id, staged, dict(wanted), hashers))
 
 
@@ -205,7 +205,7 @@ async def _finished(
         found = hashers[algorithm].digest() if algorithm in hashers else committed.sha256
         if found != value:
             await _discard(backend, blob_id)
-            raise ChecksumMismatch(f"the body's {algorithm} digest isn't the one that was announced")
+            raise ChecksumMismatch(f"the {algorithm} digest of the body does not match the declared digest")
     return committed
 
 
@@ -213,17 +213,17 @@ async def _discard(backend: IBlobBackend, blob_id: str) -> None:
     try:
         await backend.delete(blob_id)
     except Exception as error:
-        text = "blob {blob_id} isn't what was announced and could not be deleted"
+        text = "could not delete blob {blob_id} after a digest mismatch"
         log_failed(_log, text, error, event="discard_failed", blob_id=blob_id)
 
 
 async def _compared(existing: IBlobReader, request: Request) -> CommittedBlob:
     """
-    The same once more: a sender that never got its answer may repeat its request, and stores nothing new.
+    Compare the body with an existing blob, so that a sender that missed the response can safely retry.
 
-    Hashed where it is read: a repetition is rare, and each piece of it takes less than a millisecond.
+    Hashing runs on the reactor thread, because retries are rare and each chunk takes less than a millisecond.
 
-    :raises Conflict: what is there is something else.
+    :raises Conflict: the existing blob has different content.
     """
     sha256 = hashlib.sha256()
     size = 0
@@ -240,11 +240,11 @@ async def _compared(existing: IBlobReader, request: Request) -> CommittedBlob:
 
 
 def _other_content() -> Conflict:
-    return Conflict("a blob of this id exists, with other content")
+    return Conflict("a blob with this ID already exists and has different content")
 
 
 def _declared_size(request: Request) -> int | None:
-    """How much will come: what a chunked request may only hint at."""
+    """Return the expected body size, if known. A chunked request can only supply it as a hint in a header."""
     declared = request.body.declared_length
     if declared is not None:
         return declared

@@ -1,8 +1,8 @@
 """
-Serves what a link is for: ``/download/{token}``.
+Downloads through a share link, ``/download/{token}``.
 
-Programs get the file at once. A browser that opens the link, or whoever makes a preview of it, gets a page with a
-button; only the button uses the link. A transfer that broke off doesn't use it either.
+Programs receive the file immediately. Browsers and link preview bots receive a landing page with a download button,
+and only the button consumes a use of the link. An interrupted transfer does not consume a use.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _PREVIEWS = re.compile(
     r"|mattermost-bot|synapse|googlebot|bingbot|applebot|redditbot|mastodon|iframely|embedly|viber",
     re.IGNORECASE,
 )
-"""Programs that follow the links in messages by themselves, and don't say that they want HTML."""
+"""User agents that fetch links in messages automatically without asking for HTML."""
 _UNCACHED = {"Cache-Control": "no-store"}
 _MAX_FORM_BYTES = 16 * 1024
 _WRONG_PASSWORDS_A_MINUTE = 5
@@ -66,11 +66,11 @@ _STATUS: dict[type[CallFSError], LinkConsumption] = {
 
 class DownloadResource:
     """
-    Serves the files and folders of links to whoever has the token.
+    Routes that serve a link's file or directory to anyone who has the token.
 
-    :param limit: how often a client may come with a link.
-    :param base_path: what the path of ``server.external_url`` puts before every URL, such as ``/store``.
-    :param seconds: a clock that never goes back, for the limits.
+    :param limit: the per-client rate limit for link requests.
+    :param seconds: a monotonic clock, used for the rate limits.
+    :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
     """
 
     router = Klein()
@@ -99,19 +99,21 @@ class DownloadResource:
         PATTERN,
         methods=("GET", "HEAD"),
         access=Access.PUBLIC,
-        parameters=(Parameter("download", "The file itself, also for a browser."),),
+        parameters=(Parameter("download", "Return the file instead of the landing page, even to a browser."),),
     )
     async def download(self, request: Request) -> Response:
-        """What a link is for, or for a browser a page with a button. Only what has come whole uses the link."""
+        """Return the link's target, or a landing page for browsers. Only a complete transfer consumes a use."""
         return await self._for_people(request, self._download)
 
     @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC)
     async def unlock(self, request: Request) -> Response:
-        """Send a link's password, as a form: a browser gets the page then, a program the file."""
+        """
+        Submit a link's password as a form. Browsers are redirected to the landing page; programs get the file.
+        """
         return await self._for_people(request, self._unlock)
 
     async def _for_people(self, request: Request, answer: Callable[[Request], Awaitable[Response]]) -> Response:
-        """Answer a browser with a page, also where the link doesn't work."""
+        """Apply the rate limit and run ``handler``. Render errors as an HTML page for browsers."""
         try:
             self._take(request)
             return await answer(request)
@@ -133,7 +135,7 @@ class DownloadResource:
         if not self._links.is_unlocked(found, cookie_of(request)):
             if wants_page:
                 return _page(link_page.password_page())
-            raise PermissionDenied("the link has a password: POST it to this URL as password=...")
+            raise PermissionDenied("this link requires a password: POST it to this URL as password=...")
         if found.link.terms.kind is LinkKind.UPLOAD:
             return _upload_answer(request, found, wants_page)
         if wants_page:
@@ -149,11 +151,13 @@ class DownloadResource:
         wait_seconds = self._password_limit.take(token, self._seconds())
         if wait_seconds > 0:
             self._metrics.rate_limited("link_password")
-            raise RateLimited("too many passwords for this link: wait a minute", retry_after_seconds=wait_seconds)
+            raise RateLimited(
+                "too many password attempts for this link; retry in a minute", retry_after_seconds=wait_seconds
+            )
         if not await self._links.takes_password(found, password):
             if _is_browser(request):
-                return _page(link_page.password_page("That isn't the password."), status=403)
-            raise PermissionDenied("that isn't the link's password")
+                return _page(link_page.password_page("Incorrect password."), status=403)
+            raise PermissionDenied("incorrect password for this link")
         self._password_limit.give_back(token)
         is_browser = _is_browser(request)
         if not is_browser and found.link.terms.kind is not LinkKind.UPLOAD:
@@ -166,13 +170,13 @@ class DownloadResource:
         )
 
     async def _found(self, request: Request) -> FoundLink:
-        """Look the link up; what is wrong with it is counted, but for HEAD."""
+        """Look up the link. Failures are counted in the metrics, except for HEAD requests."""
         token = request.captured["token"]
         is_counted = request.method != "HEAD"
         if _TOKEN.fullmatch(token) is None:
             if is_counted:
                 self._metrics.link_consumed("invalid")
-            raise LinkNotFound("there is no such link")
+            raise LinkNotFound("link not found")
         try:
             return await self._links.find(token)
         except (LinkNotFound, LinkExpired, LinkUsed) as error:
@@ -187,7 +191,7 @@ class DownloadResource:
         return Response(headers=self._headers(found.inode), content_length=found.inode.size, policy=Policy.STORED)
 
     async def _transfer(self, request: Request, found: FoundLink) -> Response:
-        """Send what the link is for; it counts as used when the client has the last byte."""
+        """Send the link's target. The use counts once the client has received the last byte."""
         try:
             if found.link.terms.kind is LinkKind.FOLDER:
                 response = await self._archive(request, found)
@@ -210,11 +214,11 @@ class DownloadResource:
         return self._counted(response, found, use, _has_last_byte(response, opened.inode.size))
 
     async def _archive(self, request: Request, found: FoundLink) -> Response:
-        """The link's folder, as far as its maker may read it; where it is, is nothing for strangers."""
+        """Return an archive of the files that the link's creator may read. Errors do not reveal the path."""
         try:
             return await archive_response(self._filesystem, request, _maker(found), found.inode.path)
         except (FileNotFound, NotADirectory):
-            raise LinkNotFound("there is no such link") from None
+            raise LinkNotFound("link not found") from None
 
     def _counted(self, response: Response, found: FoundLink, use: LinkUse, is_last_part: bool) -> Response:
         def sent(whole: bool) -> None:
@@ -225,7 +229,7 @@ class DownloadResource:
         return replace(response, begun=use.watch, sent=sent, path=found.inode.path, link_of=found.link.created_by)
 
     def _content(self, request: Request, opened: OpenFile) -> Response:
-        """The file, or the part of it with which a client goes on where its download broke off."""
+        """Return the file, or the requested ranges if the client is resuming an interrupted download."""
         inode, headers = opened.inode, self._headers(opened.inode)
         wanted = request.header("range")
         if wanted and conditional.range_applies(request.headers, inode.etag, representation.modified_at(inode)):
@@ -236,7 +240,7 @@ class DownloadResource:
         return Response(headers=headers, body=file_download.all_of(opened), policy=Policy.STORED)
 
     def _headers(self, inode: Inode) -> dict[str, str]:
-        """What is sent with a file; it is nothing for a cache to keep."""
+        """Return the response headers for a file. They forbid caching."""
         own = {"Content-Disposition": representation.attachment(paths.name(inode.path))}
         if not self._links.counts_uses:
             own["Accept-Ranges"] = "none"
@@ -244,7 +248,7 @@ class DownloadResource:
 
 
 def _maker(found: FoundLink) -> Principal:
-    """By whose rights a folder is read."""
+    """Return the principal whose permissions apply when a linked directory is read."""
     return Principal(found.link.created_by, found.link.terms.as_admin)
 
 
@@ -271,13 +275,13 @@ def cookie_of(request: Request) -> str | None:
 
 
 async def _password(request: Request) -> str:
-    """The password in the form that a browser sends."""
+    """Read the password from a URL-encoded form body."""
     try:
         fields = parse_qs((await request.body.read(_MAX_FORM_BYTES)).decode(), max_num_fields=10)
     except (PayloadTooLarge, ValueError):
         fields = {}
     if "password" not in fields:
-        raise BadRequest("send the password as a form has it: password=...")
+        raise BadRequest("send the password as a URL-encoded form: password=...")
     return fields["password"][-1]
 
 
@@ -289,7 +293,7 @@ def _page(content: bytes, status: int = 200) -> Response:
 def _download_page(found: FoundLink) -> bytes:
     inode, terms = found.inode, found.link.terms
     left = terms.max_uses - terms.uses
-    note = "The link works once." if left == 1 else f"The link works {left:,} more times."
+    note = "This link can be used once." if left == 1 else f"This link can be used {left:,} more times."
     if inode.is_directory:
         return link_page.download_page(archive_name(inode.path), "A folder, as a ZIP archive", note)
     return link_page.download_page(paths.name(inode.path), link_page.size_text(inode.size), note)
@@ -301,19 +305,22 @@ def _upload_answer(request: Request, found: FoundLink, wants_page: bool) -> Resp
         return _page(link_page.upload_page(name, request.captured["token"]))
     if request.method == "HEAD":
         return Response(headers=_UNCACHED)
-    raise BadRequest("this link takes files: PUT each to this URL, a slash and its name")
+    raise BadRequest("this is an upload link: PUT each file to this URL followed by a slash and the file name")
 
 
 _ADVICE = {
-    "LINK_USED": ("This link has been used", "Ask for a new one. If a download is still under way, wait for it."),
-    "LINK_EXPIRED": ("This link's time is over", "Ask for a new one."),
-    "LINK_NOT_FOUND": ("There is no such link", "Perhaps a part of it is missing, or the file was deleted."),
+    "LINK_USED": (
+        "This link has been used",
+        "Ask for a new link. If a download is still in progress, wait for it to finish.",
+    ),
+    "LINK_EXPIRED": ("This link has expired", "Ask for a new link."),
+    "LINK_NOT_FOUND": ("Link not found", "The link may be incomplete, or the file may have been deleted."),
     "RATE_LIMITED": ("Too many requests", "Try again in a minute."),
 }
 
 
 def _problem(error: CallFSError) -> Response:
     answer = error_answer(error)
-    title, advice = _ADVICE.get(error.code, ("This doesn't work just now", error.message))
+    title, advice = _ADVICE.get(error.code, ("The request could not be completed", error.message))
     page = _page(link_page.problem_page(title, advice), answer.status)
     return replace(page, headers={**answer.headers, **page.headers})

@@ -1,4 +1,4 @@
-"""Takes files that people send to the folder of a link: ``PUT /download/{token}/{path}``."""
+"""Uploads into a directory through a share link, ``PUT /download/{token}/{path}``."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ _MOST_NUMBERS = 1000
 
 class LinkUploadResource:
     """
-    Stores what comes with a link as files of the link's maker. Nothing that is there is replaced or shown.
+    The route for upload links. New files belong to the link's creator; existing files are never replaced or shown.
 
-    :param limit: how often a client may come with a link.
-    :param seconds: a clock that never goes back, for the limit.
-    :param max_upload_bytes: over it a body is refused with 413.
+    :param limit: the per-client rate limit for link requests.
+    :param seconds: a monotonic clock, used for the rate limit.
+    :param max_upload_bytes: the maximum body size. Larger bodies are rejected with 413.
     """
 
     router = Klein()
@@ -67,22 +67,24 @@ class LinkUploadResource:
         methods=("PUT",),
         access=Access.PUBLIC,
         parameters=(
-            Parameter("rename", "true: where the name is taken, the new file's gets a number.", boolean()),
+            Parameter("rename", "true: if the name is taken, add a number to the new file's name.", boolean()),
         ),
     )
     async def store(self, request: Request) -> Response:
-        """Store a new file in the folder of a link, under this name."""
+        """Store a new file under this name in the link's directory."""
         wait_seconds = self._limit.take(request.client_address, self._seconds())
         if wait_seconds > 0:
             self._metrics.rate_limited("download")
             raise RateLimited("too many requests from this address", retry_after_seconds=wait_seconds)
         found = await self._links.find(request.captured["token"])
         if found.link.terms.kind is not LinkKind.UPLOAD:
-            raise PermissionDenied("this link is for a download")
+            raise PermissionDenied("this is a download link; it does not accept uploads")
         if not self._links.is_unlocked(found, cookie_of(request)):
-            raise PermissionDenied("the link has a password: POST it to the link's URL first, and keep the cookie")
+            raise PermissionDenied(
+                "this link requires a password: POST it to the link's URL first, then send the returned cookie"
+            )
         if request.directory_expected:
-            raise BadRequest("add the name of the file to the link's URL, after a slash")
+            raise BadRequest("append a slash and the file name to the link's URL")
         upload = self._upload(request)
         folder = "" if found.inode.path == paths.ROOT else found.inode.path
         use = await self._links.begin_use(found)
@@ -95,19 +97,19 @@ class LinkUploadResource:
             await self._filesystem.create_file(maker, path, upload)
             stored = True
         except FileAlreadyExists:
-            # Without the details that users get: where it is, is nothing for strangers.
-            raise FileAlreadyExists("there is a file of this name already") from None
+            # Omit the details that authenticated users get, so that the file's location is not revealed.
+            raise FileAlreadyExists("a file with this name already exists") from None
         except ResourceLocked as error:
-            raise ResourceLocked("the folder is locked just now", error.retry_after_seconds) from None
+            raise ResourceLocked("the directory is temporarily locked", error.retry_after_seconds) from None
         except (PermissionDenied, ParentNotADirectory):
-            raise PermissionDenied("no file of this name can be stored here") from None
+            raise PermissionDenied("a file with this name cannot be stored here") from None
         finally:
             use.end(counts=stored)
         self._metrics.link_consumed("success")
         return Response(status=201, path=path, link_of=found.link.created_by)
 
     async def _free(self, maker: Principal, path: str) -> str:
-        """The path, or the same with a number if something is there."""
+        """Return ``path``, or a numbered variant of it if it already exists."""
         above, _, name = path.rpartition("/")
         stem, dot, ending = name.rpartition(".")
         if not stem:
@@ -124,7 +126,7 @@ class LinkUploadResource:
         refuse_form(request)
         declared = request.body.declared_length
         if declared is not None and declared > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the body is larger than the {self._max_upload_bytes} bytes that are allowed")
+            raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
         return Upload(
             body=aiter(request.body),
             max_size=self._max_upload_bytes,

@@ -1,4 +1,4 @@
-"""Makes, lists and takes back links: ``/v1/links``."""
+"""The share link management API, ``/v1/links``."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from callfs.web.routing import route
 from callfs.web.semantics.dates import rfc3339
 
 MAX_BODY_BYTES = 4096
-"""Of a body, the path in it aside."""
+"""Maximum size of a request body, excluding the path in it."""
 _MOST_ESCAPED = 6
-"""JSON can write a byte of a path in so many."""
+"""Maximum number of bytes that one byte of a path can take up when escaped in JSON."""
 MAX_EXPIRY_SECONDS = 86_400
 
 _UNCACHED = {"Cache-Control": "no-store"}
@@ -36,10 +36,11 @@ _UNCACHED = {"Cache-Control": "no-store"}
 
 class LinkOrder(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The JSON body that asks for a link.
+    The JSON body of a request to create a link.
 
-    :param max_uses: how many transfers; without it one download, or any number of uploads.
-    :param kind: what a folder's link is for; a file's is for downloads.
+    :param max_uses: the maximum number of transfers. The default is one for downloads and the highest allowed value
+        for uploads.
+    :param kind: the purpose of a link to a directory. A link to a file is always a download link.
     """
 
     path: str
@@ -51,11 +52,11 @@ class LinkOrder(msgspec.Struct, frozen=True, kw_only=True):
 
 class LinkResource:
     """
-    Makes links, lists a user's own, and takes them back.
+    Routes that create, list and revoke a user's links.
 
-    :param external_url: base of the links, with its scheme; a slash at its end makes no difference.
-    :param limit: how often a client may ask for a link.
-    :param seconds: a clock that never goes back, for the limit.
+    :param external_url: the base URL of links, including the scheme. A trailing slash is ignored.
+    :param limit: the per-client rate limit for creating links.
+    :param seconds: a monotonic clock, used for the rate limit.
     """
 
     router = Klein()
@@ -79,7 +80,7 @@ class LinkResource:
 
     @route(router, "/v1/links/generate", methods=("POST",))
     async def generate(self, request: Request) -> Response:
-        """Make a link that works without credentials."""
+        """Create a link that works without credentials."""
         wait_seconds = self._limit.take(request.client_address, self._seconds())
         if wait_seconds > 0:
             self._metrics.rate_limited("link_generate")
@@ -122,19 +123,19 @@ class LinkResource:
 
     @route(router, "/v1/links", methods=("GET",))
     async def own(self, request: Request) -> Response:
-        """The caller's links that can still be used."""
+        """List the caller's links that can still be used."""
         found = await self._links.of_user(request.principal.user)
         return json_response(request, {"links": [_entry(*each) for each in found]}, headers=_UNCACHED)
 
     @route(router, "/v1/links/{id}", methods=("DELETE",))
     async def revoke(self, request: Request) -> Response:
-        """Take a link back; transfers that have begun may end."""
+        """Revoke a link. Transfers in progress are allowed to finish."""
         path = await self._links.revoke(request.principal, request.captured["id"])
         return Response(status=204, path=path)
 
 
 _NO_KIND = (
-    'this is a directory: say "kind": "download" for a link to all in it, or "upload" for one to send files to it'
+    'the path is a directory: specify "kind": "download" to share its contents, or "upload" to accept files into it'
 )
 
 
@@ -144,7 +145,7 @@ def _check(order: LinkOrder) -> None:
     if order.max_uses is not None and not 1 <= order.max_uses <= MOST_USES:
         raise BadRequest(f"max_uses must be a whole number from 1 to {MOST_USES}")
     if order.password is not None and not 1 <= len(order.password) <= MOST_CHARACTERS:
-        raise BadRequest(f"a password has 1 to {MOST_CHARACTERS} characters")
+        raise BadRequest(f"password must be 1 to {MOST_CHARACTERS} characters long")
 
 
 def _entry(link: Link, inode: Inode) -> dict[str, object]:
@@ -167,7 +168,7 @@ class _PathAsWritten(msgspec.Struct, frozen=True):
 
 
 async def _order(request: Request) -> LinkOrder:
-    refusal = BadRequest(f"the body, its path aside, is larger than {MAX_BODY_BYTES} bytes")
+    refusal = BadRequest(f"the body, excluding the path, exceeds {MAX_BODY_BYTES} bytes")
     try:
         body = await request.body.read(MAX_BODY_BYTES + _MOST_ESCAPED * paths.MAX_PATH_BYTES)
     except PayloadTooLarge:

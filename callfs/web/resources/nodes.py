@@ -1,4 +1,4 @@
-"""Serves the commands that administer nodes and second copies: ``/v1/internal/nodes`` and ``.../replication``."""
+"""The API behind the node and replica administration commands: ``/v1/internal/nodes`` and ``.../replication``."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _UNCACHED = {"Cache-Control": "no-store"}
 
 
 class _Draining(msgspec.Struct, frozen=True):
-    """At most one of ``to_instance`` and ``to_s3`` is given; without, the other nodes share it."""
+    """A drain request. Set at most one of ``to_instance`` and ``to_s3``; with neither, all other nodes are used."""
 
     instance_id: str
     to_instance: str | None = None
@@ -54,12 +54,12 @@ class _Scanning(msgspec.Struct, frozen=True):
 
 class NodeResource:
     """
-    Drains and forgets nodes, and looks after second copies.
+    Routes that drain and forget nodes, and that inspect and repair replication.
 
-    :param filesystem: does the work.
-    :param metadata: knows the nodes, what they hold, and the replication queue.
-    :param replica_backend: where second copies go; ``None`` for none.
-    :param failing_replicas: some of the second copies that couldn't be made so far.
+    :param filesystem: performs the operations.
+    :param metadata: the source of the node list, each node's blobs, and the replication queue.
+    :param replica_backend: the backend that stores replicas, or ``None`` if replication is disabled.
+    :param failing_replicas: returns a sample of the replications that have failed so far.
     """
 
     router = Klein()
@@ -78,7 +78,7 @@ class NodeResource:
 
     @route(router, "/v1/internal/nodes", access=Access.INTERNAL)
     async def nodes(self, request: Request) -> Response:
-        """The registered nodes: where peers reach them, their last signs of life, and which are being drained."""
+        """List the registered nodes with their peer URL, last heartbeat and drain state."""
         draining = await self._filesystem.draining_nodes()
         nodes = [
             {
@@ -93,7 +93,7 @@ class NodeResource:
 
     @route(router, "/v1/internal/nodes/{id}/copies", access=Access.INTERNAL)
     async def copies(self, request: Request) -> Response:
-        """How much a node's local disk holds by the metadata: first copies and second ones."""
+        """Count the primary copies and replicas that the metadata places on a node's local disk."""
         instance_id = request.captured["id"]
         await self._check_known(instance_id)
         count = size = 0
@@ -107,9 +107,10 @@ class NodeResource:
     @route(router, "/v1/internal/nodes/drain", methods=("POST",), access=Access.INTERNAL)
     async def drain(self, request: Request) -> Response:
         """
-        Relocate a batch of what a node's local disk holds; ``after`` in the answer begins the next one.
+        Relocate one batch of blobs from a node's local disk. Pass ``after`` from the response to get the next
+        batch.
 
-        From then on the node gets nothing new, but for the first second after an answer with ``closing``.
+        The node stops receiving new content, except during the first second after a response with ``closing`` set.
         """
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Draining)
         _check_limit(asked.limit, MAX_DRAIN_BATCH)
@@ -124,14 +125,14 @@ class NodeResource:
 
     @route(router, "/v1/internal/nodes/undrain", methods=("POST",), access=Access.INTERNAL)
     async def undrain(self, request: Request) -> Response:
-        """Let a node get new files again."""
+        """Allow a drained node to receive new files again."""
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Undraining)
         await self._check_known(asked.instance_id)
         return json_response(request, {"was_draining": await self._filesystem.undrain(asked.instance_id)})
 
     @route(router, "/v1/internal/nodes/forget", methods=("POST",), access=Access.INTERNAL)
     async def forget(self, request: Request) -> Response:
-        """Forget a node that is gone for good and holds nothing; ``force``: also one that seems to run."""
+        """Forget a retired node that stores no content. With ``force``, do so even if it appears to be running."""
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Forgetting)
         await self._check_known(asked.instance_id)
         garbage = await self._filesystem.forget_instance(asked.instance_id, asked.force)
@@ -139,7 +140,7 @@ class NodeResource:
 
     @route(router, "/v1/internal/replication", access=Access.INTERNAL)
     async def replication(self, request: Request) -> Response:
-        """What waits in the replication queue, by the node that has to make the copies, and some of what fails."""
+        """Return the replication backlog of each responsible node, and a sample of the failures."""
         backlog = [
             {
                 "instance_id": each.by,
@@ -165,13 +166,13 @@ class NodeResource:
 
     @route(router, "/v1/internal/replication/files", access=Access.INTERNAL)
     async def files(self, request: Request) -> Response:
-        """How many files there are to look through; counted anew."""
+        """Return a fresh count of the files that a scan has to examine."""
         statistics = await self._metadata.statistics()
         return json_response(request, {"files": statistics.files}, headers=_UNCACHED)
 
     @route(router, "/v1/internal/replication/scan", methods=("POST",), access=Access.INTERNAL)
     async def scan(self, request: Request) -> Response:
-        """Look through a page of all files for those without their second copy, and queue it if asked to."""
+        """Scan one page of files for missing replicas, and optionally queue their replication."""
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Scanning)
         _check_limit(asked.limit, MAX_SCAN_PAGE)
         found = await self._filesystem.scan_replicas(asked.after, asked.limit, asked.queue)
@@ -180,7 +181,7 @@ class NodeResource:
 
     @route(router, "/v1/internal/erasure/scan", methods=("POST",), access=Access.INTERNAL)
     async def scan_shards(self, request: Request) -> Response:
-        """Look through a page of all files for those that lack shards, and queue their repair if asked to."""
+        """Scan one page of files for missing shards, and optionally queue their repair."""
         asked = decode(await request.body.read(_MAX_BODY_BYTES), _Scanning)
         _check_limit(asked.limit, MAX_SCAN_PAGE)
         return json_response(
@@ -189,12 +190,14 @@ class NodeResource:
 
     async def _check_known(self, instance_id: str) -> None:
         """
-        A mistyped id would look like a node that holds nothing. One that was forgotten while an upload named bytes
-        on it holds something, and can be drained.
+        Reject an unknown node ID, which would otherwise look like a node that stores nothing.
+
+        An unregistered node is accepted if it still has blobs, so that it can be drained. This happens if a node is
+        forgotten while an upload commits content on it.
         """
         known = sorted(instance.id for instance in await self._metadata.instances())
         if instance_id not in known and not await self._metadata.list_blobs("", 1, instance_id):
-            raise NotFound(f"there is no node {instance_id[:64]!r}; known are {', '.join(known) or 'none'}")
+            raise NotFound(f"unknown node {instance_id[:64]!r}; known nodes: {', '.join(known) or 'none'}")
 
 
 def _target(asked: _Draining) -> BlobPlacement | None:

@@ -1,4 +1,4 @@
-"""Serves the page for browsers at ``/``, and the session with which they load files by themselves."""
+"""The web UI at ``/``, and the session cookie that lets a browser load files directly."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from callfs.web.semantics.conditional import Reading, for_reading
 from callfs.web.semantics.representation import JSON, prefers
 
 HTML = "text/html"
-_NOTHING = "there is nothing at this URL; the paths of files begin with /v1/files/"
+_NOTHING = "no resource at this URL; file paths begin with /v1/files/"
 
 
 class PageResource:
     """
-    The page. Programs that ask for ``/`` are told that nothing is there, as without it.
+    The static files of the web UI. Non-browser clients get 404 for ``/``, as if the web UI were disabled.
 
-    :param files: of the page, by name; none where it is turned off.
+    :param files: the web UI's files by name. Empty if the web UI is disabled.
     """
 
     router = Klein()
@@ -33,14 +33,14 @@ class PageResource:
 
     @route(router, "/", methods=("GET", "HEAD"), access=Access.PUBLIC)
     async def start(self, request: Request) -> Response:
-        """The page, where the client prefers HTML."""
+        """Return the web UI's index page if the client prefers HTML."""
         if not prefers(request.header("accept"), HTML, JSON):
             raise NotFound(_NOTHING)
         return self._file(request, START)
 
     @route(router, "/page/{name}", methods=("GET", "HEAD"), access=Access.PUBLIC)
     async def part(self, request: Request) -> Response:
-        """A script, style or picture of the page."""
+        """Return a script, style sheet or image of the web UI."""
         return self._file(request, request.captured["name"])
 
     def _file(self, request: Request, name: str) -> Response:
@@ -60,10 +60,10 @@ class PageResource:
 
 class SessionResource:
     """
-    Gives a browser the cookie with which it loads files by itself.
+    Routes that set and clear the session cookie with which a browser loads files directly.
 
-    :param now: the wall clock, an instant.
-    :param base_path: what the path of ``server.external_url`` puts before every URL, such as ``/store``.
+    :param now: returns the current wall-clock timestamp.
+    :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
     """
 
     router = Klein()
@@ -75,14 +75,14 @@ class SessionResource:
 
     @route(router, "/v1/session", methods=("POST",))
     async def begin(self, request: Request) -> Response:
-        """Set a cookie that reads files as the user of the key, for 12 hours."""
+        """Set a cookie that grants read access to files as the API key's user for 12 hours."""
         key = bearer_token(request.header("authorization") or "") or ""
         cookie = self._sessions.cookie(request.principal.user, key, self._now())
         if cookie is None:
-            raise PermissionDenied("only the user of an API key has sessions")
+            raise PermissionDenied("sessions are only available to users with an API key")
         return Response(status=204, headers=session_headers(request.host, request.secure, self._base_path, cookie))
 
     @route(router, "/v1/session", methods=("DELETE",))
     async def end(self, request: Request) -> Response:
-        """Take the cookie away."""
+        """Clear the session cookie."""
         return Response(status=204, headers=session_headers(request.host, request.secure, self._base_path, None))

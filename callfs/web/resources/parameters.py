@@ -1,4 +1,4 @@
-"""Reads the values of query parameters and option headers: they are understood or refused, never ignored."""
+"""Parsers for query parameters and option headers. Invalid values are rejected, never ignored."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from callfs.errors import BadRequest
 
 _TRUE = frozenset(["true", "1", "yes"])
 _FALSE = frozenset(["false", "0", "no"])
-_INTEGER = re.compile(r"[+-]?[0-9]{1,1000}")  # longer ones cost time, and Python refuses them
+_INTEGER = re.compile(r"[+-]?[0-9]{1,1000}")  # longer numbers are slow to parse, and Python rejects them
 
 
 def parse_boolean(name: str, text: str | None, default: bool = False) -> bool:
     """
-    Read ``true``, ``1``, ``yes`` or ``false``, ``0``, ``no``, whatever the case.
+    Parse ``true``, ``1``, ``yes``, ``false``, ``0`` or ``no``, ignoring case.
 
-    :param text: ``None`` for the default.
-    :raises BadRequest: anything else.
+    :param text: the value, or ``None`` to use the default.
+    :raises BadRequest: the value is anything else.
     """
     if text is None:
         return default
@@ -30,9 +30,9 @@ def parse_boolean(name: str, text: str | None, default: bool = False) -> bool:
 
 def parse_integer(name: str, text: str, minimum: int, maximum: int) -> int:
     """
-    Read a whole number.
+    Parse an integer.
 
-    :raises BadRequest: it is none, or not between ``minimum`` and ``maximum``, both allowed.
+    :raises BadRequest: the value is not an integer between ``minimum`` and ``maximum``, inclusive.
     """
     number = parse_integer_or_none(text)
     if number is None or not minimum <= number <= maximum:
@@ -41,7 +41,7 @@ def parse_integer(name: str, text: str, minimum: int, maximum: int) -> int:
 
 
 def parse_integer_or_none(text: str | None) -> int | None:
-    """Read a whole number; ``None`` for what is none."""
+    """Parse an integer. Return ``None`` if the value is missing or is not an integer."""
     if text is None or _INTEGER.fullmatch(text.strip()) is None:
         return None
     return int(text)

@@ -1,7 +1,8 @@
 """
-Reads where a client wants the bytes of a file: the options of a creation, ``backend`` and ``instance`` of a move.
+Request options that choose where content is stored, both for new files and for moves.
 
-An option header wins over the query parameter of the same meaning. What can't be had is refused, never ignored.
+An option header takes precedence over the equivalent query parameter. Options that cannot be satisfied are
+rejected, never ignored.
 """
 
 from __future__ import annotations
@@ -23,11 +24,19 @@ ERASURE = "erasure"
 RELOCATION_TARGETS = (*BACKENDS, ERASURE)
 
 PARAMETERS = (
-    Parameter("backend", "Where a new file's bytes shall be.", text(enum=list(BACKENDS))),
-    Parameter("erasure", "Store the file erasure-coded; 400 on a server that can't.", boolean()),
-    Parameter("data_shards", "Of an erasure-coded file.", integer(minimum=1, maximum=MOST_SHARDS)),
-    Parameter("parity_shards", "Of an erasure-coded file.", integer(minimum=1, maximum=MOST_SHARDS)),
-    Parameter("instances", "The nodes for the shards, with commas between them.", text()),
+    Parameter("backend", "The backend that stores the new file's content.", text(enum=list(BACKENDS))),
+    Parameter("erasure", "Store the file with erasure coding; 400 if the server does not support it.", boolean()),
+    Parameter(
+        "data_shards",
+        "The number of data shards of an erasure-coded file.",
+        integer(minimum=1, maximum=MOST_SHARDS),
+    ),
+    Parameter(
+        "parity_shards",
+        "The number of parity shards of an erasure-coded file.",
+        integer(minimum=1, maximum=MOST_SHARDS),
+    ),
+    Parameter("instances", "A comma-separated list of the nodes that store the shards.", text()),
 )
 _HEADER_OF = {
     "backend": "x-callfs-backend",
@@ -41,11 +50,11 @@ _HEADERS = frozenset(_HEADER_OF.values())
 
 class Placements:
     """
-    Checks such wishes against what this node has to offer.
+    A validator of placement options against this node's configuration.
 
-    :param instance_id: this node.
-    :param backends: the backends that are configured, by name.
-    :param shard_backend: where the shards of coded files go; ``None``: new files aren't coded.
+    :param instance_id: the ID of this node.
+    :param backends: the names of the configured backends.
+    :param shard_backend: the backend that stores shards, or ``None`` if new files cannot be erasure-coded.
     """
 
     def __init__(self, instance_id: str, backends: Collection[str], shard_backend: str | None = None) -> None:
@@ -55,10 +64,10 @@ class Placements:
 
     def of_creation(self, request: Request) -> tuple[str | None, Coding | None]:
         """
-        The backend for a new file, and whether and how it shall be kept in shards.
+        Return the backend and erasure coding that the request specifies for a new file.
 
-        :return: ``None`` for what is as configured.
-        :raises BadRequest: an option that is given can't be used.
+        :return: the two values, each ``None`` if the configured default applies.
+        :raises BadRequest: an option is invalid or unavailable.
         """
         if not request.parameters and _HEADERS.isdisjoint(request.headers):
             return None, None
@@ -68,16 +77,16 @@ class Placements:
             return None, coding
         self._available(backend, BACKENDS)
         if coding is not None and coding.wanted and backend != self._shard_backend:
-            raise BadRequest(f"shards aren't kept on the backend {backend} here: leave that option out")
+            raise BadRequest(f"this server does not store shards on the {backend} backend: omit the backend option")
         return backend, coding
 
     def of_relocation(self, backend: str, instance: str | None) -> str:
         """
-        The backend that bytes shall be moved to.
+        Validate and return the target backend of a relocation.
 
-        :param instance: the node where they shall be; whether there is such a one is for the engine to say. Another
-            node's local disk needs none here.
-        :raises BadRequest: it is unknown, or not configured here.
+        :param instance: the target node. The file system checks whether it exists. Relocating to another node's
+            local disk does not require a local disk on this node.
+        :raises BadRequest: the backend is unknown or is not configured on this node.
         """
         if backend == LOCAL and instance not in (None, self.instance_id):
             return backend
@@ -87,47 +96,50 @@ class Placements:
 
     def _available(self, backend: str, allowed: tuple[str, ...]) -> str:
         if backend not in allowed:
-            raise BadRequest(f"there is no backend of that name; the backends are {', '.join(allowed)}")
+            raise BadRequest(f"unknown backend; the valid backends are {', '.join(allowed)}")
         if backend not in self._backends:
             raise BadRequest(f"the backend {backend} isn't available on this server")
         return backend
 
     def other_node(self, error: FileAlreadyExists) -> str | None:
-        """The node that holds the file which is in the way; ``None`` when it is this one, or none in particular."""
+        """Return the node that stores the conflicting file, or ``None`` if it is this node or no specific node."""
         holder: str | None = error.details.get("instance_id")
         return None if holder == self.instance_id else holder
 
     def conflict(self, error: FileAlreadyExists, endpoint: str | None) -> FileAlreadyExists:
         """
-        What a client is told of a conflict: of a file on another node, where it is and what to do.
+        Build the conflict error for the client. For a file on another node, add its location and a suggestion.
 
-        :param endpoint: the base URL of :meth:`other_node`; ``None`` where there is none, or it isn't known.
+        :param endpoint: the base URL of :meth:`other_node`, or ``None`` if there is no such node or its URL is
+            unknown.
         """
         if self.other_node(error) is None:
             return FileAlreadyExists(error.message)
         existing = error.details["existing_path"]
-        suggestion = "choose another path, or replace the file's content with PUT, here or at the node that has it"
+        suggestion = (
+            "choose another path, or replace the file's content with PUT on this node or on the node that stores it"
+        )
         details = {**error.details, "error": error.message, "suggestion": suggestion}
         if endpoint is not None:
             details["update_url"] = endpoint.rstrip("/") + file_location(existing)
         return FileAlreadyExists(error.message, **details)
 
     def _coding(self, request: Request) -> Coding | None:
-        """The options are checked one by one, so that a client learns first what would be wrong anywhere."""
+        """Parse the erasure coding options. Errors that would occur on any server are reported first."""
         said = _option(request, "erasure")
         wanted = parse_boolean("erasure", said)
         data_shards = _shards(request, "data_shards")
         parity_shards = _shards(request, "parity_shards")
         if (data_shards or 0) + (parity_shards or 0) > MOST_SHARDS:
-            raise BadRequest(f"data_shards and parity_shards may be at most {MOST_SHARDS} together")
+            raise BadRequest(f"the sum of data_shards and parity_shards must be at most {MOST_SHARDS}")
         instances = _option(request, "instances")
         options = (data_shards, parity_shards, instances)
         if not wanted and options == (None, None, None):
             return None if said is None else NOT_CODED
         if self._shard_backend is None:
-            raise BadRequest("erasure coding isn't available on this server: leave its options out")
+            raise BadRequest("erasure coding isn't available on this server: omit the erasure coding options")
         if said is not None and not wanted:
-            raise BadRequest("erasure=false and options of erasure coding contradict each other")
+            raise BadRequest("erasure=false cannot be combined with other erasure coding options")
         named = () if instances is None else tuple(name.strip() for name in instances.split(","))
         return Coding(data_shards=data_shards, parity_shards=parity_shards, instances=named)
 

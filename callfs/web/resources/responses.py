@@ -1,4 +1,4 @@
-"""Builds short responses, most of them JSON."""
+"""Helpers that build small responses, mostly JSON."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from callfs.web.semantics.representation import JSON
 def small_response(
     request: Request, body: bytes, content_type: str, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> Response:
-    """Build a short answer to GET; to HEAD the same without the body."""
+    """Build a response with an in-memory body. The body is omitted for HEAD requests."""
     return Response(
         status=status,
         headers={"Content-Type": content_type} | dict(headers or {}),
@@ -26,5 +26,5 @@ def small_response(
 def json_response(
     request: Request, value: Any, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> Response:
-    """Build a short answer in JSON."""
+    """Build a small JSON response."""
     return small_response(request, msgspec.json.encode(value), JSON, status, headers)

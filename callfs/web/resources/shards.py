@@ -1,4 +1,4 @@
-"""Serves the shards of coded files, ``/v1/shards/{path}/{index}``, and describes them to clients."""
+"""Shard downloads, ``/v1/shards/{path}/{index}``, and the shard manifests of erasure-coded files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CODEC = "zfec"
 
 
 class Profile(msgspec.Struct, frozen=True):
-    """How a file is cut into shards; sizes in bytes."""
+    """The erasure coding parameters of a file. Sizes are in bytes."""
 
     data_shards: int
     parity_shards: int
@@ -34,8 +34,8 @@ class ShardEntry(msgspec.Struct, frozen=True):
     """
     One shard in a manifest.
 
-    :param endpoint: the URL that serves it.
-    :param checksum: its SHA-256, in hex digits.
+    :param endpoint: the URL that serves the shard.
+    :param checksum: the hex-encoded SHA-256 of the shard.
     """
 
     index: int
@@ -46,7 +46,7 @@ class ShardEntry(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """What a client needs to fetch a file's shards and rebuild it; only shards that exist are in it."""
+    """The information a client needs to fetch a file's shards and rebuild it. Missing shards are not listed."""
 
     path: str
     original_size: int
@@ -59,12 +59,12 @@ class Manifest(msgspec.Struct, frozen=True):
 
 def manifest_of(inode: Inode, base_url: str, instance_id: str) -> Manifest:
     """
-    Describe the shards of a file.
+    Build the shard manifest of a file.
 
-    :param base_url: of the API, as clients see it.
-    :param instance_id: this node, named for shards that are on no node's own disk.
-    :raises NotAFile: it is a directory.
-    :raises BadRequest: it isn't in shards.
+    :param base_url: the base URL of the API as clients see it.
+    :param instance_id: the ID of this node, reported for shards that are not on any node's local disk.
+    :raises NotAFile: the inode is a directory.
+    :raises BadRequest: the file is not erasure-coded.
     """
     if inode.blob is None:
         raise NotAFile("a directory has no shard manifest")
@@ -95,7 +95,7 @@ def manifest_of(inode: Inode, base_url: str, instance_id: str) -> Manifest:
 
 
 class ShardResource:
-    """Reads single shards of coded files, wherever they are."""
+    """The route that reads individual shards of erasure-coded files, wherever they are stored."""
 
     router = Klein()
 
@@ -104,14 +104,14 @@ class ShardResource:
 
     @route(router, "/v1/shards/{path}/{index}", methods=("GET", "HEAD"))
     async def read(self, request: Request) -> Response:
-        """The bytes of one shard of an erasure-coded file. The entity tag is the file's."""
+        """Return one shard of an erasure-coded file. The response carries the file's entity tag."""
         index = parse_integer_or_none(request.captured["index"])
         if index is None:
-            raise BadRequest("the path of a shard ends with its index, a whole number")
+            raise BadRequest("the path of a shard must end with its integer index")
         inode = await self._filesystem.stat(request.principal, request.path)
         shard = next((each for each in inode.blob.shards if each.index == index), None) if inode.blob else None
         if shard is None:
-            raise ShardNotFound("the file has no shard of this index")
+            raise ShardNotFound("the file has no shard with this index")
         if (answer := file_download.unchanged(request, inode, derived=True)) is not None:
             return answer
         headers = {

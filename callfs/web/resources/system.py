@@ -1,4 +1,4 @@
-"""Serves what is about the daemon itself: health, metrics, and the description of the API."""
+"""Routes about the daemon itself: health, metrics and the OpenAPI description."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ _UNCACHED = {"Cache-Control": "no-store"}
 
 class HealthResource:
     """
-    Says whether the daemon lives, and whether it can serve.
+    The liveness and readiness checks.
 
-    :param readiness: fires with each part by name: ``ok``, a boolean, and what else there is to say of it.
+    :param readiness: returns a Deferred that fires with the status of each component by name: a boolean ``ok`` and
+        any further details.
     """
 
     router = Klein()
@@ -36,12 +37,12 @@ class HealthResource:
 
     @route(router, "/health", methods=("GET", "HEAD"), access=Access.PUBLIC)
     async def alive(self, request: Request) -> Response:
-        """The process answers."""
+        """Report that the process is alive."""
         return json_response(request, {"status": "ok"}, headers=_UNCACHED)
 
     @route(router, "/health/ready", methods=("GET", "HEAD"), access=Access.PUBLIC)
     async def ready(self, request: Request) -> Response:
-        """Whether every part can serve: 200, or 503 with the parts that can't."""
+        """Return 200 if every component is ready, otherwise 503 with the components that are not."""
         parts = await self._readiness()
         is_ready = all(part.get("ok") is True for part in parts.values())
         body = {"status": "ready" if is_ready else "unavailable", "parts": parts}
@@ -50,9 +51,9 @@ class HealthResource:
 
 class MetricsResource:
     """
-    Serves Prometheus metrics to users with a key.
+    Prometheus metrics for authenticated users.
 
-    :param render: the content type and the text of all series.
+    :param render: returns the content type and the text of all series.
     """
 
     router = Klein()
@@ -62,13 +63,13 @@ class MetricsResource:
 
     @route(router, "/metrics", methods=("GET", "HEAD"))
     async def metrics(self, request: Request) -> Response:
-        """All series in Prometheus' text format."""
+        """Return all metrics in the Prometheus text format."""
         return await _exposition(request, self._render)
 
 
 class OpenMetricsResource:
     """
-    Serves Prometheus metrics without credentials, as the only resource at ``metrics.listen_addr``.
+    Prometheus metrics without authentication. This is the only resource served on ``metrics.listen_addr``.
 
     :param render: as for :class:`MetricsResource`.
     """
@@ -80,17 +81,17 @@ class OpenMetricsResource:
 
     @route(router, "/metrics", methods=("GET", "HEAD"), access=Access.PUBLIC)
     async def metrics(self, request: Request) -> Response:
-        """All series in Prometheus' text format."""
+        """Return all metrics in the Prometheus text format."""
         return await _exposition(request, self._render)
 
 
 class DescriptionResource:
     """
-    Serves the OpenAPI description of the API.
+    The OpenAPI description of the API.
 
-    :param table: the rows of all other resources; this one adds its own, and that of WebSocket transfers, which
-        aren't among the routes because an upgrade leaves HTTP.
-    :param external_url: base URL of the API.
+    :param table: the routes of all other resources. This resource adds its own route and the WebSocket transfer
+        route, which is not in the table because an upgraded connection no longer speaks HTTP.
+    :param external_url: the base URL of the API.
     """
 
     router = Klein()
@@ -101,7 +102,7 @@ class DescriptionResource:
 
     @route(router, "/v1/openapi.json", methods=("GET", "HEAD"))
     async def describe(self, request: Request) -> Response:
-        """The OpenAPI 3.1 description of the API."""
+        """Return the OpenAPI 3.1 description of the API."""
         return small_response(request, self._body, JSON)
 
 
