@@ -1,7 +1,7 @@
 """
-Uploads that can be resumed, by tus 1.0: ``/v1/uploads``.
+Resumable uploads with the tus 1.0 protocol, ``/v1/uploads``.
 
-- ``routes``: what clients and other nodes call
-- ``own``: the uploads whose bytes this node has
-- ``others``: those of other nodes, to which requests are passed on
+- ``routes``: the routes that clients and other nodes call
+- ``local``: uploads that are stored on this node
+- ``remote``: uploads that are stored on other nodes, to which requests are forwarded
 """

@@ -1,4 +1,4 @@
-"""Passes requests about uploads on to the node that has their bytes."""
+"""Forwarding of upload requests to the node that stores the upload."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ _PASSING = (429, 502, 503, 504)
 
 class OtherUploads:
     """
-    The uploads that other nodes have.
+    Access to the uploads that are stored on other nodes.
 
-    :param filesystem: knows which nodes there are.
+    :param filesystem: used to check that a node exists.
     """
 
     def __init__(self, filesystem: Filesystem, passer: IRequestPasser) -> None:
@@ -47,11 +47,11 @@ class OtherUploads:
 
     async def answer(self, request: Request, method: str, upload: str) -> Response:
         """
-        Let the node answer that has the upload.
+        Forward the request to the node that stores the upload, and return its response.
 
-        :param upload: the last segment of its URL, which ends with the node's id.
-        :raises callfs.errors.FileNotFound: there is no such node.
-        :raises callfs.errors.PeerUnavailable: it can't be reached.
+        :param upload: the last segment of the upload's URL, which ends with the node ID.
+        :raises callfs.errors.FileNotFound: the node does not exist.
+        :raises callfs.errors.PeerUnavailable: the node is unreachable.
         """
         headers = {name: value for name in _ASKED if (value := request.header(name)) is not None}
         answer = await self._ask(request, method, upload, headers)
@@ -61,21 +61,21 @@ class OtherUploads:
 
     async def part(self, request: Request, upload: str) -> Part:
         """
-        Have the bytes of a finished part made a blob, which can be read from here.
+        Ask the other node to convert a completed partial upload into a blob that this node can read.
 
-        :raises callfs.errors.BadRequest: it isn't finished, or there is none.
+        :raises callfs.errors.BadRequest: the partial upload is incomplete or does not exist.
         """
         answer = await self._ask(request, "POST", upload, {})
         if answer.status != 200:
-            raise BadRequest(f"{upload[:100]} is no part that is finished")
+            raise BadRequest(f"{upload[:100]} is not a completed partial upload")
         size, blob_id = int(answer.headers["upload-length"]), answer.headers[BLOB_HEADER.lower()]
         return Part(upload, size, blob_id, upload.partition(".")[2])
 
     async def _ask(self, request: Request, method: str, upload: str, headers: Mapping[str, str]) -> PassedAnswer:
         upload_id, _, instance_id = upload.partition(".")
-        # Anything else would be no part of a URL, for which the other node would get the blame.
+        # A malformed ID would produce an invalid URL, and the failure would be attributed to the other node.
         if not is_blob_id(upload_id) or not await self._filesystem.api_endpoint(instance_id):
-            raise FileNotFound("there is no such upload (any more): begin a new one")
+            raise FileNotFound("the upload does not exist or has expired; start a new one")
         rights = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
         has_body = method == "PATCH"
         answer = await self._passer.pass_on(
@@ -87,5 +87,5 @@ class OtherUploads:
             request.body.declared_length if has_body else None,
         )
         if answer.status in _PASSING or (method == "HEAD" and answer.status >= 500):
-            raise ServiceUnavailable(f"the node {instance_id} can't go on with this upload just now")
+            raise ServiceUnavailable(f"node {instance_id} cannot continue this upload right now")
         return answer

@@ -1,4 +1,4 @@
-"""Answers requests about the uploads whose bytes this node has."""
+"""Request handling for uploads that are stored on this node."""
 
 from __future__ import annotations
 
@@ -25,22 +25,22 @@ BLOB_HEADER = "X-CallFS-Blob"
 
 
 class OtherParts(Protocol):
-    """Parts of uploads that other nodes have."""
+    """Access to partial uploads that are stored on other nodes."""
 
     async def part(self, request: Request, upload: str) -> Part:
-        """Have the bytes of a finished part made a blob, which can be read from here."""
+        """Convert a completed partial upload into a blob that this node can read."""
 
     async def answer(self, request: Request, method: str, upload: str) -> Response:
-        """Let the node answer that has the upload."""
+        """Forward the request to the node that stores the upload, and return its response."""
 
 
 class OwnUploads:
     """
-    Speaks tus about the uploads of this node.
+    The tus protocol for uploads that are stored on this node.
 
-    :param placements: the backends and instances that a client may ask for.
-    :param max_upload_bytes: a longer one is refused with 413.
-    :param base_path: what the path of ``server.external_url`` puts before every URL, such as ``/store``.
+    :param placements: validates the backend and nodes that a client requests.
+    :param max_upload_bytes: the maximum upload size. Larger uploads are rejected with 413.
+    :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
     """
 
     def __init__(
@@ -58,14 +58,14 @@ class OwnUploads:
         self._base_path = base_path.rstrip("/")
 
     def has(self, upload: str) -> bool:
-        """Whether the last segment of an upload's URL names this node."""
+        """Return whether the last segment of an upload's URL names this node."""
         return upload.partition(".")[2] == self._placements.instance_id
 
     async def create(self, request: Request, others: OtherParts) -> Response:
         """
-        Begin an upload, or join parts to one.
+        Create an upload, or concatenate partial uploads into a final one.
 
-        :param others: where parts are that this node doesn't have.
+        :param remote: provides the partial uploads that are stored on other nodes.
         """
         concat = (request.header("upload-concat") or "").strip(" \t")
         if concat.startswith("final;"):
@@ -74,11 +74,11 @@ class OwnUploads:
             progress = await join(self._uploads, request.principal, plan, parts)
             for part in parts:
                 if part.instance_id:
-                    with suppress(CallFSError):  # else it ends when its time is over
+                    with suppress(CallFSError):  # on failure the part is left to expire
                         await others.answer(request, "DELETE", part.id)
             return self._created(progress)
         if concat not in ("", PARTIAL):
-            raise BadRequest("Upload-Concat is partial, or final; with the URLs of the parts behind it")
+            raise BadRequest("Upload-Concat must be partial, or final; followed by the URLs of the partial uploads")
         plan = self._plan(request, tus.announced_length(request.headers), concat)
         begins_at_once = request.body.declared_length != 0
         if begins_at_once:
@@ -90,12 +90,14 @@ class OwnUploads:
 
     async def answer(self, request: Request, method: str, upload: str) -> Response:
         """
-        Say how far an upload is, add to it, or end it; to another node also: make a blob of a finished part.
+        Report an upload's progress, append to it, or terminate it.
 
-        :param upload: the last segment of its URL.
+        POST, which only other nodes send, converts a completed partial upload into a blob.
+
+        :param upload: the last segment of the upload's URL.
         """
         if not self.has(upload):
-            raise FileNotFound("there is no such upload here")
+            raise FileNotFound("upload not found on this node")
         upload_id = upload.partition(".")[0]
         if method == "HEAD":
             progress = await self._uploads.progress(request.principal, upload_id)
@@ -112,12 +114,12 @@ class OwnUploads:
         try:
             upload = urlsplit(url).path.rpartition("/")[2]
         except ValueError:
-            raise BadRequest(f"Upload-Concat: {url[:100]} is no URL") from None
+            raise BadRequest(f"Upload-Concat: {url[:100]} is not a valid URL") from None
         if not self.has(upload):
             return await others.part(request, upload)
         progress = await self._uploads.progress(request.principal, upload.partition(".")[0])
         if not progress.plan.is_part or progress.plan.deferred or progress.offset != progress.plan.length:
-            raise BadRequest(f"{upload[:100]} is no part that is finished")
+            raise BadRequest(f"{upload[:100]} is not a completed partial upload")
         return Part(progress.id, progress.offset)
 
     def _created(self, progress: Progress) -> Response:
@@ -126,7 +128,7 @@ class OwnUploads:
         return Response(status=201, headers=headers, path=progress.plan.path or None)
 
     async def _received_at_once(self, request: Request, upload_id: str) -> Progress:
-        """Take in what came with the creation; if that fails nobody knows of the upload, and it goes."""
+        """Receive the body of the creation request. On failure, delete the upload: the client never got its URL."""
         try:
             checksum = tus.checksum(request.header("upload-checksum"))
             return await self._uploads.receive(request.principal, upload_id, 0, request.body, checksum)
@@ -137,7 +139,7 @@ class OwnUploads:
 
     def _plan(self, request: Request, length: int | None, concat: str) -> UploadPlan:
         if length is not None and length > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the upload is larger than the {self._max_upload_bytes} bytes that are allowed")
+            raise PayloadTooLarge(f"the upload exceeds the limit of {self._max_upload_bytes} bytes")
         said = request.header("upload-metadata") or ""
         metadata = tus.metadata(said)
         backend, coding = self._placements.of_creation(request)
@@ -169,11 +171,11 @@ class OwnUploads:
 
 def _check_content_type(request: Request) -> None:
     if (request.header("content-type") or "").strip(" \t").lower() != tus.CONTENT_TYPE:
-        raise UnsupportedMediaType(f"the Content-Type of a part of an upload is {tus.CONTENT_TYPE}")
+        raise UnsupportedMediaType(f"upload data must have the Content-Type {tus.CONTENT_TYPE}")
 
 
 def _preconditions(request: Request, metadata: dict[str, str]) -> Preconditions:
-    """Those of the request; without any, and without ``overwrite``, an upload only makes new files."""
+    """Return the request's preconditions. With none, and without ``overwrite``, the file must not exist yet."""
     given = conditional.for_writing(request.headers)
     overwrite = parse_boolean("overwrite in Upload-Metadata", metadata.get("overwrite"))
     if overwrite or given != Preconditions(lock_tokens=given.lock_tokens):
@@ -182,7 +184,7 @@ def _preconditions(request: Request, metadata: dict[str, str]) -> Preconditions:
 
 
 def _headers(progress: Progress, whole: bool = False) -> dict[str, str]:
-    """How far an upload is; ``whole``: and what it is."""
+    """Return the progress headers of an upload. With ``full``, add its length, metadata and concatenation."""
     headers = {"Upload-Offset": str(progress.offset)}
     if whole:
         if progress.plan.deferred:

@@ -1,4 +1,4 @@
-"""Takes in uploads that can be resumed, by tus 1.0: ``/v1/uploads``."""
+"""The routes for resumable uploads (tus 1.0), ``/v1/uploads``."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ _METHODS = ("HEAD", "PATCH", "DELETE")
 
 class UploadResource:
     """
-    Begins uploads, adds to them, and says how far they are.
+    Routes that create uploads, append to them and report their progress.
 
-    An upload's URL ends with the node that has its bytes; any other one passes requests on to it.
+    An upload's URL ends with the ID of the node that stores it. Other nodes forward requests to that node.
 
-    :param max_upload_bytes: the largest upload.
+    :param max_upload_bytes: the maximum upload size.
     """
 
     router = Klein()
@@ -43,28 +43,28 @@ class UploadResource:
 
     @route(router, COLLECTION, methods=("POST",), parameters=PARAMETERS)
     async def create(self, request: Request) -> Response:
-        """Begin an upload that can be resumed (tus 1.0)."""
+        """Create a resumable upload (tus 1.0)."""
         return await answered(request, self._own.create(request, self._others))
 
     @route(router, COLLECTION + "/{id}", methods=(*_METHODS, "POST"))
     async def use(self, request: Request) -> Response:
-        """Say how far an upload is, add to it, or end it (tus 1.0)."""
+        """Report an upload's progress, append to it, or terminate it (tus 1.0)."""
         upload = request.captured["id"]
         override = request.header(_OVERRIDE)
         method = request.method if override is None or request.method != "POST" else override.strip().upper()
         if method == "POST" and not upload:
             return await self.create(request)
         if method not in _METHODS:
-            raise BadRequest(f"a POST to an upload has {_OVERRIDE}: {', '.join(_METHODS)}")
+            raise BadRequest(f"a POST to an upload requires {_OVERRIDE} with one of: {', '.join(_METHODS)}")
         place = self._own if self._own.has(upload) else self._others
         return await answered(request, place.answer(request, method, upload), method)
 
 
 class InternalUploadResource:
     """
-    Answers other nodes about the uploads of this one.
+    The route through which other nodes access this node's uploads.
 
-    :param instance_id: this node.
+    :param instance_id: the ID of this node.
     """
 
     router = Klein()
@@ -75,7 +75,7 @@ class InternalUploadResource:
 
     @route(router, "/v1/internal/uploads/{id}", methods=(*_METHODS, "POST"), access=Access.INTERNAL)
     async def use(self, request: Request) -> Response:
-        """Say how far an upload is, add to it, end it, or give its bytes away, for the user of another node."""
+        """Query, append to or terminate an upload, or convert it to a blob, on behalf of a user of another node."""
         origin = tracing.from_headers(request.headers)
         user = Principal(origin.user if origin else "", request.header(ADMIN_HEADER) == "true")
         asked = replace(request, principal=user)
@@ -85,15 +85,16 @@ class InternalUploadResource:
 
 async def answered(request: Request, work: Awaitable[Response], method: str = "") -> Response:
     """
-    Do the work; every answer names the version of the protocol.
+    Await ``work`` and add the tus version header to its response, including error responses.
 
-    :param method: of a client's request about an upload that there is, which isn't told everything.
+    :param method: the method of a client's request for an existing upload. If set, errors are translated for tus
+        clients.
     """
     more = {"Tus-Resumable": tus.VERSION}
     try:
         if request.header("tus-resumable") not in (None, tus.VERSION):
             more["Tus-Version"] = tus.VERSION
-            raise PreconditionFailed(f"this server speaks version {tus.VERSION} of tus")
+            raise PreconditionFailed(f"this server only supports tus version {tus.VERSION}")
         response = await work
     except CallFSError as error:
         answer = error_answer(as_told_of_upload(method, error) if method else error)
