@@ -1,10 +1,10 @@
 """
-Describes the API in OpenAPI 3.1.
+The OpenAPI 3.1 description of the API.
 
 =================  ===============================================
-``document.py``    Builds the description from the table of routes
-``operations.py``  What each operation takes and gives
-``links.py``       The same for links
-``schemas.py``     JSON schemas and reusable parts
+``document.py``    Builds the description from the route table
+``operations.py``  The inputs and responses of each operation
+``links.py``       The operations for share links
+``schemas.py``     JSON schemas and reusable components
 =================  ===============================================
 """

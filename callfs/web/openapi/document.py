@@ -1,4 +1,4 @@
-"""Builds the OpenAPI 3.1 description from the table of routes, so that no route can be left out of it."""
+"""Generation of the OpenAPI 3.1 description from the route table, which ensures that no route is omitted."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ _INTRODUCTION = (
 
 def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
     """
-    Build the description.
+    Build the OpenAPI description.
 
-    :param rows: all routes; what is for peers alone is left out.
+    :param rows: all routes. Internal routes are omitted from the description.
     :param external_url: the base URL of the API.
-    :raises LookupError: a route has no description in :data:`DESCRIBED`.
+    :raises LookupError: a route has no entry in :data:`ALL_OPERATIONS`.
     """
     return {
         "openapi": "3.1.0",

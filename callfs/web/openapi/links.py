@@ -1,4 +1,4 @@
-"""Describes the operations for links."""
+"""The OpenAPI operations for share links."""
 
 from __future__ import annotations
 
@@ -19,48 +19,49 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
     (f"{_LINKS}/generate", "POST"): Operation(
         id="generateLink",
         tag="links",
-        summary="Make a link that works without credentials",
-        description="It downloads a file once, unless the order says more.",
-        results={"201": ("The link; Location is its own URL for DELETE.", json_content(ref("Link")))},
+        summary="Create a link that works without credentials",
+        description="By default, the link allows one download of a file.",
+        results={"201": ("The link. Location is the URL for revoking it with DELETE.", json_content(ref("Link")))},
         errors=("400", "404", "429"),
         body=json_body(ref("LinkOrder"), "At most 4 KiB."),
     ),
     (_LINKS, "GET"): Operation(
         id="listLinks",
         tag="links",
-        summary="One's own links that can still be used",
-        results={"200": ("By their expiry.", json_content(ref("OwnLinks")))},
+        summary="List the caller's links that can still be used",
+        results={"200": ("The links, sorted by expiry time.", json_content(ref("OwnLinks")))},
     ),
     (_LINK, "DELETE"): Operation(
         id="revokeLink",
         tag="links",
-        summary="Take a link back",
-        description="Transfers that have begun may end.",
-        results={"204": ("It doesn't work any more.", {})},
+        summary="Revoke a link",
+        description="Transfers in progress are allowed to finish.",
+        results={"204": ("The link was revoked.", {})},
         errors=("404",),
-        path_note="The id of the link, from the list.",
+        path_note="The ID of the link, as returned by GET /v1/links.",
     ),
     (_DOWNLOAD, "GET"): Operation(
         id="redeemLink",
         tag="links",
-        summary="Download what a link is for",
-        description="The link is used once the client has the last byte; until then nobody else gets it. For "
-        "clients that prefer text/html, without download=true, a page with a button, which doesn't use it.",
+        summary="Download the target of a link",
+        description="A transfer reserves one use of the link, and consumes it when the client has the last byte. "
+        "HTML-preferring clients get a landing page with a download button unless they send download=true. "
+        "The landing page does not consume a use.",
         results={
-            "200": ("The file, a folder as ZIP archive, or the page.", BYTES | _PAGE),
-            "206": ("A part.", BYTES),
+            "200": ("The file, the directory as a ZIP archive, or the landing page.", BYTES | _PAGE),
+            "206": ("The requested range.", BYTES),
         },
         errors=("400", "403", "404", "410", "416", "429"),
         parameters=(
-            header("Range", "Goes on where a download broke off."),
-            header("If-Range", "Range counts only if this entity tag or date is current."),
+            header("Range", "Resumes an interrupted download."),
+            header("If-Range", "Apply Range only if this entity tag or date is current."),
         ),
         path_note=_NOTE,
     ),
     (_DOWNLOAD, "HEAD"): Operation(
         id="headLink",
         tag="links",
-        summary="The headers that GET would send, without using the link up",
+        summary="Get the headers that GET would send, without consuming a use",
         results={"200": ("The link can be used.", {})},
         errors=("400", "403", "404", "410", "429"),
         path_note=_NOTE,
@@ -68,12 +69,12 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
     (_DOWNLOAD, "POST"): Operation(
         id="unlockLink",
         tag="links",
-        summary="Send a link's password",
-        description="Five wrong ones a minute are let through.",
+        summary="Submit a link's password",
+        description="Each link allows at most five failed attempts per minute.",
         results={
-            "200": ("What the link is for.", BYTES),
-            "204": ("Of a link for uploads: the cookie that lets them in.", {}),
-            "303": ("For a browser: the page, with that cookie.", {}),
+            "200": ("The target of the link.", BYTES),
+            "204": ("For an upload link: sets the cookie that authorizes uploads.", {}),
+            "303": ("For a browser: sets the cookie and redirects to the landing page.", {}),
         },
         errors=("400", "403", "404", "410", "429"),
         body={"required": True, "content": _FORM},
@@ -82,11 +83,11 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
     (_UPLOAD, "PUT"): Operation(
         id="uploadByLink",
         tag="links",
-        summary="Store a new file in the folder of a link",
-        description="It belongs to who made the link. Nothing is replaced.",
+        summary="Upload a new file to the directory of a link",
+        description="The file belongs to the link's creator. Existing files are never replaced.",
         results={"201": ("Stored.", {})},
         errors=("400", "403", "404", "409", "410", "413", "415", "429", "507"),
         body=BYTES_BODY,
-        path_note="The token of the link, and the path of the file in the folder.",
+        path_note="The token of the link, and the path of the file relative to the link's directory.",
     ),
 }

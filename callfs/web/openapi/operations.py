@@ -1,4 +1,4 @@
-"""Describes each operation for OpenAPI: what it takes besides its query parameters, and what it gives."""
+"""The OpenAPI operations: their headers, bodies and responses. Query parameters are declared on the routes."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from callfs.web.openapi.schemas import (
 @dataclass(frozen=True, kw_only=True)
 class Operation:
     """
-    One method of one route.
+    One HTTP method of one route.
 
-    :param results: status → description and content of each success.
-    :param errors: the error statuses that are the operation's own.
-    :param parameters: headers; query parameters are those of the route.
+    :param results: the description and content of each successful response, by status.
+    :param errors: the error statuses that are specific to this operation.
+    :param parameters: the request headers. Query parameters come from the route.
     """
 
     id: str
@@ -37,28 +37,30 @@ class Operation:
     errors: tuple[str, ...] = ()
     parameters: tuple[Schema, ...] = ()
     body: Schema | None = None
-    path_note: str = field(default="The path, percent-encoded; slashes stay as they are.")
+    path_note: str = field(default="The percent-encoded path. Slashes are not encoded.")
 
 
-_ANY_JSON: Schema = {"description": "Of a file: what was uploaded."}
+_ANY_JSON: Schema = {"description": "For a file: the uploaded content."}
 _CHANGES = ("409", "412", "423", "504")
 _CONDITIONS = (
-    header("If-Match", "Only if the entity tag is one of these, or * for any."),
-    header("If-None-Match", "Only if the entity tag is none of these; * only if nothing is there."),
-    header("If-Unmodified-Since", "Only if it wasn't changed since this HTTP date."),
+    header("If-Match", "Proceed only if the entity tag is one of these; * matches any."),
+    header(
+        "If-None-Match", "Proceed only if the entity tag is none of these; * requires that the path does not exist."
+    ),
+    header("If-Unmodified-Since", "Proceed only if the resource has not been modified since this HTTP date."),
 )
-_READ_CONDITIONS = (*_CONDITIONS, header("If-Modified-Since", "304 if it wasn't changed since this HTTP date."))
+_READ_CONDITIONS = (*_CONDITIONS, header("If-Modified-Since", "Return 304 if not modified since this HTTP date."))
 _DIGESTS = (
-    header("Content-Digest", "sha-256=:base64: or sha-512=:base64: of the body (RFC 9530); verified."),
-    header("Repr-Digest", "The same as Content-Digest here."),
-    header("Content-MD5", "The MD5 of the body in base64; verified."),
+    header("Content-Digest", "A digest of the body to verify: sha-256=:base64: or sha-512=:base64: (RFC 9530)."),
+    header("Repr-Digest", "Treated the same as Content-Digest."),
+    header("Content-MD5", "The base64-encoded MD5 of the body, which the server verifies."),
 )
 _PLACEMENT_HEADERS = (
-    header("X-CallFS-Backend", "The same as backend; wins over it.", text(enum=["localfs", "s3"])),
-    header("X-CallFS-Erasure", "The same as erasure; wins over it.", boolean()),
-    header("X-CallFS-Erasure-Data-Shards", "The same as data_shards; wins over it.", integer(minimum=1)),
-    header("X-CallFS-Erasure-Parity-Shards", "The same as parity_shards; wins over it.", integer(minimum=1)),
-    header("X-CallFS-Erasure-Instances", "The same as instances; wins over it."),
+    header("X-CallFS-Backend", "Overrides the backend parameter.", text(enum=["localfs", "s3"])),
+    header("X-CallFS-Erasure", "Overrides the erasure parameter.", boolean()),
+    header("X-CallFS-Erasure-Data-Shards", "Overrides the data_shards parameter.", integer(minimum=1)),
+    header("X-CallFS-Erasure-Parity-Shards", "Overrides the parity_shards parameter.", integer(minimum=1)),
+    header("X-CallFS-Erasure-Instances", "Overrides the instances parameter."),
 )
 _READ_ERRORS = ("400", "404", "412")
 
@@ -72,33 +74,36 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Read a file, or list a directory",
         results={
             "200": (
-                "A file's content, or for a directory the JSON array of its entries.",
+                "The content of a file, or a JSON array of a directory's entries.",
                 BYTES | json_content({"anyOf": [{"type": "array", "items": ref("Entry")}, _ANY_JSON]}),
             ),
-            "206": ("The part or parts asked for.", BYTES),
-            "304": ("The client has it already.", {}),
+            "206": ("The requested range or ranges.", BYTES),
+            "304": ("Not modified.", {}),
         },
         errors=(*_READ_ERRORS, "416"),
         parameters=(
             *_READ_CONDITIONS,
-            header("Range", "bytes=first-last, or several: then multipart/byteranges."),
-            header("If-Range", "Range counts only if this entity tag or date is current."),
+            header("Range", "bytes=first-last. Multiple ranges are returned as multipart/byteranges."),
+            header("If-Range", "Apply Range only if this entity tag or date is current."),
         ),
     ),
     (_FILES, "HEAD"): Operation(
         id="headFile",
         tag="files",
-        summary="The headers that GET would send",
-        results={"200": ("There is such a file or directory.", {}), "304": ("The client has it already.", {})},
+        summary="Get the headers that GET would send",
+        results={"200": ("The file or directory exists.", {}), "304": ("Not modified.", {})},
         errors=_READ_ERRORS,
         parameters=_READ_CONDITIONS,
     ),
     (_FILES, "POST"): Operation(
         id="createFile",
         tag="files",
-        summary="Create a file, or with a trailing slash a directory",
-        description="Missing parents are created. Something is there already: 409, nothing changes.",
-        results={"201": ("Created; Location and, for a file, ETag.", {}), "200": ("The directory was there.", {})},
+        summary="Create a file, or a directory if the path has a trailing slash",
+        description="Missing parents are created. If the path exists, the response is 409 and nothing changes.",
+        results={
+            "201": ("Created. Returns Location and, for a file, ETag.", {}),
+            "200": ("The directory already exists.", {}),
+        },
         errors=("400", *_CHANGES, "413", "415", "507"),
         parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS),
         body=BYTES_BODY,
@@ -107,8 +112,11 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         id="putFile",
         tag="files",
         summary="Create a file or replace its content",
-        description="Readers see the old content or the new, never a mixture.",
-        results={"201": ("Created; Location and ETag.", {}), "200": ("Replaced; Location and ETag.", {})},
+        description="The replacement is atomic: readers see either the old or the new content.",
+        results={
+            "201": ("Created. Returns Location and ETag.", {}),
+            "200": ("Replaced. Returns Location and ETag.", {}),
+        },
         errors=("400", "403", *_CHANGES, "413", "415", "507"),
         parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS),
         body=BYTES_BODY,
@@ -117,11 +125,11 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         id="changeFile",
         tag="files",
         summary="Rename, move, or change attributes",
-        description="The change of names is one step for all of a tree.",
+        description="A directory and its whole subtree are renamed atomically.",
         results={"200": ("Done.", json_content(ref("Changed")))},
         errors=("400", "403", "404", *_CHANGES, "413"),
         parameters=_CONDITIONS,
-        body=json_body(ref("Change"), "What to change; at most 1 MiB."),
+        body=json_body(ref("Change"), "The changes to apply. At most 1 MiB."),
     ),
     (_FILES, "DELETE"): Operation(
         id="deleteFile",
@@ -135,63 +143,71 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         id="listDirectory",
         tag="directories",
         summary="List a directory in pages",
-        description="With Accept: application/x-ndjson all entries, one a line, as they come.",
-        results={"200": ("A page.", json_content(ref("DirectoryPage")) | JSON_LINES)},
+        description="With Accept: application/x-ndjson, all entries are streamed, one per line.",
+        results={"200": ("One page of entries.", json_content(ref("DirectoryPage")) | JSON_LINES)},
         errors=("400", "404"),
     ),
     (_DIRECTORIES, "HEAD"): Operation(
         id="headDirectory",
         tag="directories",
-        summary="The headers that GET would send",
-        results={"200": ("There is such a directory.", {})},
+        summary="Get the headers that GET would send",
+        results={"200": ("The directory exists.", {})},
         errors=("400", "404"),
     ),
     (_SHARDS, "GET"): Operation(
         id="readShard",
         tag="files",
         summary="Read one shard of an erasure-coded file",
-        description="The entity tag is the file's: If-Match keeps shards of two contents apart.",
+        description="A shard has the entity tag of its file. Use If-Match to avoid mixing shards of two versions.",
         results={
             "200": ("The shard.", BYTES),
-            "206": ("The part or parts asked for.", BYTES),
-            "304": ("The client has it already.", {}),
+            "206": ("The requested range or ranges.", BYTES),
+            "304": ("Not modified.", {}),
         },
         errors=(*_READ_ERRORS, "416"),
-        parameters=(*_READ_CONDITIONS, header("Range", "bytes=first-last, or several.")),
+        parameters=(*_READ_CONDITIONS, header("Range", "bytes=first-last, or multiple ranges.")),
     ),
     (_SHARDS, "HEAD"): Operation(
         id="headShard",
         tag="files",
-        summary="The headers that GET would send",
-        results={"200": ("There is such a shard.", {}), "304": ("The client has it already.", {})},
+        summary="Get the headers that GET would send",
+        results={"200": ("The shard exists.", {}), "304": ("Not modified.", {})},
         errors=_READ_ERRORS,
         parameters=_READ_CONDITIONS,
     ),
 }
 
 _UPLOADS, _UPLOAD = "/v1/uploads", "/v1/uploads/{id}"
-_UPLOAD_NOTE = "The upload, as Location says."
-_OFFSET = "Upload-Offset says how much is there."
+_UPLOAD_NOTE = "The upload ID, as returned in Location."
+_OFFSET = "Upload-Offset is the number of bytes received."
 _ADDITION = (
-    header("Upload-Offset", "Where the body belongs; 409 if the upload is elsewhere.", integer(minimum=0)),
-    header("Upload-Length", "Bytes in all, where the beginning didn't say so.", integer(minimum=0)),
-    header("Upload-Checksum", "sha1, sha256 or sha512, a blank, and the checksum of the body in base64."),
+    header(
+        "Upload-Offset", "The offset of the body; 409 if it is not the upload's current offset.", integer(minimum=0)
+    ),
+    header("Upload-Length", "The total size in bytes, if it was deferred at creation.", integer(minimum=0)),
+    header(
+        "Upload-Checksum",
+        "sha1, sha256 or sha512, followed by a space and the base64-encoded checksum of the body.",
+    ),
 )
 
 UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
     (_UPLOADS, "POST"): Operation(
         id="beginUpload",
         tag="uploads",
-        summary="Begin an upload that can be resumed (tus 1.0)",
-        description="What comes with it is the beginning of the file.",
-        results={"201": ("Begun; Location is its URL.", {})},
+        summary="Create a resumable upload (tus 1.0)",
+        description="The request body, if any, is stored as the start of the file.",
+        results={"201": ("Created. Location is the URL of the upload.", {})},
         errors=("400", "403", "404", "412", "413", "415", "423", "429", "460", "504", "507"),
         parameters=(
-            header("Upload-Length", "Bytes in all.", integer(minimum=0)),
-            header("Upload-Defer-Length", "1, in its place: a PATCH will say how many."),
-            header("Upload-Concat", "partial, or final; and the URLs of the parts with blanks between."),
+            header("Upload-Length", "The total size in bytes.", integer(minimum=0)),
+            header("Upload-Defer-Length", "Send 1 instead of Upload-Length to declare the size in a later PATCH."),
             header(
-                "Upload-Metadata", "path, or directory and filename; filetype, mtime, overwrite; each in base64."
+                "Upload-Concat", "partial, or final; followed by the space-separated URLs of the partial uploads."
+            ),
+            header(
+                "Upload-Metadata",
+                "Base64-encoded values for path (or directory and filename), filetype, mtime and overwrite.",
             ),
             *_PLACEMENT_HEADERS,
             *_CONDITIONS,
@@ -201,8 +217,8 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
     (_UPLOAD, "HEAD"): Operation(
         id="headUpload",
         tag="uploads",
-        summary="How far an upload is",
-        description="Ends a request that is adding to it. All bytes are there only when the file is.",
+        summary="Get the progress of an upload",
+        description="Cancels any append in progress. The offset reaches the total size only once the file exists.",
         results={"200": (_OFFSET, {})},
         errors=("404", "412", "423"),
         path_note=_UPLOAD_NOTE,
@@ -210,8 +226,8 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
     (_UPLOAD, "PATCH"): Operation(
         id="addToUpload",
         tag="uploads",
-        summary="Add to an upload",
-        description="With the last byte the file is there, or refused as PUT would be.",
+        summary="Append to an upload",
+        description="When the last byte arrives, the file is created, or rejected with the same errors as PUT.",
         results={"204": (_OFFSET, {})},
         errors=("400", "403", "404", "409", "412", "413", "415", "423", "460", "504", "507"),
         parameters=_ADDITION,
@@ -221,18 +237,20 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
     (_UPLOAD, "DELETE"): Operation(
         id="endUpload",
         tag="uploads",
-        summary="End an upload and remove its bytes",
-        results={"204": ("It is gone.", {})},
+        summary="Terminate an upload and delete its data",
+        results={"204": ("The upload was deleted.", {})},
         errors=("404", "412", "423"),
         path_note=_UPLOAD_NOTE,
     ),
     (_UPLOAD, "POST"): Operation(
         id="useUpload",
         tag="uploads",
-        summary="Another method, for clients that know only POST",
+        summary="Send another method as POST, for clients that only support POST",
         results={"200": (_OFFSET, {}), "204": ("Done.", {})},
         errors=("400", "403", "404", "409", "412", "413", "415", "423", "460", "504", "507"),
-        parameters=(header("X-HTTP-Method-Override", "The method.", text(enum=["PATCH", "HEAD", "DELETE"])),),
+        parameters=(
+            header("X-HTTP-Method-Override", "The method to use.", text(enum=["PATCH", "HEAD", "DELETE"])),
+        ),
         body=BYTES_BODY,
         path_note=_UPLOAD_NOTE,
     ),
@@ -241,7 +259,7 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
 
 _METRICS: Schema = {"text/plain": {"schema": text()}}
 _DESCRIPTION = json_content({"type": "object"})
-_HEAD = "The headers that GET would send"
+_HEAD = "Get the headers that GET would send"
 
 
 def _pair(pattern: str, get: Operation, head_id: str) -> dict[tuple[str, str], Operation]:
@@ -260,8 +278,8 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
         Operation(
             id="health",
             tag="system",
-            summary="Whether the process answers",
-            results={"200": ("It does.", json_content(ref("Health")))},
+            summary="Check whether the process is alive",
+            results={"200": ("The process is alive.", json_content(ref("Health")))},
         ),
         "headHealth",
     ),
@@ -270,10 +288,10 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
         Operation(
             id="ready",
             tag="system",
-            summary="Whether every part can serve",
+            summary="Check whether every component is ready",
             results={
-                "200": ("Every part can.", json_content(ref("Readiness"))),
-                "503": ("Some part can't.", json_content(ref("Readiness"))),
+                "200": ("Every component is ready.", json_content(ref("Readiness"))),
+                "503": ("At least one component is not ready.", json_content(ref("Readiness"))),
             },
         ),
         "headReady",
@@ -283,8 +301,8 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
         Operation(
             id="metrics",
             tag="system",
-            summary="Metrics in Prometheus' text format",
-            results={"200": ("All series.", _METRICS)},
+            summary="Get metrics in the Prometheus text format",
+            results={"200": ("All metrics.", _METRICS)},
         ),
         "headMetrics",
     ),
@@ -293,30 +311,30 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
         Operation(
             id="description",
             tag="system",
-            summary="This description",
-            results={"200": ("OpenAPI 3.1.", _DESCRIPTION)},
+            summary="Get this OpenAPI description",
+            results={"200": ("The OpenAPI 3.1 document.", _DESCRIPTION)},
         ),
         "headDescription",
     ),
     ("/v1/session", "POST"): Operation(
         id="beginSession",
         tag="system",
-        summary="Let a browser read files by a cookie",
-        description="The cookie counts for GET and HEAD under /v1/files alone, for 12 hours at most.",
+        summary="Set a session cookie that lets a browser read files",
+        description="The cookie is valid for at most 12 hours, and only for GET and HEAD under /v1/files.",
         results={"204": ("The cookie is set.", {})},
         errors=("403",),
     ),
     ("/v1/session", "DELETE"): Operation(
         id="endSession",
         tag="system",
-        summary="Take the cookie away",
-        results={"204": ("It is gone.", {})},
+        summary="Clear the session cookie",
+        results={"204": ("The cookie is cleared.", {})},
     ),
     ("/v1/files/ws/{path}", "GET"): Operation(
         id="transferByWebSocket",
         tag="files",
         summary="Download or upload a file over a WebSocket",
-        description="Only with an upgrade; any other request is about an ordinary file below /ws.",
+        description="Requires a WebSocket upgrade. Any other request refers to an ordinary file below /ws.",
         results={"101": ("The WebSocket is open.", {})},
         errors=("400",),
     ),
