@@ -1,13 +1,16 @@
 """
-What operators see of a node.
+Logging, metrics and request tracing.
 
-- ``log``: renders log events as text
-- ``log_stream``: writes them without waiting for their reader
-- ``shared_output``: keeps them whole where several processes write to one output
-- ``journal``: gives them to the journal of systemd with their fields
-- ``audit``: writes who changed which file into a file of its own
+- ``log``: formats log events as text
+- ``log_stream``: writes log lines without blocking on the reader
+- ``shared_output``: keeps lines intact when several processes write to one output
+- ``journal``: sends log events and their fields to the systemd journal
+- ``audit``: records who changed which file in a separate log
 - ``redaction``: masks secrets
-- ``metrics``: what is counted and measured
-- ``registry``: the Prometheus registry behind it, and ``series`` what is counted for every request
-- ``tracing``: which user's request the running code works for
+- ``outage``: logs the start and end of an outage
+- ``metrics``: the metrics of a node
+- ``registry``: the Prometheus registry that holds them
+- ``series``: fast counters and histograms for the request path
+- ``aggregation``: combines the metrics of a node's processes
+- ``tracing``: tracks the user request on whose behalf code is running
 """

@@ -1,4 +1,4 @@
-"""Writes who did what to which path into a file of its own: a line of JSON for each request that changes files."""
+"""The audit log, a separate file with one JSON line for each request that changes files."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ _MODE = 0o640
 @implementer(ILogObserver)
 class AuditLog:
     """
-    Takes what belongs into the audit log out of all events.
+    A log observer that writes the audit-relevant events to a file.
 
-    :param path: the file; lines are added to its end.
-    :param masked: keeps secrets out of a path.
-    :raises OSError: it can't be opened.
+    :param path: the file to append to.
+    :param masked: masks the secrets in a path.
+    :raises OSError: the file cannot be opened.
     """
 
     _log = Logger()
@@ -47,7 +47,7 @@ class AuditLog:
         globalLogPublisher.addObserver(self)
 
     def reopen(self) -> None:
-        """Go on in the file that has the name now, after the old one was renamed; else in the old one."""
+        """Reopen the file after log rotation. If that fails, keep writing to the old file."""
         try:
             descriptor = os.open(self._path, _FLAGS, _MODE)
         except OSError as error:
@@ -57,13 +57,13 @@ class AuditLog:
         os.close(before)
 
     def close(self) -> None:
-        """End it."""
+        """Stop observing events and close the file."""
         globalLogPublisher.removeObserver(self)
         with suppress(OSError):
             os.close(self._descriptor)
 
     def __call__(self, event: LogEvent) -> None:
-        """Write an access event that has the path of what was to be changed."""
+        """Write the event if it is an access event that names the path of an attempted change."""
         if event.get("event") != ACCESS_EVENT or "path" not in event:
             return
         found = {name: event[name] for name in _FIELDS if event.get(name) not in (None, "")}
@@ -78,8 +78,8 @@ class AuditLog:
 
     def _tell(self, error: OSError) -> None:
         self._log.error(
-            "the audit log {file} can't be written: {reason}. Requests are served without it; mend that, then "
-            "reload the configuration (SIGHUP)",
+            "the audit log {file} can't be written: {reason}. Requests are being served without auditing; fix "
+            "the problem, then reload the configuration (SIGHUP)",
             event="audit_failed",
             file=str(self._path),
             reason=error.strerror,

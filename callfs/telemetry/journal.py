@@ -1,9 +1,9 @@
 """
-Writes log events to the journal of systemd with their priority and their fields, where standard output leads to it.
+Structured logging to the systemd journal, used when standard output is connected to it.
 
-``journalctl -u callfs -p warning`` and ``journalctl -u callfs CALLFS_USER=alice`` then find what they name. The
-text of an entry is the line that would be written anywhere else. See systemd.journal-fields(7) and, for the form,
-the page "Native Journal Protocol" of systemd.
+Entries carry their priority and fields, so that queries such as ``journalctl -u callfs -p warning`` and
+``journalctl -u callfs CALLFS_USER=alice`` work. The message of an entry is the line that any other output would
+get. See systemd.journal-fields(7) and, for the wire format, systemd's "Native Journal Protocol" page.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _LONGEST_NAME = 64
 
 
 def leads_to_journal(fd: int, environ: Mapping[str, str]) -> bool:
-    """Whether a descriptor is the one that systemd has connected to the journal."""
+    """Return whether ``fd`` is the descriptor that systemd connected to the journal."""
     try:
         found = os.fstat(fd)
     except OSError:
@@ -34,10 +34,10 @@ def leads_to_journal(fd: int, environ: Mapping[str, str]) -> bool:
 
 class Journal:
     """
-    Writes events to the journal.
+    A writer of events to the journal's native socket.
 
-    :param write: writes to the descriptor that leads there, too, what the socket has no room for: it keeps more,
-        and counts what is lost.
+    :param write: the fallback if the socket is full. It writes to the journal's stream descriptor, which buffers
+        more and counts dropped events.
     :param address: the path of the journal's socket.
     """
 
@@ -48,10 +48,10 @@ class Journal:
 
     def write(self, record: Mapping[str, Any], text: str) -> None:
         """
-        Write an event; never blocks or raises.
+        Write an event. Never blocks or raises.
 
-        :param record: its fields.
-        :param text: its line, or lines, as they are written elsewhere.
+        :param record: the event's fields.
+        :param text: the event's formatted line or lines.
         """
         try:
             self._socket.sendto(entry(record, text), socket.MSG_DONTWAIT, self._address)
@@ -60,7 +60,7 @@ class Journal:
 
 
 def entry(record: Mapping[str, Any], text: str) -> bytes:
-    """Encode an event as the journal takes it."""
+    """Encode an event in the native journal protocol."""
     fields = {"MESSAGE": text.rstrip("\n"), "PRIORITY": str(_priority(record)), "SYSLOG_IDENTIFIER": "callfs"}
     for name, value in record.items():
         if name not in _IN_EACH_ENTRY and value is not None:

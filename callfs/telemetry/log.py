@@ -1,4 +1,4 @@
-"""Renders log events as text: one JSON object a line, or lines for people, with secrets kept out."""
+"""Formatting of log events as JSON lines or human-readable text, with secrets redacted."""
 
 from __future__ import annotations
 
@@ -18,26 +18,26 @@ from zope.interface import implementer
 from callfs.telemetry.redaction import MASK, SHORT_TEXT, Redaction, hides
 
 ACCESS_EVENT = "request"
-"""The event that each HTTP request leaves when it has ended."""
+"""The event that is logged at the end of every HTTP request."""
 MORE_FOLLOW = "log_more_follow"
-"""Set in an access event that another follows at once: their lines can share a write."""
+"""Set on an access event if another one follows immediately, so that their lines can share a write."""
 
 LEVELS = {"debug": LogLevel.debug, "info": LogLevel.info, "warn": LogLevel.warn, "error": LogLevel.error}
 FORMATS = ("json", "console")
 
 _ORDER = {level: position for position, level in enumerate(LogLevel.iterconstants())}
 _INFO = _ORDER[LogLevel.info]
-# What the legacy system of twisted.python.log puts into an event besides the caller's fields.
+# Fields that the legacy twisted.python.log system adds to an event.
 _LEGACY_FIELDS = frozenset(("message", "time", "system", "format", "isError", "failure", "why"))
 _OWN_FIELDS = frozenset(("time", "level", "namespace", "message", "error", "traceback"))
 _ENCODER = json.JSONEncoder(ensure_ascii=True, allow_nan=False, separators=(",", ":"))
 _CONTAINERS = (dict, list, tuple, set, frozenset)
 _CHATTER = ("twisted.", "log_legacy")
 _TWISTED_FIELDS = ("log_logger", "log_level", "log_namespace", "log_source", "log_format", "log_time")
-"""What :meth:`twisted.logger.Logger.emit` puts into an event."""
+"""Fields that :meth:`twisted.logger.Logger.emit` adds to an event."""
 
 _FROM_OUTSIDE = ("user", "client_address", "link_of", "origin_request_id", "origin_user")
-"""What others than this server have a say in, of the fields of an access event."""
+"""Fields of an access event whose values can be influenced from outside this server."""
 
 _MAX_TEXT = 16 * 1024
 _MAX_DEPTH = 6
@@ -47,18 +47,17 @@ _MAX_ENTRIES = 100
 @implementer(ILogObserver)
 class LogObserver:
     """
-    Writes the events of ``twisted.logger`` as text, each with one call, from any thread, and never raises.
+    An observer that writes ``twisted.logger`` events as text, one write each. It is thread-safe and never raises.
 
-    :param write: takes a whole line, or the lines of one event, with the line end; pure ASCII in JSON. It must
-        not log; :meth:`callfs.telemetry.log_stream.LogStream.write` is one.
+    :param write: receives all lines of one event, including the final newline. JSON output is pure ASCII. It must
+        not log. :meth:`callfs.telemetry.log_stream.LogStream.write` is an implementation.
     :param format: ``json`` or ``console``.
-    :param level: ``debug``, ``info``, ``warn`` or ``error``: what is below it is left out.
-    :param secrets: texts that must never be written.
-    :param lost_events: how many events ``write`` has dropped so far.
-    :param write_fields: takes events instead of ``write``, where there is use for more than a line: the fields, and
-        the line.
-    :param hold: takes the line of an access event that another follows at once, to be written with that one.
-    :ivar descriptor: where it all goes.
+    :param level: the minimum level: ``debug``, ``info``, ``warn`` or ``error``.
+    :param secrets: strings that must never be written.
+    :param lost_events: returns the number of events that ``write`` has dropped so far.
+    :param write_fields: replaces ``write`` for structured outputs. It receives the fields as well as the line.
+    :param hold: buffers the line of an access event, to be written together with the one that follows immediately.
+    :ivar descriptor: the file descriptor of the output.
     :ivar share: see :meth:`callfs.telemetry.log_stream.LogStream.share`.
     """
 
@@ -84,30 +83,30 @@ class LogObserver:
         self.set_secrets(secrets)
 
     def set_level(self, level: str) -> None:
-        """Leave out what is below ``level`` from now on."""
+        """Set the minimum level of the events that are written."""
         self._least = _ORDER[LEVELS[level]]
 
     def set_format(self, format: str) -> None:
-        """Write in ``format`` from now on."""
+        """Set the output format."""
         if format not in FORMATS:
-            raise ValueError("no such log format")
+            raise ValueError("unknown log format")
         self._render = json_line if format == "json" else console_lines
         self._render_access = quick_json_line if format == "json" else console_lines
 
     def set_secrets(self, secrets: Iterable[str]) -> None:
-        """Keep ``secrets`` out from now on, instead of those before."""
+        """Replace the set of secrets that are redacted."""
         self._redaction = Redaction(secrets)
 
     def redacted(self, text: str) -> str:
-        """Keep the secrets out of a text that goes elsewhere."""
+        """Redact the secrets in text that is sent somewhere other than the log."""
         return self._redaction.text(text)
 
     def masked(self, path: str) -> str:
-        """Mask the secrets themselves in a path, and nothing that only looks like one."""
+        """Mask the known secrets in a path, but not text that merely looks like a secret."""
         return self._redaction.known(path)
 
     def __call__(self, event: LogEvent) -> None:
-        """Write one event, unless it is below the level."""
+        """Write one event, unless it is below the minimum level."""
         if event.get("event") == ACCESS_EVENT:
             if self._least <= _INFO:
                 self._write_access(event)
@@ -131,13 +130,13 @@ class LogObserver:
             self._write_unloggable(error)
 
     def _write_unloggable(self, error: Exception) -> None:
-        """An event that can't be rendered must not be lost without a trace, nor end what logged it."""
+        """Log a placeholder for an event that cannot be formatted, without raising into the code that logged it."""
         with suppress(Exception):
             self._write(json_line({"level": "error", "message": f"unloggable event: {type(error).__name__}"}))
 
 
 def _level(event: LogEvent) -> Any:
-    """The level of an event; what Twisted reports of itself, such as each connection it retries, is debug."""
+    """Return an event's level. Twisted's own info events, such as connection retries, are demoted to debug."""
     level = event.get("log_level", LogLevel.info)
     if level is LogLevel.info and str(event.get("log_namespace", "")).startswith(_CHATTER):
         return LogLevel.debug
@@ -146,9 +145,9 @@ def _level(event: LogEvent) -> Any:
 
 def record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
     """
-    What is written of an event: our own fields first, then the caller's, all of them plain and redacted.
+    Convert an event to a record of redacted, JSON-compatible values, with the standard fields first.
 
-    A caller's field that has the name of one of ours gets an underscore at its end.
+    If a caller's field has the same name as a standard field, an underscore is appended to its name.
     """
     level = event.get("log_level", LogLevel.info)
     result: dict[str, Any] = {
@@ -168,7 +167,7 @@ def record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
         if shown:
             if hides(name):
                 result[shown] = MASK
-            elif type(value) is str and len(value) <= SHORT_TEXT:  # most are, and each call costs every request
+            elif type(value) is str and len(value) <= SHORT_TEXT:  # common case, inlined for speed
                 result[shown] = redaction.short_text(value)
             else:
                 result[shown] = _plain(value, redaction, _MAX_DEPTH)
@@ -177,9 +176,10 @@ def record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
 
 def access_record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
     """
-    What :func:`record` makes of an access event, in a third of the time: its fields are known and plain.
+    Convert an access event like :func:`record`, but three times faster, because its fields are known and simple.
 
-    Of the path only the secrets themselves are masked: a folder may be called download, but no token is in it.
+    Only known secrets are masked in the path: a directory may be named "download", but a path never contains a link
+    token.
     """
     second, fraction = divmod(round(event["log_time"] * 1_000_000), 1_000_000)
     result: dict[str, Any] = {
@@ -201,14 +201,14 @@ def access_record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
 
 @lru_cache(1000)
 def _shown_name(name: str) -> str:
-    """What a field is called in the log; nothing for one that isn't shown."""
+    """Return the name of a field in the log, or an empty string if the field is omitted."""
     if name.startswith("log_") or name in _LEGACY_FIELDS:
         return ""
     return name + "_" if name in _OWN_FIELDS else name
 
 
 def timestamp(seconds: float | None) -> str | None:
-    """Seconds since 1970 as RFC 3339 in UTC with microseconds; ``None`` for what is no instant."""
+    """Format a Unix time as RFC 3339 in UTC with microseconds. Return ``None`` if the value is not a valid time."""
     try:
         instant = None if seconds is None else datetime.fromtimestamp(seconds, UTC)
     except (ValueError, TypeError, OverflowError, OSError):
@@ -218,7 +218,9 @@ def timestamp(seconds: float | None) -> str | None:
 
 @lru_cache(1)
 def _second(instant: int) -> str:
-    """A second as RFC 3339 has it, without its zone: most of what is logged comes in the same one as the last."""
+    """
+    Format a second as RFC 3339 without the zone. It is cached, as most events share a second with the last one.
+    """
     return datetime.fromtimestamp(instant, UTC).isoformat()[:19]
 
 
@@ -249,7 +251,7 @@ def _clipped(text: str) -> str:
 
 
 def _plain(value: object, redaction: Redaction, depth: int) -> Any:
-    """A value that JSON can carry, redacted, of bounded size."""
+    """Convert a value to a redacted, JSON-compatible value of bounded size."""
     if isinstance(value, str):
         return _clipped(redaction.text(value))
     if value is None or isinstance(value, bool):
@@ -280,23 +282,23 @@ def _plain_map(value: Mapping[Any, Any], redaction: Redaction, depth: int) -> di
 
 
 def json_line(record: Mapping[str, Any]) -> str:
-    """A record as one line of ASCII: nothing in it can begin another line or steer a terminal."""
+    """Format a record as one line of ASCII JSON, which cannot inject lines or terminal control sequences."""
     with suppress(UnicodeEncodeError):
-        line = msgspec.json.encode(record)  # a fifth of the other's time, but UTF-8
+        line = msgspec.json.encode(record)  # five times faster than json, but emits UTF-8
         if line.isascii():
             return line.decode("ascii") + "\n"
     return _ENCODER.encode(record) + "\n"
 
 
 def quick_json_line(record: Mapping[str, Any]) -> str:
-    """As :func:`json_line`, for values that are texts, numbers and booleans."""
+    """Format a record like :func:`json_line`, but faster. Values must be strings, numbers or booleans."""
     line = msgspec.json.encode(record)
     return line.decode("ascii") + "\n" if line.isascii() else json_line(record)
 
 
 def console_lines(record: Mapping[str, Any]) -> str:
     """
-    A record for people: time, level, namespace, text, fields; a traceback follows, its lines set off by ``|``.
+    Format a record for humans: time, level, namespace, message and fields, then any traceback, prefixed with ``|``.
     """
     head = f"{record.get('time') or '-'} {str(record['level']).upper():<5} {record.get('namespace') or '-'}"
     details = [
@@ -317,7 +319,7 @@ def _is_bare(value: object) -> bool:
 
 
 def printable(text: str) -> str:
-    """``text`` with every character escaped that begins a line, steers a terminal, or isn't seen."""
+    """Return ``text`` with line breaks, terminal control characters and invisible characters escaped."""
     if text.isprintable():
         return text
     return "".join(

@@ -1,4 +1,4 @@
-"""Writes log lines to a file descriptor that may be full or gone, without ever waiting for its reader."""
+"""Non-blocking output of log lines to a file descriptor that may be full or closed."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ from callfs.telemetry.shared_output import SharedOutput
 
 _STDOUT = 1
 _JOINED_BYTES = select.PIPE_BUF - 256
-"""Lines share a write up to this: a pipe takes it whole, also with the notice of lost events before it."""
+"""Maximum size of a batch of lines. A pipe accepts it atomically, even with a lost-events notice prepended."""
 
 
 class LogStream:
     """
-    Writes lines to a file descriptor, from any thread, and never blocks or raises.
+    A thread-safe writer of lines to a file descriptor that never blocks or raises.
 
-    What a reader is too slow for, or a full disk has no room for, is dropped and counted. As soon as there is room
-    again a line says how many events are missing. A line is written whole, its rest first when only a part of it
-    found room.
+    If the reader is too slow or the disk is full, events are dropped and counted. Once writing succeeds again, a
+    notice reports how many were lost. Lines are never split: the remainder of a partial write is sent before
+    anything else.
 
-    :param fd: stays open; the caller's.
+    :param fd: the descriptor. The caller owns it, and it is not closed.
     """
 
     def __init__(self, fd: int) -> None:
         self._send = _nonblocking_writer(fd)
-        # A signal's handler runs on the main thread wherever that is, in the middle of a write too, and may log.
-        # What it logs then must neither wait for the lock, which would be for ever, nor come into another line.
+        # A signal handler can interrupt the main thread anywhere, even in the middle of a write, and may log. Its
+        # event must neither deadlock on the lock nor be inserted into another line.
         self._lock = RLock()
         self._writing = False
         self._lines: deque[bytes] = deque()
@@ -48,14 +48,14 @@ class LogStream:
         self._shared: SharedOutput | None = None
 
     def lost_events(self) -> int:
-        """How many events were dropped so far."""
+        """Return the number of events dropped so far."""
         return self._lost
 
     def share(self, files: Sequence[int]) -> None:
         """
-        Keep lines whole although other processes write there, too.
+        Coordinate with other processes that write to the same output, so that lines stay intact.
 
-        :param files: of :func:`callfs.telemetry.shared_output.shared_files`, the same in all of them.
+        :param files: the result of :func:`callfs.telemetry.shared_output.shared_files`, the same in every process.
         """
         with self._lock:
             self._shared = SharedOutput(files, self._send, self._whole_bytes)
@@ -63,11 +63,11 @@ class LogStream:
                 self._shared.write(self._rest)
 
     def hold(self, text: str) -> None:
-        """Take the lines of an event that another follows at once; they are written with that one."""
+        """Buffer the lines of an event, to be written together with the event that follows immediately."""
         self._lines.append(text.encode("utf-8", "backslashreplace"))
 
     def write(self, text: str) -> None:
-        """Write the lines of one event, after those that are held."""
+        """Write any buffered lines, then the lines of this event."""
         self.hold(text)
         with self._lock:
             while self._lines and not self._writing:
@@ -78,7 +78,7 @@ class LogStream:
                     self._writing = False
 
     def _next_lines(self) -> list[bytes]:
-        """As many events as one write takes."""
+        """Remove and return as many buffered events as fit into one write."""
         lines, taken, size = self._lines, list[bytes](), 0
         while lines and ((size := size + len(lines[0])) <= _JOINED_BYTES or not taken):
             taken.append(lines.popleft())
@@ -93,7 +93,7 @@ class LogStream:
             self._lost += len(events)
 
     def _write_alone(self, data: bytes) -> bool:
-        """Write, or keep what has no room; false where something is kept already."""
+        """Write ``data``, buffering any remainder. Return false if an earlier remainder still cannot be written."""
         if self._rest and not self._send_rest():
             return False
         self._rest = data
@@ -101,7 +101,7 @@ class LogStream:
         return True
 
     def _send_rest(self) -> bool:
-        """Whether all that was waiting is written."""
+        """Try to write the buffered remainder, and return whether all of it was written."""
         while self._rest:
             try:
                 written = self._send(self._rest)
@@ -113,10 +113,10 @@ class LogStream:
 
 def standard_output() -> LogObserver:
     """
-    An observer that writes to standard output, or to the journal if that leads there.
+    Return an observer that writes to standard output, or to the journal if standard output is connected to it.
 
-    A process that was started without one writes nowhere: descriptor 1 then belongs to the next file that it opens,
-    which may be a user's.
+    If the process was started without standard output, events are discarded. Descriptor 1 then belongs to the next
+    file that the process opens, which may be a user's file.
     """
     if sys.stdout is None:
         return observer_on(os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC))
@@ -130,7 +130,7 @@ def standard_output() -> LogObserver:
 
 
 def observer_on(fd: int) -> LogObserver:
-    """An observer that writes to a file descriptor."""
+    """Return an observer that writes to a file descriptor."""
     stream = LogStream(fd)
     observer = LogObserver(stream.write, lost_events=stream.lost_events, hold=stream.hold)
     observer.descriptor = fd
@@ -139,12 +139,12 @@ def observer_on(fd: int) -> LogObserver:
 
 
 def _notice(lost: int) -> bytes:
-    """JSON whatever the log's format, so that in a log of JSON every line is an object; people can read it, too."""
+    """Return the lost-events notice. It is JSON in either log format, so every line of a JSON log is an object."""
     event = {
         "time": timestamp(time.time()),
         "level": "warn",
         "namespace": "callfs.telemetry.log",
-        "message": "the output was full: events lost",
+        "message": "log events were dropped because the output was full",
         "event": "log_events_lost",
         "lost": lost,
     }
@@ -153,9 +153,10 @@ def _notice(lost: int) -> bytes:
 
 def _nonblocking_writer(fd: int) -> Callable[[bytes], int]:
     """
-    A way to write to a descriptor that fails with ``OSError`` where writing would have to wait.
+    Return a function that writes to a descriptor and raises ``OSError`` instead of blocking.
 
-    The descriptor's own flags stay: other processes share them, such as the shell that it was inherited from.
+    The descriptor's flags are not changed, because they are shared with other processes, such as the shell from
+    which it was inherited.
     """
     try:
         mode = os.fstat(fd).st_mode
@@ -166,13 +167,13 @@ def _nonblocking_writer(fd: int) -> Callable[[bytes], int]:
             flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
             return partial(os.write, os.open(f"/proc/self/fd/{fd}", flags))
     except OSError:
-        # The pipe belongs to another user, as in a container with a user of its own.
+        # The pipe belongs to another user, as in a container that runs as a different user.
         return partial(_write_if_room, fd)
     return partial(os.write, fd)
 
 
 def _surely_whole(fd: int) -> int:
-    """How many bytes the kernel writes whole or not at all."""
+    """Return the number of bytes that the kernel writes atomically to ``fd``."""
     try:
         return select.PIPE_BUF if stat.S_ISFIFO(os.fstat(fd).st_mode) else 0
     except OSError:
@@ -180,7 +181,7 @@ def _surely_whole(fd: int) -> int:
 
 
 def _write_if_room(fd: int, data: bytes) -> int:
-    """Write as much as surely fits into what the kernel calls writable: one page."""
+    """Write at most one page, the amount that is guaranteed to fit if the kernel reports ``fd`` as writable."""
     poll = select.poll()
     poll.register(fd, select.POLLOUT)
     if not poll.poll(0):

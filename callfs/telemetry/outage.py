@@ -1,4 +1,4 @@
-"""Logs the begin and the end of an outage, one line each, however many requests meet it."""
+"""Logging of outages with one line at the start and one at the end, however many requests are affected."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from twisted.logger import Logger
 
 class OutageLog:
     """
-    Keeps in mind whether a server is away.
+    A tracker that logs when a server becomes unavailable and when it recovers.
 
-    :param server: how the log calls it, as the subject of a sentence.
-    :param clock: measures how long the outage takes.
-    :param begin_event: ``event`` of the line at the begin.
-    :param end_event: ``event`` of the line at the end.
-    :param fields: of both lines.
+    :param server: the server's name in the log, phrased as the subject of a sentence.
+    :param clock: the clock used to measure the duration of the outage.
+    :param begin_event: the ``event`` field of the line at the start.
+    :param end_event: the ``event`` field of the line at the end.
+    :param fields: additional fields for both lines.
     """
 
     def __init__(
@@ -32,10 +32,10 @@ class OutageLog:
 
     def begin(self, text: str, /, **fields: Any) -> bool:
         """
-        The server can't be used.
+        Record that the server is unavailable.
 
-        :param text: the line at the begin, in which ``fields`` are filled in.
-        :return: whether it was logged, as the first call since the last :meth:`end` is.
+        :param text: the format string of the line at the start, which may refer to ``fields``.
+        :return: whether the line was logged, which only happens on the first call since the last :meth:`end`.
         """
         if self._began_at is not None:
             return False
@@ -44,11 +44,11 @@ class OutageLog:
         return True
 
     def end(self) -> None:
-        """The server has answered."""
+        """Record that the server has responded."""
         if self._began_at is not None:
             seconds, self._began_at = self._clock.seconds() - self._began_at, None
             self._log.info(
-                "{server} answers again after {seconds} s",
+                "{server} is available again after {seconds} s",
                 event=self._end_event,
                 server=self._server,
                 seconds=round(seconds, 1),

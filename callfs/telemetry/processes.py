@@ -1,4 +1,4 @@
-"""Adds up the metrics of the processes of a node. What one has counted stays when it has died."""
+"""Aggregation of metrics across a node's processes. Counts are retained after a process exits."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ _ADDED_GAUGES = frozenset(
 )
 _HIGHEST_GAUGES = frozenset(("callfs_peer_breaker_state",))
 """
-What each process finds out by itself; the node's is the highest.
+Gauges that each process determines independently. The node reports the maximum.
 
-All other gauges say something of the node that its main process knows.
+Gauges that are neither summed nor listed here describe the whole node, and come from the main process.
 """
 
 _GAUGES = _ADDED_GAUGES | _HIGHEST_GAUGES
@@ -33,13 +33,13 @@ _COUNTING = ("counter", "histogram")
 
 _Series = tuple[str, tuple[tuple[str, str], ...]]
 _Values = dict[str, list[tuple[_Series, float]]]
-"""The samples of each metric, in their order."""
+"""The samples of each metric, in order."""
 
 _decode = msgspec.msgpack.Decoder(_Values).decode
 
 
 def encode_samples(registry: CollectorRegistry) -> bytes:
-    """Encode what a further process has counted, for :meth:`AddedUp.update`."""
+    """Encode a worker's samples for :meth:`AggregatingCollector.update`."""
     found = {
         metric.name: [
             ((sample.name, tuple(sample.labels.items())), float(sample.value)) for sample in metric.samples
@@ -52,9 +52,9 @@ def encode_samples(registry: CollectorRegistry) -> bytes:
 
 class AddedUp(Collector):
     """
-    The metrics of all processes.
+    A collector that combines the metrics of all processes.
 
-    :param own: those of this one, which has all metrics.
+    :param local: this process's registry, which defines every metric.
     """
 
     def __init__(self, own: CollectorRegistry) -> None:
@@ -63,18 +63,18 @@ class AddedUp(Collector):
         self._dead: dict[str, dict[_Series, float]] = defaultdict(lambda: defaultdict(float))
 
     def update(self, process: object, samples: bytes) -> None:
-        """Take what a process has counted so far."""
+        """Store the latest samples of a process."""
         self._living[process] = _decode(samples)
 
     def ended(self, process: object) -> None:
-        """A process has ended: what it counted stays."""
+        """Record that a process has exited. Its counters and histograms are retained."""
         for name, values in self._living.pop(process, {}).items():
             if name not in _GAUGES:
                 for series, value in values:
                     self._dead[name][series] += value
 
     def collect(self) -> Iterable[Metric]:
-        """Every metric."""
+        """Yield every metric, aggregated across all processes."""
         for metric in self._own.collect():
             others = [values[metric.name] for values in self._living.values() if metric.name in values]
             if metric.name in self._dead:
@@ -85,7 +85,7 @@ class AddedUp(Collector):
 
 
 def _add(metric: Metric, others: list[list[tuple[_Series, float]]]) -> None:
-    """Series that this process hasn't are added at the end, those of one histogram together."""
+    """Merge samples into ``metric``. New series are appended, with those of one histogram kept together."""
     total = {(sample.name, tuple(sample.labels.items())): sample.value for sample in metric.samples}
     for values in others:
         for series, value in values:

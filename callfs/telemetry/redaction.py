@@ -1,4 +1,4 @@
-"""Masks secrets in text: by a field's name, by a secret's own value, and by what is known to precede one."""
+"""Masking of secrets in text, detected by field name, by known value, or by a prefix that precedes secrets."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote
 
 MASK = "********"
 SHORTEST_SECRET = 6
-"""Shorter ones aren't searched for: they would be found in ordinary words, and the log made useless."""
+"""Shorter secrets are not searched for, because they would match ordinary words and make the log useless."""
 
 _HIDDEN_NAME = re.compile(
     r"authorization|token|secret|passw(or)?d|passphrase|cookie|credential|signature|api_?keys?|(^|[_-])keys?$|(^|[_-])dsn$",
@@ -21,30 +21,30 @@ _PRECEDED = re.compile(
     r"(?!\{token\})[^\s\"'<>,;?#&/@]+",
     re.IGNORECASE,
 )
-# Of a database's connection string the whole password, though it has characters that end other secrets. Without
-# percent-encoding the last @ is its end.
+# Matches the whole password in a database connection string, even if it contains characters that would end other
+# secrets. Without percent-encoding, the password ends at the last @.
 _DSN_SECRET = re.compile(
     r"""(postgres(?:ql)?://[^/\s:@]*:)[^\s"'<>]+(?=@)"""
     r"""|(\b(?:(?:ssl)?password|scram_(?:client|server)_key|oauth_client_secret)\s*=\s*)"""
     r"""('(?:[^'\\]|\\.)*'|[^\s"'<>&]+)""",
     re.IGNORECASE,
 )
-# Most texts come again and again: methods, routes, users, addresses.
+# Most strings recur: methods, routes, users and addresses.
 _REMEMBERED_TEXTS = 1000
 SHORT_TEXT = 64
 
 
 @lru_cache(1000)
 def hides(name: str) -> bool:
-    """Whether a field of this name holds a secret."""
+    """Return whether a field with this name holds a secret."""
     return _HIDDEN_NAME.search(name) is not None
 
 
 class Redaction:
     """
-    Masks secrets.
+    A masker for a set of secrets.
 
-    :param secrets: what must not be seen, as it is, percent-encoded, and as JSON and Python escape it.
+    :param secrets: the values to mask. Each is matched verbatim, percent-encoded, JSON-escaped and Python-escaped.
     """
 
     def __init__(self, secrets: Iterable[str] = ()) -> None:
@@ -53,19 +53,19 @@ class Redaction:
         self._pattern = re.compile(_alternatives(words)) if words else None
         self._shortest = min(map(len, words), default=0)
         self.short_text = lru_cache(_REMEMBERED_TEXTS)(self._masked)
-        """As :meth:`text`, for up to :data:`SHORT_TEXT` characters."""
+        """A cached version of :meth:`text` for strings of up to :data:`MAX_CACHED_LENGTH` characters."""
 
     def text(self, text: str) -> str:
-        """``text`` with every secret in it masked."""
+        """Return ``text`` with every secret masked."""
         return self.short_text(text) if len(text) <= SHORT_TEXT else self._masked(text)
 
     def known(self, text: str) -> str:
-        """``text`` with the known secrets in it masked, and nothing that only looks like one."""
+        """Return ``text`` with the known secrets masked, leaving text that merely looks like a secret."""
         return text if self._pattern is None or len(text) < self._shortest else self._pattern.sub(MASK, text)
 
     def _masked(self, text: str) -> str:
         text = self.known(text)
-        # Looking for the words costs a tenth of looking for the pattern, and most texts have none of them.
+        # Substring checks cost a tenth as much as the regular expressions, and most strings match none of them.
         lowered = text.lower()
         if (
             "download" in lowered
@@ -82,14 +82,16 @@ class Redaction:
 
 
 def secrets_in_dsn(dsn: str) -> Iterator[str]:
-    """The secrets in a database's connection string, a URL or keywords, as its library gives them out."""
+    """
+    Yield the secrets in a database connection string (URL or keyword form), as the client library reports them.
+    """
     for found in _DSN_SECRET.finditer(dsn):
         value = found[3]
         if value is not None:
             yield re.sub(r"\\(.)", r"\1", value[1:-1]) if value[0] == "'" else unquote(value)
     _, separator, rest = dsn.partition("://")
     _, _, password = rest.partition(":")
-    # The password ends at an @; which one it is depends on who reads it.
+    # The password ends at an @, but parsers disagree about which one.
     for end in [found.start() for found in re.finditer("@", password)] if separator else []:
         yield password[:end]
         yield unquote(password[:end])
@@ -108,9 +110,9 @@ def _common_start(one: str, other: str) -> str:
 
 def _alternatives(words: Sequence[str]) -> str:
     """
-    A pattern for any of ``words``, which are sorted, the longest first where several fit.
+    Return a pattern that matches any of the sorted ``words``, preferring the longest match.
 
-    It is a trie, so that a thousand keys cost a text little more than one.
+    The pattern is a trie, so matching a thousand keys costs little more than matching one.
     """
     shared = _common_start(words[0], words[-1])
     if shared:

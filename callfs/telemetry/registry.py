@@ -1,4 +1,4 @@
-"""The Prometheus registry of a node, with a quick look-up of labelled series."""
+"""The Prometheus registry of a node, with fast lookup of labeled series."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ M = TypeVar("M", bound=MetricWrapperBase)
 
 
 class _Children(dict[tuple[str, ...], M], Generic[M]):
-    """The children of a labelled metric, so that the library's locked and checked look-up happens once for each."""
+    """
+    A cache of a labeled metric's children, so that the library's locked, validated lookup runs once per child.
+    """
 
     def __init__(self, parent: M) -> None:
         super().__init__()
@@ -32,13 +34,13 @@ class _Children(dict[tuple[str, ...], M], Generic[M]):
 
 
 class _WithoutCreated(Collector):
-    """What a registry collects, less the ``_created`` series, without touching the library's global switch."""
+    """A collector that omits a registry's ``_created`` series without changing the library's global setting."""
 
     def __init__(self, registry: Collector) -> None:
         self._registry = registry
 
     def collect(self) -> Iterable[Metric]:
-        """Every metric of the registry."""
+        """Yield every metric of the registry."""
         for metric in self._registry.collect():
             metric.samples = [sample for sample in metric.samples if sample.name != metric.name + "_created"]
             yield metric
@@ -53,17 +55,17 @@ class _ComputedCounter(Collector):
         self._read = read
 
     def collect(self) -> Iterable[Metric]:
-        """The counter as it is now."""
+        """Return the counter's current value."""
         return [CounterMetricFamily(self._name, self._text, value=self._read())]
 
 
 def exposition(registry: Collector) -> tuple[str, bytes]:
-    """The content type, and every series of a registry in Prometheus' text format 0.0.4."""
+    """Return the content type and all series of a registry in the Prometheus text format 0.0.4."""
     return CONTENT_TYPE_PLAIN_0_0_4, generate_latest(_WithoutCreated(registry))
 
 
 class MetricRegistry:
-    """Makes metrics, and renders them together with those of the process and the interpreter."""
+    """A factory for metrics, which renders them together with the process and interpreter metrics."""
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
@@ -72,7 +74,7 @@ class MetricRegistry:
         GCCollector(registry=self.registry)
 
     def render(self) -> tuple[str, bytes]:
-        """The content type, and every series in Prometheus' text format 0.0.4."""
+        """Return the content type and all series in the Prometheus text format 0.0.4."""
         return exposition(self.registry)
 
     def _counter(self, name: str, text: str) -> Count:

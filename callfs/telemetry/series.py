@@ -1,4 +1,4 @@
-"""Counts and measures for Prometheus, by label, in a fraction of the time that its own library takes."""
+"""Labeled Prometheus counters and histograms that are several times faster than those of prometheus_client."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from prometheus_client.utils import floatToGoString
 
 _MOST_NEW = 256
-"""So many values are only noted, and then counted together: that takes the lock once."""
+"""Number of observations that are buffered and then counted as a batch, which takes the lock only once."""
 
 
 class Count:
-    """A number that only grows."""
+    """A monotonically increasing value."""
 
     __slots__ = ("_lock", "value")
 
@@ -25,16 +25,16 @@ class Count:
         self._lock = Lock()
 
     def inc(self, amount: float = 1.0) -> None:
-        """Add to it, from any thread."""
+        """Increase the value. This is thread-safe."""
         with self._lock:
             self.value += amount
 
 
 class Distribution:
     """
-    How many values lie up to each of some bounds, and their sum.
+    A histogram: the cumulative number of values up to each bound, and their sum.
 
-    :param bounds: ascending.
+    :param bounds: the upper bounds of the buckets, in ascending order.
     """
 
     __slots__ = ("_bounds", "_counts", "_lock", "_new", "_sum")
@@ -47,7 +47,7 @@ class Distribution:
         self._lock = Lock()
 
     def observe(self, value: float) -> None:
-        """Add a value, from any thread."""
+        """Record a value. This is thread-safe."""
         self._new.append(value)
         if len(self._new) >= _MOST_NEW:
             self._counted()
@@ -55,7 +55,7 @@ class Distribution:
     def _counted(self) -> tuple[list[int], float]:
         with self._lock:
             new = sorted(self._new)
-            del self._new[: len(new)]  # other threads only add behind these
+            del self._new[: len(new)]  # other threads only append after these
             counts = zip(self._counts, self._bounds, strict=True)
             self._counts = [count + bisect_right(new, bound) for count, bound in counts]
             self._sum += sum(new)
@@ -63,31 +63,33 @@ class Distribution:
 
     @property
     def count(self) -> int:
-        """How many values there were."""
+        """The number of recorded values."""
         return self._counted()[0][-1]
 
     def collected(self) -> tuple[list[tuple[str, float]], float]:
-        """How many values lie up to each bound, by the bound as Prometheus writes it, and the sum of all."""
+        """
+        Return the cumulative count for each bound, labeled as Prometheus formats it, and the sum of all values.
+        """
         counts, total = self._counted()
         return list(zip(map(floatToGoString, self._bounds), map(float, counts), strict=True)), total
 
 
 class _Collector(Collector):
-    """Gives a registry what it asks for."""
+    """An adapter from a function to the registry's collector interface."""
 
     def __init__(self, collect: Callable[[], Iterable[Metric]]) -> None:
         self._collect = collect
 
     def collect(self) -> Iterable[Metric]:
-        """The metric as it is now."""
+        """Return the metric's current samples."""
         return self._collect()
 
 
 class Counters(dict[tuple[str, ...], Count]):
     """
-    Counts by the values of their labels; one that is missing begins with its first use.
+    A family of counters, keyed by label values. Each counter is created on first use.
 
-    :param labels: their names.
+    :param labels: the label names.
     """
 
     def __init__(self, name: str, text: str, labels: Sequence[str], registry: CollectorRegistry) -> None:
@@ -109,10 +111,10 @@ class Counters(dict[tuple[str, ...], Count]):
 
 class Histograms(dict[tuple[str, ...], Distribution]):
     """
-    Distributions by the values of their labels; one that is missing begins with its first use.
+    A family of histograms, keyed by label values. Each histogram is created on first use.
 
-    :param bounds: of the buckets, ascending, without the infinite one.
-    :param labels: their names.
+    :param bounds: the upper bounds of the buckets in ascending order, excluding infinity.
+    :param labels: the label names.
     """
 
     def __init__(
@@ -130,7 +132,7 @@ class Histograms(dict[tuple[str, ...], Distribution]):
         return self.setdefault(labels, Distribution(self._bounds))
 
     def counters(self, name: str, text: str, *labels: str) -> None:
-        """Show how many values there were as counters with the same labels, too: that costs nothing for a value."""
+        """Also export the observation counts as counters with the same labels, at no cost per observation."""
 
         def collect() -> Iterable[Metric]:
             family = CounterMetricFamily(name, text, labels=labels)

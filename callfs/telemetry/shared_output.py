@@ -1,10 +1,11 @@
 """
-Keeps the lines of several processes whole that write to one output.
+Coordination that keeps lines intact when several processes write to one output.
 
-The kernel writes only short lines to a pipe whole, and leaves over what there is no room for. So the processes take
-turns, by a lock of the kernel, which gives it back for one that was killed. None waits for it: who finds it taken
-leaves its lines in a file in memory, and who has the lock writes them, too. What is left of a line that was begun
-is there as well, so that any process can finish it.
+The kernel writes only short lines to a pipe atomically, and writes partially if there is not enough space. The
+processes therefore serialize their writes with a kernel file lock, which is released automatically if its holder is
+killed. No process waits for the lock. If it is taken, the process appends its lines to an in-memory queue file, and
+the lock holder writes them too. The remainder of a partially written line is also shared, so that any process can
+finish it.
 """
 
 from __future__ import annotations
@@ -19,29 +20,29 @@ from fcntl import LOCK_EX, LOCK_NB, LOCK_UN, flock
 _PIECE_BYTES = 64 * 1024
 _MOST_WAITING_BYTES = 1024 * 1024
 _STUCK_SECONDS = 1.0
-"""How long a process may have the lock and write nothing: one that was stopped must not silence the others."""
+"""How long a process may hold the lock without writing. A suspended process must not silence the others."""
 
 _TAKE = LOCK_EX | LOCK_NB
 
-# The state that the processes share: numbers of 8 bytes, and within the first of them flags of one byte each.
+# The shared state is an array of 8-byte integers. The first integer holds the flags, one byte each.
 _STATE_BYTES = mmap.PAGESIZE
 _FLAGS = 0
 _WAITING = 0
-"""Whether something has to be written before anything else."""
+"""Flag: pending data must be written before anything else."""
 _BEGUN = 1
-"""Whether a write that may be done in part is under way, or has ended with its process."""
+"""Flag: a write that may be partial is in progress, or its process died during it."""
 _LOCK = 2
-"""Which of two files is the lock; it changes when a process is stuck with it."""
+"""Flag: which of the two files is the lock. It switches if a process is stuck while holding the lock."""
 _TURNS = 1
-"""How often the lock was given back."""
+"""The number of times that the lock has been released."""
 _REST, _QUEUE = 2, 3
-"""Up to where the file with the rest of a line is written, and the one with the lines that wait."""
+"""The offsets up to which the remainder file and the queue file have been written to the output."""
 _FREED = 4
-"""Up to where the latter has no memory any more."""
+"""The offset up to which the memory of the queue file has been freed."""
 
 
 def shared_files() -> Sequence[int]:
-    """Make what the processes share for one output: descriptors that a new process doesn't inherit by itself."""
+    """Create the files that the processes share for one output, and return their close-on-exec descriptors."""
     state, *others = (os.memfd_create("callfs-log", os.MFD_CLOEXEC) for _ in range(3))
     os.ftruncate(state, _STATE_BYTES)
     return state, *others
@@ -49,17 +50,17 @@ def shared_files() -> Sequence[int]:
 
 class SharedOutput:
     """
-    An output that other processes write to as well.
+    An output that other processes also write to.
 
-    :param files: see :func:`shared_files`; all these processes have them.
-    :param send: writes at least a part of what it is given, or raises ``OSError`` where it would have to wait.
-    :param whole_bytes: so much is written whole or not at all.
+    :param files: the result of :func:`shared_files`, the same in every process.
+    :param send: writes at least part of its argument, or raises ``OSError`` if it would block.
+    :param atomic_bytes: the maximum size of a write that is guaranteed to be atomic.
     """
 
     def __init__(self, files: Sequence[int], send: Callable[[bytes], int], whole_bytes: int) -> None:
         self._flags = memoryview(mmap.mmap(files[0], _STATE_BYTES))
         self._state = self._flags.cast("Q")
-        # Opened anew, as a lock belongs to all that have the same open file.
+        # Reopen the files, because a lock is shared by all holders of the same open file description.
         flags = os.O_RDWR | os.O_APPEND | os.O_CLOEXEC
         self._rest, self._queue = self._locks = [os.open(f"/proc/self/fd/{file}", flags) for file in files[1:]]
         self._lock = self._rest
@@ -69,9 +70,9 @@ class SharedOutput:
         self._refused = (-1, 0.0)
 
     def write(self, lines: bytes) -> bool:
-        """Write lines; false where too much waits already, and they are dropped."""
+        """Write lines. Return false if they were dropped because the queue is full."""
         state, taken = self._state, True
-        # Every request comes through here, so the usual way calls little but the kernel.
+        # This runs for every request, so the common path makes few calls other than system calls.
         try:
             flock(self._lock, _TAKE)
         except OSError:
@@ -88,7 +89,7 @@ class SharedOutput:
                     taken = self._leave(lines)
             state[_TURNS] += 1
             flock(self._lock, LOCK_UN)
-        # Who finds the lock taken leaves its lines to who has it, and so to this look after it was given back.
+        # A process that finds the lock taken leaves its lines to the holder, so check for them after releasing it.
         if state[_FLAGS] != self._usual_flags:
             self._write_waiting()
         return taken
@@ -100,14 +101,14 @@ class SharedOutput:
         self._flags[_WAITING] = 1
         return True
 
-    # The lock
+    # Locking
 
     def _take_turn(self) -> bool:
         which = self._flags[_LOCK]
         return self._take(which, which) or (self._is_stuck() and self._take(1 - which, which))
 
     def _take(self, which: int, before: int) -> bool:
-        """Take one of the files as the lock, unless the lock isn't any more what it was before."""
+        """Lock file ``which`` and make it the current lock, unless the current lock is no longer ``expected``."""
         file = self._locks[which]
         try:
             flock(file, _TAKE)
@@ -127,7 +128,7 @@ class SharedOutput:
             self._refused = turns, now
         return now - self._refused[1] > _STUCK_SECONDS
 
-    # With the lock
+    # While holding the lock
 
     def _write(self, lines: bytes) -> None:
         written = self._begin(lines)
@@ -139,7 +140,7 @@ class SharedOutput:
         self._flags[_BEGUN] = 0
 
     def _begin(self, data: bytes) -> int:
-        """Write what there is room for; the caller notes how much, and that this is no longer under way."""
+        """Write as much as fits. The caller records the progress and then clears the in-progress flag."""
         self._flags[_BEGUN] = 1
         try:
             return self._send(data)
@@ -147,7 +148,7 @@ class SharedOutput:
             return 0
 
     def _write_waiting(self) -> None:
-        """Write all that waits, as far as there is room and nobody else does."""
+        """Write all pending data, until the output is full or another process holds the lock."""
         has_room = True
         while has_room and (self._flags[_WAITING] or self._flags[_BEGUN]) and self._take_turn():
             self._flags[_WAITING] = 0
@@ -164,7 +165,7 @@ class SharedOutput:
             flock(self._lock, LOCK_UN)
 
     def _end_torn_line(self) -> bool:
-        """Of what a process was writing when it was killed nobody knows how much went out."""
+        """Terminate the line that a killed process was writing, since it is unknown how much of it was written."""
         if self._flags[_BEGUN]:
             self._flags[_BEGUN] = self._begin(b"\n") == 0
         return not self._flags[_BEGUN]
@@ -179,7 +180,7 @@ class SharedOutput:
         return True
 
     def _free(self) -> None:
-        """Give back the memory of lines that were written: the file only grows, as others may add to it now."""
+        """Free the memory of written lines. The file cannot be truncated, because others may be appending to it."""
         start, end = self._state[_FREED], self._state[_QUEUE] // _MOST_WAITING_BYTES * _MOST_WAITING_BYTES
         if start < end:
             with mmap.mmap(self._queue, end - start, offset=start) as written:

@@ -1,8 +1,8 @@
 """
-Tracks which user's request the running code works for, also across nodes.
+Tracking of the user request on whose behalf code is running, including across nodes.
 
-The web layer says it once per request; what the request sets going inherits it, because a coroutine runs in a copy
-of the context of its caller. Calls to other nodes carry it along, so that the nodes' logs can be joined.
+The web layer sets the origin once per request. Work that the request starts inherits it, because a coroutine runs
+in a copy of its caller's context. Requests to other nodes propagate it, so that the nodes' logs can be correlated.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 
 class Origin(msgspec.Struct, frozen=True):
     """
-    A user's request.
+    The user request that caused the current work.
 
-    :param request_id: as the user's response has it in ``X-Request-ID``.
-    :param user: the user; empty on routes without authentication.
-    :param trace: the client's trace, as ``traceparent`` has it: id and flags with a hyphen between; or empty.
+    :param request_id: the ID that the user receives in ``X-Request-ID``.
+    :param user: the user's ID, or an empty string on unauthenticated routes.
+    :param trace: the trace ID and flags from the client's ``traceparent``, joined by a hyphen, or an empty string.
     """
 
     request_id: str
@@ -38,7 +38,7 @@ class Origin(msgspec.Struct, frozen=True):
 
     @property
     def trace_id(self) -> str:
-        """The id of the client's trace, if there is one."""
+        """The client's trace ID, or an empty string if there is none."""
         return self.trace.partition("-")[0]
 
 
@@ -46,17 +46,17 @@ _current: ContextVar[Origin | None] = ContextVar("callfs_origin", default=None)
 
 
 def enter(origin: Origin) -> None:
-    """From here on, in this coroutine and in what it starts, everything is done for ``origin``."""
+    """Set the origin for the rest of this coroutine and for everything that it starts."""
     _current.set(origin)
 
 
 def current() -> Origin | None:
-    """On whose behalf this runs; ``None`` for what the node does by itself."""
+    """Return the current origin, or ``None`` for work that the node initiates itself."""
     return _current.get()
 
 
 def headers() -> dict[str, str]:
-    """The headers that tell another node of it."""
+    """Return the headers that propagate the current origin to another node."""
     origin = _current.get()
     if origin is None:
         return {}
@@ -65,17 +65,17 @@ def headers() -> dict[str, str]:
         told[USER_HEADER] = origin.user
     if origin.trace:
         trace_id, _, flags = origin.trace.partition("-")
-        # A request's id has the form of the id of a span.
+        # A request ID has the same format as a span ID.
         told[TRACE_HEADER] = f"00-{trace_id}-{origin.request_id}-{flags}"
     return told
 
 
 def trace_of(given: Mapping[str, str]) -> str:
     """
-    The trace that a request belongs to (W3C Trace Context), for :attr:`Origin.trace`.
+    Return the W3C Trace Context trace of a request, for :attr:`Origin.trace`.
 
-    :param given: headers by lower-case name.
-    :return: empty without one, or when it isn't of the right form.
+    :param request_headers: the headers, keyed by lowercase name.
+    :return: the trace, or an empty string if the header is missing or malformed.
     """
     told = given.get(TRACE_HEADER)
     found = None if told is None else _TRACE.fullmatch(told)
@@ -84,10 +84,10 @@ def trace_of(given: Mapping[str, str]) -> str:
 
 def from_headers(given: Mapping[str, str]) -> Origin | None:
     """
-    What another node tells. To be believed of a bearer of the internal secret alone.
+    Parse the origin that another node propagated. Trust it only if the caller has the internal secret.
 
-    :param given: by lower-case name.
-    :return: ``None`` without a request id, or when anything of it isn't of the form that nodes send.
+    :param request_headers: the headers, keyed by lowercase name.
+    :return: the origin, or ``None`` if the request ID is missing or a value is malformed.
     """
     request_id = given.get(REQUEST_ID_HEADER.lower(), "")
     user = given.get(USER_HEADER.lower(), "")
