@@ -1,4 +1,4 @@
-"""Builds the node's membership in the Raft cluster that keeps the metadata (part of the composition root)."""
+"""Construction of the node's member of the Raft metadata cluster (part of the composition root)."""
 
 from __future__ import annotations
 
@@ -35,20 +35,20 @@ from callfs.runtime.disk_space import SpaceReserve
 from callfs.telemetry.metrics import Metrics
 
 _LOG_BYTES_WITH_FILES = 32 * 2**20
-"""The log is in memory; with the bytes of small files in it, it would always be as long as it may."""
+"""Lower log size limit for inline content. The log is held in memory, and inline content keeps it at its limit."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Membership:
     """
-    The parts of a node that make it a member of the cluster.
+    The components that make a node a member of the cluster.
 
-    :param raft: started before the store is opened, stopped after it is closed.
-    :param state: what the store reads.
-    :param locks: the locks' part of the state.
-    :param tick_seconds: what silence is counted in.
-    :param tls: the certificates that it shows and believes; ``None`` without mutual TLS.
-    :param certificate_watch: warns before they expire.
+    :param raft: the Raft node. It is started before the store is opened, and stopped after the store is closed.
+    :param state: the replicated state that the store reads.
+    :param locks: the lock table within the replicated state.
+    :param tick_seconds: the length of a Raft tick, the unit in which time since last contact is counted.
+    :param tls: the certificates that the node presents and trusts, or ``None`` without mutual TLS.
+    :param certificate_watch: warns before those certificates expire.
     """
 
     raft: RaftNode
@@ -59,7 +59,7 @@ class Membership:
     certificate_watch: CertificateWatch | None
 
     def store(self) -> ReplicatedStore:
-        """Make the metadata store over it."""
+        """Create the metadata store on top of this member."""
         return ReplicatedStore(self.raft, self.state)
 
 
@@ -75,12 +75,12 @@ def build_membership(
     failed: Callable[[str], None],
 ) -> Membership:
     """
-    Build the member that the configuration describes; nothing is opened.
+    Build the Raft member that the configuration describes, without opening anything.
 
-    :param pool: threads for the state and the log; not those of long queries.
-    :param internal_secrets: asked anew for every handshake.
-    :param failed: told, with a message for the operator, when the running member can't go on.
-    :raises callfs.errors.CannotTakePart: the files of ``raft.tls_*`` can't be used.
+    :param pool: the threads for the state and the log, separate from those for long queries.
+    :param internal_secrets: returns the current secrets. It is called for every handshake.
+    :param failed: called with a message for the operator if the running member cannot continue.
+    :raises callfs.errors.CannotTakePart: the ``raft.tls_*`` files are unusable.
     """
     raft = config.raft
     table = LockTable()
@@ -174,9 +174,9 @@ def _tls(raft: RaftConfig, settings: ClusterSettings) -> PeerTLS | None:
 
 class OwnStore(ReplicatedStore):
     """
-    The store of a command that takes the node's place in the cluster while its daemon is stopped.
+    The store for a CLI command that joins the cluster as this node while the daemon is stopped.
 
-    :param make: a member that wasn't started; called again when the store is opened again after it was closed.
+    :param factory: returns a member that has not been started. It is called again if the store is reopened.
     """
 
     def __init__(self, make: Callable[[], Membership]) -> None:
@@ -189,10 +189,10 @@ class OwnStore(ReplicatedStore):
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """
-        Join in as this node, and wait until the cluster answers.
+        Join the cluster as this node and wait until the cluster responds.
 
-        :raises callfs.metadata.interfaces.StoreUnusable: this node can't take part.
-        :raises callfs.errors.MetadataUnavailable: the cluster has no majority.
+        :raises callfs.metadata.interfaces.StoreUnusable: this node cannot participate in the cluster.
+        :raises callfs.errors.MetadataUnavailable: the cluster has no quorum.
         """
         if self._ended:
             membership = self._make()
@@ -209,7 +209,7 @@ class OwnStore(ReplicatedStore):
 
     @returns_deferred
     async def close(self) -> None:
-        """Stop taking part."""
+        """Close the store and stop the Raft member."""
         await super().close()
         if self._started:
             self._ended = True
@@ -218,9 +218,9 @@ class OwnStore(ReplicatedStore):
 
 def copy_beside_a_daemon(config: Config, reactor: Any, pool: ThreadPool) -> SqliteStore:
     """
-    Open this node's copy of the metadata for a command that only reads; it may be a little behind the cluster.
+    Return this node's copy of the metadata for a read-only command. The copy may lag behind the cluster.
 
-    :raises callfs.metadata.interfaces.StoreUnusable: there is none.
+    :raises callfs.metadata.interfaces.StoreUnusable: the node has no copy.
     """
     path = current_state(config.raft.data_dir)
     if path is None:

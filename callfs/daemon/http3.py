@@ -1,4 +1,4 @@
-"""Opens the port for HTTP/3, and says where it is."""
+"""Opening and advertising of the HTTP/3 port."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ _log = Logger()
 
 
 class ServedNode(Protocol):
-    """What HTTP/3 needs of a node: see :class:`callfs.daemon.node.Node`."""
+    """The parts of :class:`callfs.daemon.node.Node` that HTTP/3 needs."""
 
     @property
     def site(self) -> CallFSSite:
-        """Has the routes."""
+        """The site that holds the routes."""
 
     @property
     def certificates(self) -> Certificates:
-        """What clients are shown."""
+        """The certificates, including the one presented to clients."""
 
     @property
     def processes(self) -> Processes:
-        """Those that may serve it."""
+        """The process model, which determines the process that serves HTTP/3."""
 
 
 def serve_http_3(config: Config, reactor: Any, node: ServedNode) -> IListeningPort | None:
     """
-    Serve a node over HTTP/3 as well, where that is wanted.
+    Serve a node over HTTP/3 if that is enabled.
 
-    :return: the port, to be closed when the site has stopped.
-    :raises callfs.errors.StartupError: nothing can listen there.
+    :return: the port, which the caller closes after the site has stopped, or ``None`` if HTTP/3 is disabled.
+    :raises callfs.errors.StartupError: the address cannot be bound.
     """
     tls = node.certificates.server
     if not config.server.enable_quic or tls is None:
@@ -54,24 +54,25 @@ def serve_http_3(config: Config, reactor: Any, node: ServedNode) -> IListeningPo
     _log.info("listening on {address} for HTTP/3", event="listening", address=address, setting=_KEY)
     is_alone = workers_of(config, usable_cores()) == 1
     _log.info(
-        "HTTP/3 takes a second of the processor for 10 to 15 MB, in {where}",
+        "HTTP/3 uses about one CPU second per 10 to 15 MB and runs in {where}",
         event="http3_cost",
-        where="the process that does everything else, too" if is_alone else "its own process",
+        where="the same process as everything else" if is_alone else "its own process",
     )
     return port
 
 
 def alternative_service(config: Config) -> str:
     """
-    What ``Alt-Svc`` tells those who came over TCP (RFC 9114, section 3.1.1); empty without HTTP/3.
+    Return the ``Alt-Svc`` value for TCP clients (RFC 9114, section 3.1.1), or an empty string without HTTP/3.
 
-    Where TCP and UDP have the same port here, clients see the same port for both, too, whatever is in between.
+    If TCP and UDP listen on the same port, they are assumed to share the external port as well, regardless of any
+    port mapping.
     """
     if not config.server.enable_quic or not config.tls:
         return ""
     own = parse_host_port(config.server.quic_listen_addr)
     beside = parse_host_port(config.server.listen_addr)
-    assert own is not None, "the configuration was checked"
+    assert own is not None, "the configuration has been validated"
     port = own.port
     if beside is not None and beside.port == port:
         port = urlsplit(config.external_url).port or _DEFAULT_PORT

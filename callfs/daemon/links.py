@@ -1,4 +1,4 @@
-"""Builds what serves links, to their makers and to those who come with one."""
+"""Construction of the resources that manage and serve share links."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ def link_resources(
     config: Config, filesystem: Filesystem, making: RateLimiter, using: RateLimiter, metrics: Metrics
 ) -> tuple[object, ...]:
     """
-    Build the resources.
+    Build the link resources.
 
-    :param making: how often a client may ask for a link.
-    :param using: how often it may come with one.
+    :param create_limit: the per-client rate limit for creating links.
+    :param use_limit: the per-client rate limit for using links.
     """
     seconds, url = time.monotonic, config.external_url
     return (

@@ -1,4 +1,4 @@
-"""Listens on the configured addresses, or says why that isn't possible."""
+"""Listening on the configured addresses, with actionable errors if that fails."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from callfs.errors import StartupError
 
 async def listen(reactor: Any, factory: IProtocolFactory, address: str, key: str) -> IListeningPort:
     """
-    Accept connections at an address.
+    Listen for connections on an address.
 
-    :param key: of the configuration, where the address stands.
-    :raises StartupError: nothing can listen there.
+    :param key: the configuration key that holds the address, for error messages.
+    :raises StartupError: the address cannot be bound.
     """
     try:
         if (path := socket_path(address)) is not None:
@@ -29,41 +29,37 @@ async def listen(reactor: Any, factory: IProtocolFactory, address: str, key: str
             factory
         )
     except CannotListenError as error:
-        raise StartupError(
-            f"nothing can listen on {address}: {error.socketError}. {_advice(error)} in {key}"
-        ) from error
+        raise StartupError(f"cannot listen on {address}: {error.socketError}. {_advice(error)} in {key}") from error
     except Exception as error:
-        # Twisted and its plug-ins read an endpoint string only now, and have many ways to say that they can't.
-        raise StartupError(
-            f"nothing can listen on {address}: {type(error).__name__}: {error}. Correct {key}"
-        ) from error
+        # Twisted and its plug-ins parse the endpoint string only now, and raise many different exception types.
+        raise StartupError(f"cannot listen on {address}: {type(error).__name__}: {error}. Correct {key}") from error
     return port
 
 
 def listen_for_datagrams(reactor: Any, protocol: DatagramProtocol, address: str, key: str) -> IListeningPort:
     """
-    Take datagrams at an address, as :func:`listen` takes connections.
+    Listen for datagrams on an address. This is the UDP counterpart of :func:`listen`.
 
-    :raises StartupError: nothing can listen there.
+    :raises StartupError: the address cannot be bound.
     """
     where = parse_host_port(address)
-    assert where is not None, "the configuration was checked"
+    assert where is not None, "the configuration has been validated"
     try:
         port: IListeningPort = reactor.listenUDP(
             where.port, protocol, interface=where.host or ("::" if dual_stack() else "")
         )
     except CannotListenError as error:
         raise StartupError(
-            f"nothing can listen on {address} (UDP): {error.socketError}. {_advice(error)} in {key}"
+            f"cannot listen on {address} (UDP): {error.socketError}. {_advice(error)} in {key}"
         ) from error
     return port
 
 
 def _advice(error: CannotListenError) -> str:
-    """What to do about it, as the beginning of a sentence that ends with the setting."""
+    """Return advice on the error. The caller completes the sentence with "in" and the name of the setting."""
     match getattr(error.socketError, "errno", None):
         case errno.EACCES:
-            return "A port below 1024 takes root, or systemd's callfs.socket: choose another one"
+            return "Ports below 1024 require root or systemd's callfs.socket: choose another port"
         case errno.EADDRNOTAVAIL:
-            return "This machine doesn't have the address: choose one that it has"
-    return "Stop what listens there, or choose another address"
+            return "The address is not assigned to this machine: choose a local address"
+    return "Stop the process that is using it, or choose another address"

@@ -1,8 +1,8 @@
 """
-Builds the metadata store and the lock service that the configuration names (part of the composition root).
+Construction of the configured metadata store and lock service (part of the composition root).
 
-What only some configurations need is imported where it is chosen: each of the servers' clients, and raft, takes a
-quarter of a second to load, which the other nodes and commands needn't wait for.
+Optional implementations are imported only when they are selected. Raft and each database client take a quarter of a
+second to import, which would otherwise slow down every node and command.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ if TYPE_CHECKING:
 
 def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) -> IMetadataStore:
     """
-    Build the metadata store for a command, not yet open.
+    Build the metadata store for a CLI command, without opening it.
 
-    :param pool: threads for what takes longer.
-    :param read_only: the tool may run beside the daemon, and changes nothing.
-    :raises callfs.metadata.interfaces.StoreUnusable: there is none to be read.
+    :param pool: the threads for slow operations.
+    :param read_only: whether the command makes no changes, and may therefore run alongside the daemon.
+    :raises callfs.metadata.interfaces.StoreUnusable: there is no store to read.
     """
     if not config.raft_metadata:
         return build_store(config, reactor, pool, Metrics(), read_only=read_only)
@@ -75,11 +75,12 @@ def build_store(
     activity: WriterActivity | None = None,
 ) -> IMetadataStore:
     """
-    Build the metadata store of this configuration, unless that is raft; not yet open.
+    Build the configured metadata store, without opening it. Raft stores are built elsewhere.
 
-    :param pool: threads for long queries of SQLite; PostgreSQL has its own.
-    :param read_only: for a tool beside a running daemon, which makes and upgrades nothing.
-    :param opened: what another process of this node found when it opened the store, where that is on a server.
+    :param pool: the threads for long SQLite queries. PostgreSQL has its own.
+    :param read_only: for a command that runs alongside a daemon. The store is neither created nor upgraded.
+    :param opened: for a store on a database server, the state that another process of this node found on opening
+        it.
     :param activity: see :class:`callfs.metadata.sqlite.store.SqliteStore`.
     """
     kind = config.metadata_store
@@ -128,19 +129,19 @@ def build_store(
 
 
 def inline_room(config: Config, store: IMetadataStore, now_seconds: Callable[[], float]) -> Callable[[], bool]:
-    """Whether small files may go into the metadata: asks the disk, and the database in it."""
+    """Return a function that reports whether the disk or the database has free space for inline content."""
     path = config.metadata_path
     if path is None:
         return always
     gauge = RoomGauge(path, config.server.min_free_bytes, now_seconds)
     if isinstance(store, SqliteStore):
         return lambda: gauge.has_room() or store.has_free_pages()
-    # In a Raft cluster small files begin when all nodes know them.
+    # A Raft cluster stores inline content only once every node supports it.
     return lambda: store.keeps_contents and gauge.has_room()
 
 
 def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:
-    """The way to the Redis server of a section."""
+    """Return the Redis connection settings of a configuration section."""
     from callfs.redis.access import RedisAccess
 
     return RedisAccess(
@@ -155,10 +156,10 @@ def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:
 @dataclass(frozen=True, kw_only=True)
 class Locks:
     """
-    The lock service, and how it starts.
+    The lock service and its startup hook.
 
-    :param kept: the service without the measurement of its operations.
-    :param start: to be called once the store is open: a node may have to look after the locks of others.
+    :param raw_service: ``service`` without metrics instrumentation.
+    :param start: must be called once the store is open, because a node may have to manage other nodes' locks.
     """
 
     service: ILockService
@@ -170,10 +171,10 @@ def build_locks(
     config: Config, reactor: Any, metrics: Metrics, membership: Membership | None, shared: ILockService | None
 ) -> Locks:
     """
-    Build the lock service of this configuration.
+    Build the configured lock service.
 
-    :param membership: where raft keeps the metadata.
-    :param shared: the service, where another process of the node has it.
+    :param membership: the Raft member, if the metadata is stored in Raft.
+    :param shared: a proxy for the lock service, if another process of the node owns it.
     """
     dlm = config.dlm
     locks: ILockService
@@ -213,4 +214,4 @@ def build_locks(
 
 
 def _nothing_to_start() -> None:
-    """Do nothing: these locks run by themselves."""
+    """Do nothing: this lock service needs no startup."""

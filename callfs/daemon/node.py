@@ -1,4 +1,4 @@
-"""Builds a node from its parts: the composition root, the only place that chooses classes."""
+"""The composition root, which builds a node from its components. Only this layer chooses concrete classes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ from callfs.web.websocket.transfers import WebSocketTransfers
 if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership
 
-# More would sync more small files at once, but they stand in each other's way for the interpreter's lock.
+# More threads could fsync more small files concurrently, but they would contend for the GIL.
 _DISK_THREADS = 8
 _QUERY_THREADS = 4
 _SENDFILE_THREADS = 8
@@ -75,12 +75,12 @@ _CLUSTER_THREADS = 4
 @dataclass(frozen=True, kw_only=True)
 class Pools:
     """
-    The thread pools for what may block; started before the rest and stopped after it.
+    The thread pools for blocking work. They are started before and stopped after all other components.
 
-    :param disk: reads, writes, and fsync of blobs, which may keep all of these threads busy.
-    :param queries: long metadata queries and looks at the root folder, which must not wait behind an fsync.
-    :param sendfile: slices of downloads, for the same reason.
-    :param cluster: this node's copy of what raft replicates, for the same reason.
+    :param disk: blob reads, writes and fsyncs, which can occupy all of its threads.
+    :param queries: long metadata queries and checks of the data directory, which must not wait behind an fsync.
+    :param sendfile: ``sendfile`` calls for downloads, separate for the same reason.
+    :param cluster: this node's copy of the Raft state, separate for the same reason.
     """
 
     disk: ThreadPool
@@ -94,7 +94,7 @@ class Pools:
             pool.start()
 
     def stop(self) -> None:
-        """Stop all pools; blocks until the last job has ended."""
+        """Stop all pools, blocking until the last job has finished."""
         for pool in (self.disk, self.queries, self.sendfile, self.cluster):
             if pool.started:
                 pool.stop()
@@ -102,7 +102,7 @@ class Pools:
 
 @dataclass(frozen=True, kw_only=True)
 class Limits:
-    """The rate limits, whose numbers a reload changes."""
+    """The rate limiters. A configuration reload updates their rates."""
 
     generate: RateLimiter
     download: RateLimiter
@@ -112,14 +112,14 @@ class Limits:
 @dataclass(frozen=True, kw_only=True)
 class Node:
     """
-    The parts of a node, not yet running.
+    The components of a node, built but not started.
 
-    :param disk: ``None`` on a node without a local backend.
-    :param bucket: ``None`` on a node without S3.
-    :param membership: ``None`` where no cluster of the nodes themselves keeps the metadata.
-    :param internal_secrets: what the members prove to each other that they know; the content may be replaced.
-    :param processes: those that serve this node, this one aside.
-    :param kept: ``store`` without the measurement of its operations.
+    :param disk: ``None`` if the node has no local backend.
+    :param bucket: ``None`` if the node has no S3 backend.
+    :param membership: ``None`` unless the metadata is stored in a Raft cluster.
+    :param internal_secrets: the secrets that cluster members authenticate with. A reload updates the list in place.
+    :param processes: the process model, which coordinates with the node's other processes.
+    :param raw_store: ``store`` without metrics instrumentation.
     """
 
     instance_id: str
@@ -155,12 +155,12 @@ def build(
     processes: Processes,
 ) -> Node:
     """
-    Build a node; nothing is opened or started.
+    Build a node without opening or starting anything.
 
-    :param readiness: what ``/health/ready`` asks.
-    :param failpoint: called at named steps of a write; tests end the process there.
-    :param failed: told, with a message for the operator, when a running node can't go on.
-    :raises callfs.errors.StartupError: certificates can't be used.
+    :param readiness: the check behind ``/health/ready``.
+    :param failpoint: called at named steps of a write, so that tests can kill the process there.
+    :param failed: called with a message for the operator if the running node cannot continue.
+    :raises callfs.errors.StartupError: a certificate is unusable.
     """
     config = processes.own_part(config)
     instance_id = config.instance_discovery.instance_id
@@ -261,7 +261,7 @@ def build(
         ),
         clock=reactor,
         metrics=metrics,
-        # They may stay open for as long as their clients like; the other half is for requests.
+        # WebSockets can stay open indefinitely, so half of the connections are reserved for ordinary requests.
         most_open=lambda: processes.share((api.settings.max_connections + 1) // 2),
         transport_security=config.server.hsts,
         cross_origin=CrossOrigin(config.server.cors_origins),
@@ -371,7 +371,7 @@ def _resources(
             replicator.failing,
         ),
     ]
-    # The page is for people, WebDAV has a specification of its own: they are no part of the API that is described.
+    # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.
     page = PageResource(link_files() | (page_files() if config.server.page else {}))
     webdav = (
         WebdavResource(

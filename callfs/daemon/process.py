@@ -1,4 +1,4 @@
-"""Sets up the process: file limit, clocks, random bytes, signals, and sockets left by an earlier one."""
+"""Process setup: the file limit, clocks, random bytes, signals and stale sockets."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ _DRAWN_BYTES = 4096
 
 def raise_file_limit() -> int:
     """
-    Allow this process as many open files as the system lets it have.
+    Raise the soft limit on open files to the hard limit.
 
-    :return: how many that is.
+    :return: the new limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
@@ -35,28 +35,29 @@ def raise_file_limit() -> int:
 
 
 def dual_stack() -> bool:
-    """Whether a socket that listens on ``::`` takes connections by IPv4 as well."""
+    """Return whether a socket that listens on ``::`` also accepts IPv4 connections."""
     try:
         with socket.socket(socket.AF_INET6, socket.SOCK_STREAM) as probe:
             if probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
                 return False
             probe.bind(("::", 0))
     except OSError as error:
-        # Without IPv6 in the kernel, or with it turned off.
+        # IPv6 is missing from the kernel or disabled.
         return error.errno == errno.EADDRINUSE
     return True
 
 
 def wall_clock() -> int:
-    """Return the time in microseconds since 1970."""
+    """Return the time in microseconds since the Unix epoch."""
     return time.time_ns() // 1000
 
 
 def random_source() -> TokenBytes:
     """
-    Make what gives the kernel's random bytes, drawn ahead: a write needs some four times, each a system call.
+    Return a buffered source of kernel random bytes, which saves about four system calls per write.
 
-    It is for any thread. A process that has used it must not fork: both would get the same bytes.
+    The source is thread-safe. A process must not fork after using it, because both processes would get the same
+    bytes.
     """
     drawn = BytesIO()
 
@@ -71,20 +72,21 @@ def random_source() -> TokenBytes:
 
 def prepare_reactor(reactor: Any) -> None:
     """
-    Set the reactor up; call it before anything is scheduled.
+    Configure the reactor. Call this before anything is scheduled.
 
-    It measures time with the clock that is never set. Twisted's own choice is the wall clock: put back by an hour,
-    every timeout would come an hour late; put forward, all would come at once and cut what is under way.
+    The reactor is switched to the monotonic clock. Twisted uses the wall clock by default: setting it back an hour
+    would delay every timeout by an hour, and setting it forward would fire all timeouts and abort the work in
+    flight.
 
-    And it calls what is ready without noting for whom in the context of Twisted's legacy log: no line of our log
-    shows that, and it is a twentieth of the time that a small request takes.
+    The reactor also stops setting the legacy log context for each event that it dispatches. Our log never shows
+    that context, and setting it costs 5% of the time of a small request.
     """
     reactor.seconds = time.monotonic
     log.callWithLogger = _call_plainly  # type: ignore[assignment]
 
 
 def _call_plainly(_logger: object, function: Callable[..., object], *args: object, **kwargs: object) -> object:
-    """Call something; what it raises is logged."""
+    """Call ``function`` and log any exception that it raises."""
     try:
         return function(*args, **kwargs)
     except KeyboardInterrupt:
@@ -95,16 +97,17 @@ def _call_plainly(_logger: object, function: Callable[..., object], *args: objec
 
 
 def on_hangup(reactor: IReactorFromThreads, call: Callable[[], None]) -> None:
-    """Have ``call`` made on the reactor's thread whenever SIGHUP comes, from now on for this process."""
+    """Install a process-wide SIGHUP handler that runs ``call`` on the reactor thread."""
     signal.signal(signal.SIGHUP, lambda _number, _frame: reactor.callFromThread(call))
 
 
 def on_repeated_end(reactor: IReactorFromThreads, is_ending: Callable[[], bool], call: Callable[[], None]) -> None:
     """
-    Have ``call`` made, on the reactor's thread, for every SIGTERM and SIGINT after the first: that one ends the
-    reactor, which takes any further for a mistake. From now on for this process.
+    Install process-wide handlers that run ``call`` on the reactor thread for repeated SIGTERM or SIGINT.
 
-    :param is_ending: whether the process ends already for another reason.
+    The first signal stops the reactor as usual. The reactor would treat any further one as an error.
+
+    :param is_stopping: returns whether the process is already stopping for another reason.
     """
     asked = False
 
@@ -128,10 +131,10 @@ def on_repeated_end(reactor: IReactorFromThreads, is_ending: Callable[[], bool],
 
 def remove_stale_socket(path: str) -> None:
     """
-    Remove a UNIX socket on which no process accepts connections, and Twisted's lock beside it.
+    Remove a UNIX socket that no process is listening on, along with Twisted's lock file for it.
 
-    The lock names the process that made it, but that number may be another process's by now: after a restart of the
-    machine, and always in a container, where each daemon is process 1. So the socket itself is asked.
+    The lock records the PID of its creator, but another process may have that PID by now. This can happen after a
+    reboot, and always happens in a container, where every daemon is PID 1. The socket is therefore probed directly.
     """
     socket_file, lock = Path(path), Path(f"{path}.lock")
     try:
@@ -143,6 +146,6 @@ def remove_stale_socket(path: str) -> None:
     except ConnectionRefusedError:
         socket_file.unlink(missing_ok=True)
     except OSError:
-        return  # A listener that is busy, or a folder that is closed to this process: the lock decides.
+        return  # The listener is busy or the directory is inaccessible, so rely on the lock file.
     if lock.is_symlink():
         lock.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Checks whether a node can serve, for ``/health/ready``."""
+"""Readiness checks for ``/health/ready``."""
 
 from __future__ import annotations
 
@@ -21,14 +21,15 @@ if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership
 
 BUCKET_SECONDS = 5.0
-"""How long an answer of S3 is believed: a load balancer asks every second or two, and from several sides."""
+"""How long the result of an S3 check is cached. Several load balancers may each poll every second or two."""
 
 
 class ReadinessChecks:
     """
-    Checks each part of a node.
+    The readiness checks for each component of a node.
 
-    :ivar identity: of the root folder, once it was recognised; what is there later has to be the same.
+    :ivar identity: the identity of the data directory, set once it has been verified. Later checks must find the
+        same identity.
     """
 
     def __init__(self, node: Node, config: Config, reactor: Any) -> None:
@@ -42,10 +43,10 @@ class ReadinessChecks:
 
     def parts(self) -> Deferred[Mapping[str, Mapping[str, Any]]]:
         """
-        Return the state of each part by name: ``ok``, and details.
+        Return the state of each component by name: ``ok`` and any details.
 
-        Requests that come during a check share its result: no key is needed to ask, and each check asks the store
-        and S3.
+        Requests that arrive during a check share its result, because the endpoint is unauthenticated and every
+        check queries the metadata store and S3.
         """
         waiting: Deferred[Mapping[str, Mapping[str, Any]]] = Deferred()
         self._waiting.append(waiting)
@@ -66,7 +67,7 @@ class ReadinessChecks:
         locks: dict[str, Any] = {"ok": ready, "type": self._config.dlm.type}
         backends: dict[str, Any] = {"ok": ready}
         if ready:
-            # Side by side: each may need its whole time limit, and whoever asks doesn't wait for their sum.
+            # Run the checks concurrently: each may take its full timeout, and the caller will not wait for the sum.
             looking = (self._state_of_store(), self._state_of_locks(), self._state_of_backends())
             states = await gatherResults([Deferred.fromCoroutine(each) for each in looking], consumeErrors=True)
             for part, state in zip((metadata, locks, backends), states, strict=True):
@@ -88,28 +89,30 @@ class ReadinessChecks:
             states[LOCAL_BACKEND] = await self._state_of_disk(self._node.disk)
         if self._node.bucket is not None:
             states[S3_BACKEND] = await self._state_of_bucket(self._node.bucket)
-        # What only second copies need isn't needed to serve: they wait in the queue until it is back.
+        # A backend that only stores replicas is not required: replications stay queued until it recovers.
         needed = {LOCAL_BACKEND, self._config.backend.default_backend}
         away = [name for name, state in states.items() if not state["ok"]]
         found: dict[str, Any] = {"ok": needed.isdisjoint(away), **states}
         return found | {"degraded": away} if away and found["ok"] else found
 
     async def _state_of_disk(self, disk: LocalDisk) -> Mapping[str, Any]:
-        """Check the disk. One that takes no uploads still counts as ready: reads and deletes go on."""
+        """Check the disk. A disk that rejects uploads still counts as ready, because reads and deletes work."""
         state = await _state_of(self._check_root(disk))
         if not state["ok"]:
             return state
         patience_seconds = self._config.server.file_op_timeout
         looking = with_timeout(disk.watch.problem(), patience_seconds, self._reactor, TimeoutError)
-        problem = await looking.addErrback(lambda failure: failure.trap(TimeoutError) and "the disk doesn't answer")
+        problem = await looking.addErrback(
+            lambda failure: failure.trap(TimeoutError) and "the disk isn't responding"
+        )
         return {**state, "writable": False, "message": problem} if problem else state
 
     async def _state_of_bucket(self, bucket: SharedBucket) -> Mapping[str, Any]:
-        """Check S3, or return what was found a moment ago: S3 takes money for each request."""
+        """Check S3, or return a recent cached result, because S3 charges for each request."""
         if not bucket.gate.is_open:
             return {
                 "ok": False,
-                "message": "S3 hasn't answered since this node started: what is there can't be reached",
+                "message": "S3 has not responded since this node started, so content in S3 is unavailable",
             }
         now_seconds = self._reactor.seconds()
         if self._bucket_state is None or now_seconds >= self._bucket_asked_at + BUCKET_SECONDS:
@@ -120,24 +123,25 @@ class ReadinessChecks:
     @returns_deferred
     async def _check_root(self, disk: LocalDisk) -> None:
         """
-        See whether the root folder is still what it was when the node started.
+        Check that the data directory is the same one as at startup.
 
-        :raises RootUnusable: it isn't; the message names no path, because whoever asks isn't authenticated.
+        :raises RootUnusable: it is unreadable or has changed. The message omits the path, because the caller is
+            unauthenticated.
         """
         looking = deferToThreadPool(self._reactor, self._node.pools.queries, disk.root.identity)
         patience_seconds = self._config.server.file_op_timeout
         try:
             identity = await with_timeout(
-                looking, patience_seconds, self._reactor, lambda: RootUnusable("the disk doesn't answer")
+                looking, patience_seconds, self._reactor, lambda: RootUnusable("the disk isn't responding")
             )
         except RootUnusable as error:
-            raise RootUnusable("the root folder can't be read") from error
+            raise RootUnusable("the data directory can't be read") from error
         if identity != self.identity:
-            raise RootUnusable("the root folder isn't the one that was there at the start: is its disk mounted?")
+            raise RootUnusable("the data directory has changed since startup: is its disk mounted?")
 
 
 async def _state_of(check: Deferred[None]) -> dict[str, Any]:
-    """Return the state of a part."""
+    """Wait for a check and convert its outcome to the state of a component."""
     try:
         await check
     except CallFSError as error:
@@ -148,7 +152,7 @@ async def _state_of(check: Deferred[None]) -> dict[str, Any]:
 
 
 def _state_of_member(membership: Membership) -> dict[str, Any]:
-    """Return the state of the node's membership in the cluster."""
+    """Return the state of the node's Raft member."""
     try:
         status = membership.raft.status()
     except MetadataUnavailable as error:
@@ -156,6 +160,6 @@ def _state_of_member(membership: Membership) -> dict[str, Any]:
     raft = status.raft
     found = {"role": raft.role.value, "leader": raft.leader, "term": raft.term, "applied_index": raft.applied}
     if status.stopped_because:
-        # Why may name files and nodes, and whoever asks isn't authenticated: that is in the log.
-        return {"ok": False, "message": "this node doesn't take part in its metadata cluster any more", **found}
+        # The reason may name files and nodes, and the caller is unauthenticated, so it only appears in the log.
+        return {"ok": False, "message": "this node no longer participates in its metadata cluster", **found}
     return {"ok": raft.leader is not None and not raft.removed, **found}

@@ -1,4 +1,4 @@
-"""Registers a node with its metadata store, where the others find it."""
+"""Registration of a node in the metadata store, where other nodes discover it."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ async def register(
     node: Node, url: str, identity: Identity | None, reactor: Any, *, displaced: Callable[[str], None]
 ) -> Heartbeat:
     """
-    Register a node, and begin its heartbeat.
+    Register a node and start its heartbeat.
 
-    :param url: where the other nodes reach it.
-    :param identity: of its root folder, if it has one.
-    :param displaced: told when another node has taken its place.
-    :raises callfs.errors.StartupError: another node has its place.
+    :param url: the URL at which other nodes reach this one.
+    :param identity: the identity of its data directory, if it has one.
+    :param displaced: called if another node takes over this node's registration.
+    :raises callfs.errors.StartupError: another node holds this node's registration.
     """
 
     async def has_root() -> bool:
@@ -52,7 +52,7 @@ async def register(
     try:
         await heartbeat.register()
     except InsufficientStorage as error:
-        # The node was known before, and reads need no room.
+        # The node is already registered from an earlier run, and reads need no free space.
         _log.warn("this node can't register: {reason}", event="heartbeat_failed", reason=error.message)
     heartbeat.startService()
     return heartbeat

@@ -1,4 +1,4 @@
-"""Starts a node, reloads its configuration, and stops it."""
+"""The service that starts a node, reloads its configuration and stops it."""
 
 from __future__ import annotations
 
@@ -51,29 +51,29 @@ from callfs.telemetry.log import LogObserver
 from callfs.web.http.site import CallFSSite
 
 END_OF_TIME = 1 << 62
-"""A timestamp after all others."""
+"""A timestamp that is later than any real one."""
 
 _STORE_RETRY_SECONDS = 1.0
 
 
 class _Interrupted(Exception):
-    """Raised when the node is to stop while it is starting."""
+    """Raised if the node is asked to stop during startup."""
 
 
 class NodeService(Service):
     """
-    Runs a node.
+    The service that runs a node.
 
-    Starting and stopping happen in the background: when the node can't run, the service says why in the log, sets
-    :attr:`failed`, and stops the reactor.
+    Startup and shutdown are asynchronous. If the node cannot run, the service logs the reason, sets :attr:`failed`
+    and stops the reactor.
 
-    :param loaded: the configuration, checked.
-    :param reactor: the reactor that runs it all.
-    :param observer: writes the log; its level and format follow the configuration.
-    :param reload: reads the configuration again, for SIGHUP.
-    :param failpoint: called at named steps of a write; tests end the process there.
-    :param fork_server: see :func:`callfs.daemon.workers.fork_server.forked_early`.
-    :raises StartupError: certificates can't be used.
+    :param loaded: the validated configuration.
+    :param reactor: the reactor that runs the node.
+    :param observer: the log observer. Its level and format follow the configuration.
+    :param reload: rereads the configuration on SIGHUP.
+    :param failpoint: called at named steps of a write, so that tests can kill the process there.
+    :param fork_server: see :func:`callfs.daemon.workers.fork_server.prefork`.
+    :raises StartupError: a certificate is unusable.
     """
 
     name = "callfs"
@@ -115,7 +115,7 @@ class NodeService(Service):
     # Starting
 
     def startService(self) -> None:
-        """Start in the background."""
+        """Start the node in the background."""
         Service.startService(self)
         self._starting = self._start()
 
@@ -138,7 +138,7 @@ class NodeService(Service):
         self._reactor.callLater(0, self._end_reactor)
 
     def _unable(self, reason: str) -> None:
-        """Stop the reactor because the running node can't go on."""
+        """Stop the reactor because the running node cannot continue."""
         self._fail("CallFS has to stop: {reason}", reason=reason)
 
     def _end_reactor(self) -> None:
@@ -217,9 +217,9 @@ class NodeService(Service):
 
     async def _retry_until_available(self, step: Callable[[], Deferred[None]]) -> None:
         """
-        Repeat a step until the metadata store or S3 answers: after a power failure everything comes up at once.
+        Retry a step until the metadata store or S3 responds. After a power outage, all services start at once.
 
-        :raises _Interrupted: the node is to stop.
+        :raises _Interrupted: the node was asked to stop.
         """
         told = ""
         while not self._is_ending:
@@ -238,7 +238,7 @@ class NodeService(Service):
         raise _Interrupted
 
     async def _start_raft(self) -> None:
-        """Start the raft node, where raft keeps the metadata."""
+        """Start the Raft node, if the metadata is stored in Raft."""
         membership = self._node.membership
         if membership is None or self._is_ending:
             return
@@ -250,13 +250,15 @@ class NodeService(Service):
         except CancelledError:
             raise _Interrupted from None
         except (CannotTakePart, CannotListenError) as error:
-            raise StartupError(f"this node can't take part in its metadata cluster: {error}") from error
+            raise StartupError(f"this node can't participate in its metadata cluster: {error}") from error
 
     @returns_deferred
     async def _check_bucket(self) -> None:
         """
-        Check that the bucket is this store's. When S3 doesn't answer, this goes on in the background while the node
-        serves what is elsewhere; nothing in the bucket can be reached until then.
+        Verify that the bucket belongs to the metadata store.
+
+        If S3 does not respond, the check continues in the background and the node serves content from other
+        backends. The bucket is inaccessible until the check succeeds.
         """
         try:
             await self._identity_checks.recognise_bucket()
@@ -269,7 +271,7 @@ class NodeService(Service):
         try:
             await deferLater(self._reactor, _STORE_RETRY_SECONDS)
             await self._retry_until_available(self._identity_checks.recognise_bucket)
-            self._log.info("S3 is there", event="bucket_recognised")
+            self._log.info("S3 is available", event="bucket_recognised")
             if self._node.site.ready:
                 self._say_ready()
             self._node.janitor.backend_came()
@@ -288,17 +290,19 @@ class NodeService(Service):
 
     @returns_deferred
     async def _register(self) -> None:
-        """Register this node, and begin its heartbeat."""
+        """Register this node and start its heartbeat."""
         identity = self._checks.identity
         self._heartbeat = await register(
             self._node, self._config.advertise_url, identity, self._reactor, displaced=self._unable
         )
 
     async def _clear_leftovers(self) -> None:
-        """Remove all staged blobs, whatever their age: no upload is under way yet, and clocks may be set back."""
+        """
+        Remove all staged blobs regardless of age: no upload is in flight yet, and the clock may have gone back.
+        """
         if self._node.disk is None:
             return
-        # A read-only disk was reported; what is there can be served all the same.
+        # A read-only disk has already been reported, and its content can still be served.
         with suppress(InsufficientStorage):
             removed = await self._node.disk.blobs.remove_stale_staged(END_OF_TIME)
             self._node.metrics.staged_removed(LOCAL_BACKEND, removed)
@@ -316,7 +320,7 @@ class NodeService(Service):
         try:
             loaded = self._reload()
         except ConfigurationError as error:
-            self._supervisor.reloaded("serving with the configuration from before: the one now there isn't valid")
+            self._supervisor.reloaded("serving with the previous configuration: the new one is invalid")
             self._log.error(
                 "the configuration isn't valid, nothing was changed: {problems}",
                 event="reload_failed",
@@ -333,7 +337,7 @@ class NodeService(Service):
 
     def _reloaded(self, changes: Changes) -> None:
         self._supervisor.reloaded("serving")
-        self._log.info("configuration reread", event="reloaded", changed=list(changes.at_once))
+        self._log.info("configuration reloaded", event="reloaded", changed=list(changes.at_once))
         if changes.after_restart:
             self._log.warn(
                 "these settings take effect after a restart: {settings}",
@@ -342,7 +346,8 @@ class NodeService(Service):
             )
 
     def _use_log_settings(self, config: Config) -> None:
-        # What was replaced may be in use until a restart (the password of a database), or on its way into the log.
+        # Keep redacting the old secrets. They may be in use until a restart (a database password, for example) or
+        # appear in pending log events.
         self.observer.set_secrets((*self._config.secrets(), *config.secrets()))
         self.observer.set_level(config.log.level)
         self.observer.set_format(config.log.format)
@@ -350,7 +355,7 @@ class NodeService(Service):
     # Stopping
 
     def stopService(self) -> Deferred[None]:
-        """Stop gracefully; fires when everything is closed."""
+        """Stop gracefully. The result fires once everything is closed."""
         Service.stopService(self)
         if self._stopping is None:
             self._stopping = self._stop()
@@ -364,12 +369,12 @@ class NodeService(Service):
         starting, node = self._starting, self._node
         shutdown = Shutdown(node, self._reactor, self._config.server.shutdown_timeout)
         if node.membership is not None and not node.site.ready:
-            # It may be waiting for other members, for as long as it takes.
+            # The Raft node may be waiting indefinitely for other members.
             await node.membership.raft.stop()
         elif node.membership is not None:
             node.membership.raft.wind_down()
         if node.bucket is not None and not node.bucket.gate.is_open:
-            # Nothing is under way there but the question whose it is.
+            # The only request in flight is the bucket ownership check.
             node.bucket.bucket.cut()
         if starting is not None:
             await starting
@@ -379,11 +384,11 @@ class NodeService(Service):
         await gatherResults([maybeDeferred(port.stopListening) for port in self._ports])
         await shutdown.run(self._heartbeat)
         if self._http_3_port is not None:
-            # Requests under way came through it until now.
+            # In-flight HTTP/3 requests needed the port until now.
             await maybeDeferred(self._http_3_port.stopListening)
         if self._audit is not None:
             self._audit.close()
         self._log.info("stopped", event="stopped")
 
     def _stopping_already(self) -> None:
-        self._log.info("a further signal to stop changes nothing", event="stopping_already")
+        self._log.info("already stopping; ignoring the repeated signal", event="stopping_already")

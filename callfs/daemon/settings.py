@@ -1,4 +1,4 @@
-"""Takes the settings of the file system, and the keys, out of the configuration."""
+"""Extraction of the file system's settings and the API keys from the configuration."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from callfs.web.auth import ApiKeys
 
 
 def engine_settings(config: Config) -> EngineSettings:
-    """What the file system has to know of the configuration."""
+    """Return the settings that the file system needs from the configuration."""
     ha = config.ha
     return EngineSettings(
         instance_id=config.instance_discovery.instance_id,
@@ -39,7 +39,7 @@ def _erasure_settings(config: Config) -> ErasureSettings:
 
 
 def use_keys(keys: ApiKeys, config: Config) -> None:
-    """Accept the keys of this configuration from now on."""
+    """Replace the accepted keys with those of this configuration."""
     auth = config.auth
     keys.replace(
         {user: [key.reveal() for key in user_keys] for user, user_keys in auth.api_key_users.items()},

@@ -1,4 +1,4 @@
-"""Builds what looks after files in shards, and after the bytes on the disk."""
+"""Construction of the background services that monitor shards and stored blobs."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ ShardCare = tuple[ShardWatch | Scrubber | BucketCensus, ...]
 
 def shard_care(config: Config, context: StorageContext) -> ShardCare:
     """
-    The services that notice lost shards and damaged blobs.
+    Build the services that detect lost shards and damaged blobs.
 
-    :param context: of this node; opened before they are started.
+    :param context: this node's storage context, which must be open before the services start.
     """
     erasure, root = config.erasure, config.backend.localfs_root_path
     services: list[ShardWatch | Scrubber | BucketCensus] = [ShardWatch(context, erasure.repair_delay)]

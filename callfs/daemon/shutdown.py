@@ -1,4 +1,4 @@
-"""Stops the parts of a node: gracefully while there is time, and then at once."""
+"""Node shutdown, which is graceful until the timeout expires and forced after that."""
 
 from __future__ import annotations
 
@@ -16,25 +16,25 @@ from callfs.runtime.deferreds import shielded, with_timeout
 _log = Logger()
 
 _LAST_SECONDS = 1.0
-"""How long parts that were cut may take to end."""
+"""Extra time that aborted components get to finish."""
 
 _AT_LEAST_SECONDS = 0.1
-"""The shortest time that a step gets, however late it is."""
+"""Minimum time that each step gets, even after the deadline."""
 
 
 class _TooLate(Exception):
-    """Raised when a step took too long."""
+    """Raised when a shutdown step times out."""
 
 
 class Shutdown:
     """
-    Stops a node.
+    The shutdown sequence of a node.
 
-    What still hangs when the time is over (a transfer, a bucket or a node that has fallen silent) is cut, as a
-    crash would: then nothing is half done either.
+    Anything still pending at the deadline is aborted, such as a transfer or a request to an unresponsive bucket or
+    node. This is as safe as a crash, which also leaves nothing half done.
 
-    :param reactor: for time.
-    :param patience_seconds: ``server.shutdown_timeout``, from now.
+    :param reactor: the clock used for timeouts.
+    :param grace_seconds: ``server.shutdown_timeout``, counted from now.
     """
 
     def __init__(self, node: Node, reactor: Any, patience_seconds: float) -> None:
@@ -46,29 +46,29 @@ class Shutdown:
 
     async def run(self, heartbeat: Heartbeat | None) -> None:
         """
-        Stop everything, in the order in which one part needs another.
+        Stop all components in dependency order.
 
-        :param heartbeat: once it has begun.
+        :param heartbeat: the node's heartbeat, if it has been started.
         """
         node = self._node
         others = node.processes.stop(self._left_seconds())
         await gatherResults([node.site.stop(self._left_seconds()), node.transfers.stop(), others])
         await node.metrics_site.stop(0)
-        # Uploads that were complete when their client went away are still on their way to the store.
+        # Uploads that were complete when their client disconnected may still be committing.
         await self._in_time("uploads", lambda: Deferred.fromCoroutine(node.filesystem.settled()))
-        await self._in_time("the care for uploads", node.filesystem.uploads.stop)
+        await self._in_time("upload maintenance", node.filesystem.uploads.stop)
         if heartbeat is not None:
             await self._in_time("the heartbeat", heartbeat.stopService)
         for care in node.shard_care:
-            await self._in_time("the care for shards", care.stopService)
-        await self._in_time("second copies", node.replicator.stopService)
+            await self._in_time("shard maintenance", care.stopService)
+        await self._in_time("replication", node.replicator.stopService)
         await self._in_time("the janitor", node.janitor.stopService)
         if node.disk is not None:
             node.disk.watch.stopService()
         for place in (node.disk, node.bucket):
             if place is not None:
                 await self._in_time(f"the backend {place.blobs.name}", place.blobs.close)
-        await self._in_time("other nodes", node.others.peers.close)
+        await self._in_time("peer connections", node.others.peers.close)
         await self._in_time("locks", node.locks.service.close)
         await node.store.close()
         node.certificates.stop()
@@ -92,16 +92,16 @@ class Shutdown:
             self._node.bucket.bucket.cut()
 
     async def _in_time(self, what: str, step: Callable[[], Deferred[None]]) -> None:
-        """Wait for a step, but no longer than there is time; it then goes on by itself."""
+        """Wait for a step until the deadline. A step that times out continues in the background."""
         limit_seconds = max(_AT_LEAST_SECONDS, self._left_seconds(_LAST_SECONDS))
         try:
             await with_timeout(shielded(step()), limit_seconds, self._reactor, _TooLate)
         except _TooLate:
             _log.warn(
-                "stopping doesn't wait for {what} any longer: server.shutdown_timeout, {seconds} s, is over",
+                "no longer waiting for {what} to stop: server.shutdown_timeout ({seconds} s) has expired",
                 event="stop_cut",
                 what=what,
                 seconds=self._patience_seconds,
             )
         except Exception:
-            _log.failure("{what} didn't end as it should", event="stop_failed", what=what)
+            _log.failure("{what} did not stop cleanly", event="stop_failed", what=what)

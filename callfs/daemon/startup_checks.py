@@ -1,4 +1,4 @@
-"""Checks at the start that metadata store, root folder and bucket belong together."""
+"""Startup checks that the metadata store, the data directory and the bucket belong together."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ _log = Logger()
 
 class IdentityChecks:
     """
-    Checks the identities of the parts before anything in them is written or deleted.
+    Identity checks that run before anything is written to or deleted from a node's storage.
 
-    :param checks: told which root folder it is.
-    :param clock: measures how long S3 may take to say whose the bucket is.
-    :param missing_mount: finds the disk that should be mounted around a path and isn't.
+    :param checks: the readiness checks, which receive the verified identity of the data directory.
+    :param clock: the clock used to time out the bucket ownership query.
+    :param missing_mount: finds a mount point that contains one of the paths and should be mounted, but is not.
     """
 
     def __init__(
@@ -52,11 +52,11 @@ class IdentityChecks:
     @returns_deferred
     async def expected_store(self) -> str | None:
         """
-        Return the id of the store that the node's files belong to, so that no empty one is used in its place.
+        Return the ID of the store that the node's files belong to, so that an empty store is not used by mistake.
 
-        :return: its identity; ``None`` when nothing tells, as on a new node.
-        :raises StartupError: there are files, and it can't be told; or a new cluster would be formed for them; or
-            the node would begin anew below a disk that isn't mounted.
+        :return: the store ID, or ``None`` if none is recorded, as on a new node.
+        :raises StartupError: the node has files but their store is unknown, a new cluster would be bootstrapped for
+            existing files, or the node would be initialized under an unmounted mount point.
         """
         disk, bucket = self._node.disk, self._node.bucket
         store_id: str | None = None
@@ -66,9 +66,9 @@ class IdentityChecks:
             if identity is None:
                 decision = recognise_unmarked(None, disk.root.has_blobs())
                 if decision.verdict is Verdict.REFUSE:
-                    raise StartupError(f"{decision.message} (root folder {disk.root.path})")
+                    raise StartupError(f"{decision.message} (data directory {disk.root.path})")
         if store_id is None and bucket is not None:
-            # A bucket that doesn't answer is looked at later, beside what can be served without it.
+            # An unresponsive bucket is checked later, while the node serves content that does not need it.
             with suppress(PeerUnavailable):
                 seconds = self._config.server.metadata_op_timeout
                 store_id = await with_timeout(bucket.bucket.owner(), seconds, self._clock, _no_answer)
@@ -83,13 +83,13 @@ class IdentityChecks:
         """
         Open the metadata store.
 
-        :raises StartupError: it isn't the one that the files belong to; the message says where they are.
+        :raises StartupError: the node's files belong to another store. The message includes their location.
         """
         try:
             await self._node.store.open(expected_id=expected_id)
         except WrongStore as error:
             disk = self._node.disk
-            place = "" if disk is None else f" (root folder {disk.root.path})"
+            place = "" if disk is None else f" (data directory {disk.root.path})"
             raise StartupError(f"{error}{place}") from error
 
     def _refuse_new_cluster(self, store_id: str) -> None:
@@ -97,9 +97,10 @@ class IdentityChecks:
         if self._node.membership is None or not raft.bootstrap or _has_files(raft.data_dir):
             return
         raise StartupError(
-            f"the files of this node belong to the metadata store {store_id}, but {raft.data_dir} is new, and with "
-            "raft.bootstrap: true the node would form another cluster. Correct raft.data_dir, or restore it; if "
-            "other members have the metadata, set raft.bootstrap to false, remove this node there, and let it join"
+            f"this node's files belong to the metadata store {store_id}, but {raft.data_dir} is new, and with "
+            "raft.bootstrap: true the node would form another cluster. Correct raft.data_dir or restore it. If "
+            "other members have the metadata, set raft.bootstrap to false, remove this node from the cluster, "
+            "and let it rejoin"
         )
 
     def _refuse_missing_disk(self) -> None:
@@ -109,13 +110,14 @@ class IdentityChecks:
         point = self._missing_mount(self._config.data_paths())
         if point is not None:
             raise StartupError(
-                f"there is nothing of this node in {point} yet, and {point} isn't mounted, though /etc/fstab names "
-                "it: files would be stored below it. Mount it; if it needn't be, remove its line from /etc/fstab"
+                f"{point} has no data of this node yet and isn't mounted, although /etc/fstab lists it: files "
+                "would be stored on the underlying file system. Mount it, or remove its line from /etc/fstab if "
+                "it is not needed"
             )
 
     @returns_deferred
     async def recognise_root(self) -> None:
-        """Make sure that the root folder belongs to the metadata store."""
+        """Verify that the data directory belongs to the metadata store."""
         disk, store = self._node.disk, self._node.store
         if disk is None:
             return
@@ -137,18 +139,18 @@ class IdentityChecks:
         store = self._config.metadata_store
         kind = "raft" if self._node.membership is not None else store.type
         database = f"database {store.sqlite_path}" if kind == "sqlite" else f"metadata in {kind}"
-        return f"root folder {disk.root.path}, {database}"
+        return f"data directory {disk.root.path}, {database}"
 
     @returns_deferred
     async def recognise_bucket(self) -> None:
-        """Make sure that the bucket belongs to the metadata store; until then nothing in it can be reached."""
+        """Verify that the bucket belongs to the metadata store. The bucket is inaccessible until this succeeds."""
         store, bucket = self._node.store, self._node.bucket
         if bucket is not None:
             await bucket.bucket.recognise(store.store_id, store.was_empty, self._names_shared_blobs)
             bucket.gate.open_gate()
 
     async def _names_shared_blobs(self) -> bool:
-        """Whether any file has a copy in the bucket; goes through all blobs until one has."""
+        """Return whether any file has a copy in the bucket. Scans all blobs until it finds one."""
         after = ""
         while page := await self._node.store.list_blobs(after, _PAGE):
             if any(isinstance(blob.placement, S3Placement) for blob, _ in page):
@@ -158,7 +160,7 @@ class IdentityChecks:
 
     @returns_deferred
     async def warn_of_mistaken_url(self) -> None:
-        """Warn when the other nodes are given a URL of this one that can't be right."""
+        """Warn if the URL that this node advertises to other nodes cannot be correct."""
         config = self._config
         others = [each for each in await self._node.store.instances() if each.id != self._node.instance_id]
         if others and config.is_url_guessed:
@@ -167,10 +169,9 @@ class IdentityChecks:
         for other in others:
             if other.api_endpoint == config.advertise_url:
                 _log.warn(
-                    "this node and the node {other} both tell the others that they are at {url}, so files on their "
-                    "disks can't be read from elsewhere. Set instance_discovery.advertise_url of each node to its "
-                    "own URL, not to that of a load balancer; if {other} is gone for good, drain and forget it "
-                    "('callfs node')",
+                    "this node and node {other} both advertise the URL {url}, so other nodes can't read the "
+                    "files on their disks. Set instance_discovery.advertise_url on each node to its own URL, not "
+                    "to that of a load balancer. If {other} has been retired, drain and forget it ('callfs node')",
                     event="advertise_url_shared",
                     other=other.id,
                     url=other.api_endpoint,
@@ -178,7 +179,7 @@ class IdentityChecks:
 
 
 def _no_answer() -> PeerUnavailable:
-    return PeerUnavailable("S3 doesn't answer")
+    return PeerUnavailable("S3 isn't responding")
 
 
 def _has_files(folder: Path) -> bool:

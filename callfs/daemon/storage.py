@@ -1,4 +1,4 @@
-"""Builds the backends of a node and its way to other nodes (part of the composition root)."""
+"""Construction of a node's storage backends and peer clients (part of the composition root)."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
 @dataclass(frozen=True, kw_only=True)
 class LocalDisk:
     """
-    The local backend of a node that has one.
+    The components of a node's local disk backend.
 
-    :param root: locked and recognised before the blobs are touched.
-    :param growing: uploads that come in several requests.
-    :param kept: ``blobs`` without the measurement of its operations.
-    :param watch: says whether the disk takes uploads.
+    :param root: the data directory. It is locked and verified before any blob is accessed.
+    :param growing: the storage for the content of resumable uploads.
+    :param raw_backend: ``blobs`` without metrics instrumentation.
+    :param watch: monitors whether the disk accepts uploads.
     """
 
     root: RootFolder
@@ -54,10 +54,10 @@ class LocalDisk:
 @dataclass(frozen=True, kw_only=True)
 class SharedBucket:
     """
-    The S3 backend of a node that has one.
+    The components of a node's S3 backend.
 
-    :param bucket: recognised before the blobs are touched.
-    :param gate: opened by that; before, the blobs are out of reach.
+    :param bucket: the backend. Its ownership is verified before any blob is accessed.
+    :param gate: blocks access to the blobs until that verification opens it.
     """
 
     bucket: S3Backend
@@ -74,9 +74,9 @@ class OtherNodes:
 
     def verify_as(self, config: Config) -> None:
         """
-        Verify certificates as the configuration says.
+        Apply the configuration's policy for verifying peer certificates.
 
-        :raises callfs.backends.peer.tls.UnusableCertificates: ``backend.internal_proxy_ca_file`` can't be used.
+        :raises callfs.backends.peer.tls.UnusableCertificates: ``backend.internal_proxy_ca_file`` is unusable.
         """
         backend = config.backend
         self.client.replace_policy(
@@ -94,9 +94,9 @@ def local_disk(
     failpoint: Failpoint,
 ) -> LocalDisk | None:
     """
-    Build the backend on the local disk; ``None`` where ``backend.localfs_root_path`` is empty.
+    Build the local disk backend, or return ``None`` if ``backend.localfs_root_path`` is empty.
 
-    :param queries: threads that are free while all of ``pool`` wait for the disk.
+    :param queries: threads that stay available while every thread of ``pool`` is waiting for the disk.
     """
     path = config.backend.localfs_root_path
     if path is None:
@@ -127,18 +127,18 @@ def shared_bucket(
     on_recovered: Callable[[], None] = lambda: None,
 ) -> SharedBucket | None:
     """
-    Build the S3 backend; ``None`` where ``backend.s3_bucket_name`` isn't set.
+    Build the S3 backend, or return ``None`` if ``backend.s3_bucket_name`` is not set.
 
-    :param on_recovered: called when S3, once it is recognised, answers after it didn't.
+    :param on_recovered: called when S3 responds again after an outage, provided the bucket has been verified.
     """
     if config.backend.s3_bucket_name is None:
         return None
-    # botocore takes half a second to load, which nodes and commands without S3 needn't wait for.
+    # botocore takes half a second to import, which nodes and commands without S3 can avoid.
     from callfs.backends.s3.backend import S3Backend
     from callfs.backends.s3.settings import S3Settings
 
     def answers() -> None:
-        # The first answer is that to the check whose the bucket is: nothing else can reach it yet.
+        # The first response is to the ownership check. Nothing else can use the bucket at that point.
         if gate.is_open:
             on_recovered()
 
@@ -164,10 +164,11 @@ def other_nodes(
     registered: Callable[[], Deferred[Sequence[Instance]]],
 ) -> OtherNodes:
     """
-    Build the clients for the other nodes. Certificates are verified by the system's authorities until
-    :meth:`OtherNodes.verify_as`.
+    Build the clients for other nodes.
 
-    :param registered: the nodes that the metadata store knows.
+    Certificates are verified against the system CAs until :meth:`PeerClients.configure_tls` is called.
+
+    :param registered: returns the nodes that are registered in the metadata store.
     """
     client = PeerClient(
         reactor,

@@ -1,8 +1,8 @@
 """
-Tells systemd how the daemon is, where its unit has ``Type=notify``; elsewhere none of this does anything.
+Status notifications to systemd. They have no effect unless the daemon's unit has ``Type=notify``.
 
-systemd takes the daemon for started when it is ready, shows what it waits for in ``systemctl status``, and starts
-it again when it has fallen silent (``WatchdogSec=``). See sd_notify(3).
+systemd considers the daemon started once it is ready, shows what it is waiting for in ``systemctl status``, and
+restarts it if its heartbeats stop (``WatchdogSec=``). See sd_notify(3).
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from typing import Any
 from twisted.internet.task import LoopingCall
 
 BEAT_SECONDS = 5.0
-"""How often a sign of life is sent, unless the watchdog wants more."""
+"""Interval between heartbeats, unless the watchdog requires a shorter one."""
 
 _MICROSECONDS = 1_000_000
 _PATIENCE_SECONDS = 30
-"""For how long after each sign of life systemd goes on waiting while the daemon starts."""
+"""Time by which each heartbeat extends systemd's timeout during startup."""
 
 
 class Supervisor:
     """
-    Sends what the daemon does to its supervisor.
+    The daemon's connection to its supervisor, used to report state changes.
 
-    :param send: sends a message; ``None`` where there is no supervisor.
-    :param reactor: for time; a reactor that is stuck sends nothing, and that is what the watchdog is for.
-    :param beat_seconds: how often a sign of life is sent.
+    :param send: sends a message, or ``None`` if there is no supervisor.
+    :param reactor: schedules the heartbeats. A stuck reactor sends none, which triggers the watchdog.
+    :param heartbeat_seconds: the interval between heartbeats.
     """
 
     def __init__(self, send: Callable[[str], object] | None, reactor: Any, beat_seconds: float) -> None:
@@ -40,35 +40,35 @@ class Supervisor:
         self._beat.clock = reactor
 
     def starting(self) -> None:
-        """Begin to send signs of life; however long the start takes, it is waited for."""
+        """Start sending heartbeats, which keep systemd waiting for as long as startup takes."""
         if self._send is not None:
             self._beat.start(self._beat_seconds)
 
     def status(self, text: str) -> None:
-        """Show a line, without secrets in it, in ``systemctl status``."""
+        """Show a line in ``systemctl status``. The text must not contain secrets."""
         self._tell(f"STATUS={' '.join(text.split())}")
 
     def ready(self) -> None:
-        """Say that requests are answered from now on."""
+        """Report that the daemon is ready to serve requests."""
         self._starts = False
         self._tell("READY=1")
 
     def reloading(self) -> None:
-        """Say that the configuration is being read again; :meth:`reloaded` ends that."""
+        """Report that a configuration reload has begun. Call :meth:`reloaded` when it ends."""
         if not self._starts:
             self._tell(f"RELOADING=1\nMONOTONIC_USEC={int(self._reactor.seconds() * _MICROSECONDS)}")
 
     def reloaded(self, text: str) -> None:
-        """Say what came of it."""
+        """Report that the reload has ended, with ``text`` as its outcome."""
         if not self._starts:
             self._tell("READY=1")
             self.status(text)
 
     def stopping(self, patience_seconds: float) -> None:
         """
-        Say that the daemon ends.
+        Report that the daemon is stopping.
 
-        :param patience_seconds: how long that may take, whatever ``TimeoutStopSec=`` is.
+        :param grace_seconds: the time that shutdown may take, regardless of ``TimeoutStopSec=``.
         """
         self._starts = False
         self._tell(f"STOPPING=1\nEXTEND_TIMEOUT_USEC={int((patience_seconds + _PATIENCE_SECONDS) * _MICROSECONDS)}")
@@ -83,7 +83,7 @@ class Supervisor:
 
 
 def supervisor_of(environ: Mapping[str, str], reactor: Any) -> Supervisor:
-    """Find the supervisor in the environment that it has given the process."""
+    """Create a :class:`Supervisor` from the environment variables that systemd sets."""
     address = environ.get("NOTIFY_SOCKET", "")
     if address[:1] not in ("/", "@"):
         return Supervisor(None, reactor, BEAT_SECONDS)
@@ -91,7 +91,7 @@ def supervisor_of(environ: Mapping[str, str], reactor: Any) -> Supervisor:
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
 
     def send(message: str) -> None:
-        # Without room for it, or without systemd, the next message comes soon.
+        # Drop the message if the socket is full or systemd is gone. Another one follows soon.
         with suppress(OSError):
             connection.sendto(message.encode("utf-8", "backslashreplace"), socket.MSG_DONTWAIT, address)
 

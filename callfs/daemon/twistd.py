@@ -1,4 +1,4 @@
-"""A node under ``twistd``."""
+"""The node service for ``twistd``."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from callfs.daemon.service import NodeService
 
 
 class TwistdNode(NodeService):
-    """A node whose log replaces twistd's own, and whose failure becomes twistd's exit status."""
+    """A node service that replaces twistd's log with its own and reports failure in twistd's exit status."""
 
     pid_file: str | None = None
 
     def setServiceParent(self, parent: Any) -> None:
-        """Give the application the log observer: twistd calls this before it looks for one."""
+        """Register the log observer with the application. twistd calls this before it looks for an observer."""
         if hasattr(parent, "setComponent"):
             parent.setComponent(ILogObserver, self.observer)
         Service.setServiceParent(self, parent)
 
     def startService(self) -> None:
-        """Start the node, and have a failure become the exit status."""
+        """Start the node, and arrange for a failure to set the exit status."""
         reactor.addSystemEventTrigger("after", "shutdown", self._exit)
         super().startService()
 
     def _exit(self) -> None:
         if self.failed:
-            # twistd ends with 0 whatever happened, unless a signal ended it; a supervisor needs to be told.
+            # twistd always exits with 0 unless a signal killed it, but a supervisor needs to see the failure.
             sys.stdout.flush()
             if self.pid_file:
-                # Twistd would remove it later; left behind, it stops the next start where process ids repeat.
+                # twistd would only remove the file later. A stale one blocks the next start if PIDs are reused.
                 Path(self.pid_file).unlink(missing_ok=True)
             os._exit(1)

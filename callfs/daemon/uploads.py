@@ -1,4 +1,4 @@
-"""Builds what serves uploads that can be resumed (part of the composition root)."""
+"""Construction of the resources for resumable uploads (part of the composition root)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from callfs.web.uploads.routes import InternalUploadResource, UploadResource
 def upload_resources(
     config: Config, filesystem: Filesystem, placements: Placements, others: OtherNodes
 ) -> tuple[object, ...]:
-    """Return the resources for clients and for other nodes."""
+    """Build the upload resources for clients and for other nodes."""
     most_bytes, base_path = config.server.max_upload_bytes, urlsplit(config.external_url).path
     own = OwnUploads(filesystem.uploads, placements, most_bytes, secrets.token_bytes, base_path)
     passer = RequestPasser(others.peers, config.server.file_op_timeout)

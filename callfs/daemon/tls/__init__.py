@@ -1,7 +1,7 @@
 """
-The certificates of a node.
+The TLS certificates of a node.
 
-- ``certificates``: reads them at the start and after SIGHUP
-- ``server_tls``: the one that clients are shown
-- ``certificate_watch``: warns before one expires
+- ``certificates``: loads them at startup and on SIGHUP
+- ``server_tls``: the certificate that is presented to clients
+- ``certificate_watch``: warns before a certificate expires
 """

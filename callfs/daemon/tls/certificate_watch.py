@@ -1,4 +1,4 @@
-"""Warns in time before a certificate expires that this node depends on."""
+"""Early warnings about the expiry of certificates that this node depends on."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _WARNING_DAYS = 30
 @dataclass(frozen=True, kw_only=True)
 class Watched:
     """
-    What there is to say of a kind of certificate.
+    The log event, metric and warning text for one kind of certificate.
 
-    :param metric: has the date, in seconds since 1970.
-    :param what: names the certificate by its setting.
-    :param consequence: of its end.
+    :param metric: the name of the gauge that holds the expiry time, in seconds since the Unix epoch.
+    :param subject: a phrase that identifies the certificate by its setting.
+    :param consequence: a phrase that describes the effect of its expiry.
     """
 
     event: str
@@ -35,30 +35,30 @@ class Watched:
 RAFT = Watched(
     event="raft_certificate_expires",
     metric="callfs_raft_certificate_expiry_timestamp_seconds",
-    what="the certificate of raft.tls_cert_file, or its authority's,",
-    consequence="the other nodes refuse this one from then on",
+    what="the certificate in raft.tls_cert_file or its CA certificate",
+    consequence="other nodes reject this node after that date",
 )
 SERVER = Watched(
     event="certificate_expires",
     metric="callfs_server_certificate_expiry_timestamp_seconds",
-    what="the certificate of server.cert_file, or one of its chain,",
-    consequence="clients refuse it from then on",
+    what="the certificate in server.cert_file or one in its chain",
+    consequence="clients reject it after that date",
 )
 PEERS = Watched(
     event="peer_authority_expires",
     metric="callfs_peer_authority_expiry_timestamp_seconds",
-    what="the authority of backend.internal_proxy_ca_file",
-    consequence="this node can't reach the others from then on",
+    what="the CA certificate in backend.internal_proxy_ca_file",
+    consequence="this node can't reach other nodes after that date",
 )
 
 
 class CertificateWatch:
     """
-    Looks once a day at an expiry date, and shows it as a metric.
+    A daily check of a certificate's expiry time, which is also exported as a metric.
 
-    :param expires_at: the date, in seconds since 1970.
-    :param reactor: measures the day.
-    :param seconds: the wall clock, in seconds since 1970.
+    :param expires_at: returns the expiry time in seconds since the Unix epoch.
+    :param reactor: schedules the daily check.
+    :param seconds: the wall clock, in seconds since the Unix epoch.
     """
 
     _log = Logger()
@@ -76,15 +76,15 @@ class CertificateWatch:
         self._watched = watched
         self._expires_at = expires_at
         self._seconds = seconds
-        description = f"When {watched.what.rstrip(',')} expires."
+        description = f"Unix time at which {watched.what} expires."
         Gauge(watched.metric, description, registry=registry).set_function(expires_at)
 
     def start(self) -> None:
-        """Look now, and then every day."""
+        """Check now, and then once a day."""
         self._daily.start(_DAY_SECONDS)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop checking."""
         if self._daily.running:
             self._daily.stop()
 
@@ -98,6 +98,6 @@ class CertificateWatch:
             event=self._watched.event,
             what=self._watched.what,
             consequence=self._watched.consequence,
-            expires="expires" if left_days > 0 else "has expired",
+            expires="expires" if left_days > 0 else "expired",
             date=datetime.fromtimestamp(expires_at, UTC).date().isoformat(),
         )

@@ -1,4 +1,4 @@
-"""Keeps the certificates of a node: reads them at the start and after SIGHUP, and warns before they end."""
+"""Management of a node's certificates: loading at startup and on SIGHUP, and expiry warnings."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ _log = Logger()
 
 class Certificates:
     """
-    The certificates of a node; the watch over those of raft is its membership's.
+    The certificates of a node. The expiry of the Raft certificates is monitored by the Raft membership instead.
 
-    :ivar server: what clients are shown; ``None`` where the server speaks plain HTTP.
-    :param others: the clients for other nodes, whose certificates are verified.
-    :param raft: the certificate for raft, if there is one.
-    :raises StartupError: that of the server can't be used.
+    :ivar server: the certificate presented to clients, or ``None`` if the server uses plain HTTP.
+    :param peer_clients: the clients that verify other nodes' certificates.
+    :param raft: the Raft certificates, if any.
+    :raises StartupError: the server certificate is unusable.
     """
 
     def __init__(
@@ -51,9 +51,9 @@ class Certificates:
 
     def start(self, config: Config) -> None:
         """
-        Verify other nodes from now on, and watch over the dates.
+        Configure the verification of other nodes and start monitoring expiry times.
 
-        :raises StartupError: ``backend.internal_proxy_ca_file`` can't be used.
+        :raises StartupError: ``backend.internal_proxy_ca_file`` is unusable.
         """
         try:
             self._verify_peers(config)
@@ -66,12 +66,12 @@ class Certificates:
             watch.start()
 
     def stop(self) -> None:
-        """Watch no more."""
+        """Stop monitoring expiry times."""
         for watch in self._watches:
             watch.stop()
 
     def reload(self, config: Config) -> None:
-        """Read all files again; where one can't be used, what was read before stays in force."""
+        """Reload all certificate files. If one is unusable, its previous content stays in effect."""
         self._attempt(lambda: self._verify_peers(config))
         if self._raft is not None:
             self._attempt(self._raft.reload)
@@ -86,7 +86,7 @@ class Certificates:
             step()
         except (StartupError, OSError) as error:
             _log.error(
-                "certificates can't be reread, the old ones stay: {reason}",
+                "certificates can't be reloaded, keeping the old ones: {reason}",
                 event="reload_failed",
                 reason=str(error),
             )

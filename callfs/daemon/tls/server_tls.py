@@ -1,4 +1,4 @@
-"""Reads the certificate and the key that clients are shown, and makes the TLS state of each connection."""
+"""Loading of the server certificate and key, and creation of the TLS state for each connection."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from zope.interface import implementer
 from callfs.errors import StartupError
 
 _CIPHERS = AcceptableCiphers.fromOpenSSLCipherString("ECDHE+AESGCM:ECDHE+CHACHA20")
-"""With forward secrecy and authenticated encryption alone: what HTTP/2 wants as well (RFC 9113, section 9.2.2)."""
+"""Only ciphers with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113, section 9.2.2)."""
 
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
 class UnusableCertificate(StartupError):
-    """The files of ``server.cert_file`` and ``server.key_file`` can't be used; the message is for the operator."""
+    """``server.cert_file`` or ``server.key_file`` is unusable. The message is written for the operator."""
 
 
 class Credentials:
-    """What was read at one time."""
+    """A certificate chain and its private key, loaded together."""
 
     def __init__(self, cert_file: Path, key_file: Path, protocols: Sequence[bytes]) -> None:
         chain = self.chain = _certificates(cert_file)
@@ -36,8 +36,8 @@ class Credentials:
         certificate = chain[0]
         if _public_bytes(certificate.public_key()) != _public_bytes(key.public_key()):
             raise UnusableCertificate(
-                f"the key of server.key_file ({key_file}) isn't the one of the certificate in server.cert_file "
-                f"({cert_file}), whose own certificate has to come first"
+                f"the key in server.key_file ({key_file}) does not match the certificate in server.cert_file "
+                f"({cert_file}); the server's own certificate must come first in that file"
             )
         self.expires_at = min(each.not_valid_after_utc for each in chain).timestamp()
         self.options = CertificateOptions(
@@ -50,7 +50,7 @@ class Credentials:
         try:
             self.options.getContext().check_privatekey()
         except SSL.Error as error:
-            raise UnusableCertificate(f"OpenSSL refuses the certificate in {cert_file}: {error}") from error
+            raise UnusableCertificate(f"OpenSSL rejected the certificate in {cert_file}: {error}") from error
 
 
 def _read(path: Path, setting: str) -> bytes:
@@ -75,7 +75,7 @@ def _private_key(path: Path) -> PrivateKeyTypes:
     try:
         return serialization.load_pem_private_key(_read(path, "server.key_file"), None)
     except TypeError:
-        reason = "is protected by a passphrase, which nobody could enter at a start: store it without one"
+        reason = "is protected by a passphrase, which can't be entered at startup: store the key without one"
     except ValueError:
         reason = "has no usable private key: it should be a PEM file"
     raise UnusableCertificate(f"server.key_file ({path}) {reason}")
@@ -91,12 +91,12 @@ def _public_bytes(key: object) -> bytes:
 @implementer(IOpenSSLServerConnectionCreator)
 class ServerTLS:
     """
-    The certificate that clients are shown.
+    The certificate that the server presents to clients.
 
-    :param cert_file: PEM: the node's own first, then the intermediate ones.
-    :param key_file: PEM, without a passphrase.
-    :param protocols: offered by ALPN, the preferred one first.
-    :raises UnusableCertificate: they can't be used.
+    :param cert_file: a PEM file with the node's certificate followed by any intermediate certificates.
+    :param key_file: a PEM file with the private key, without a passphrase.
+    :param protocols: the ALPN protocols, in order of preference.
+    :raises UnusableCertificate: the files are unusable.
     """
 
     def __init__(self, cert_file: Path, key_file: Path, protocols: Sequence[bytes]) -> None:
@@ -105,20 +105,20 @@ class ServerTLS:
 
     def reload(self, cert_file: Path, key_file: Path) -> None:
         """
-        Use these files for all connections from now on; those that are open go on as they are.
+        Use these files for new connections. Open connections are not affected.
 
-        :raises UnusableCertificate: they can't be used; what was read before stays.
+        :raises UnusableCertificate: the files are unusable. The previous certificate stays in effect.
         """
         self._credentials = Credentials(cert_file, key_file, self._protocols)
         self._key_file = key_file
 
     @property
     def expires_at(self) -> float:
-        """When the first certificate of the chain to end ends, in seconds since 1970."""
+        """The earliest expiry time in the certificate chain, in seconds since the Unix epoch."""
         return self._credentials.expires_at
 
     def readable_key_warning(self) -> str:
-        """What to say of a private key that is open to others; empty for one that isn't, or is gone."""
+        """Return a warning if the private key is world-readable, or an empty string if it is not or is missing."""
         try:
             mode = self._key_file.stat().st_mode
         except OSError:
@@ -126,15 +126,15 @@ class ServerTLS:
         if not mode & stat.S_IROTH:
             return ""
         return (
-            f"every user of this machine can read the private key {self._key_file}, and with it pretend to be this "
-            f"server: chmod o-r {self._key_file}"
+            f"every user of this machine can read the private key {self._key_file} and use it to impersonate this "
+            f"server: run chmod o-r {self._key_file}"
         )
 
     @property
     def credentials(self) -> Credentials:
-        """Certificate and key, for HTTP/3, which has its own TLS."""
+        """The certificate and key, for HTTP/3, which has its own TLS implementation."""
         return self._credentials
 
     def serverConnectionForTLS(self, _protocol: object) -> SSL.Connection:
-        """Make the TLS state of a connection."""
+        """Create the TLS state for a connection."""
         return SSL.Connection(self._credentials.options.getContext(), None)

@@ -1,22 +1,22 @@
 """
-Further processes that serve the clients of a node (``server.workers``).
+Worker processes that serve a node's clients (``server.workers``).
 
-- ``processes``: what is different where there are any
-- ``crew``: starts them, replaces those that die, and stops them; in the main process
-- ``distribution``: gives them the connections
-- ``answers``: answers what they ask of the main process
-- ``fork_server``: the process that they are forked from
-- ``worker``: one of them
-- ``channel``: what they and the main process speak over
-- ``stores``: how they share a metadata store on a server
-- ``cluster``: what they have of its cluster, and its locks
-- ``connections``: how a connection comes to its worker
-- ``datagrams``: how HTTP/3 has a process of its own
-- ``requests``: how a request comes back that only the main process can answer
-- ``bucket``: what they tell each other of S3
-- ``body_writer``: how a long body needn't come with it
-- ``reloading``: what each process does with another configuration
-- ``turns``: what only so many may do at a time, in all of them
-- ``rate_limits``: what they count together
-- ``leftovers``: what one was writing when it was killed
+- ``processes``: the process model, whose hooks differ between single-process and multi-process nodes
+- ``pool``: starts, replaces and stops the workers; runs in the main process
+- ``distribution``: balances connections across the workers
+- ``main_process``: the main process's handlers for calls from workers
+- ``fork_server``: the process from which workers are forked
+- ``worker``: the worker process
+- ``channel``: the RPC channel between the main process and a worker
+- ``stores``: shares a PostgreSQL or Redis metadata store among the processes
+- ``cluster``: gives workers access to the Raft metadata and the distributed locks
+- ``connections``: passes an accepted connection to a worker
+- ``datagrams``: runs HTTP/3 in a dedicated worker
+- ``requests``: forwards requests that only the main process can handle
+- ``bucket``: shares the state of the S3 bucket among the processes
+- ``body_writer``: lets a worker write the body of a forwarded request directly to disk
+- ``reloading``: applies a new configuration in each process
+- ``semaphore``: a semaphore that is shared by all processes
+- ``rate_limits``: rate limits that are shared by all processes
+- ``staged_cleanup``: removes the staged blobs of a worker that was killed
 """

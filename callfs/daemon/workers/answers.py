@@ -1,4 +1,4 @@
-"""Answers what workers ask of the main process, which has what exists once in a node."""
+"""Handlers for calls from workers to the main process, which owns the node's singleton components."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ _log = Logger()
 
 class AnsweringProcess(Processes):
     """
-    The main process of a node that has workers, with what they ask it for.
+    The process model of a main process that has workers, including the handlers for their calls.
 
-    :param reactor: for time.
-    :ivar memory: descriptors of what all processes share.
-    :ivar serving: the channels to those workers that have begun.
+    :param reactor: the clock used for timeouts.
+    :ivar memory: the file descriptors of the memory that all processes share.
+    :ivar serving: the channels to the workers that have finished starting.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -58,29 +58,29 @@ class AnsweringProcess(Processes):
         self._turns: DeferredSemaphore
         self._metrics: AddedUp
 
-    # What is shared
+    # Shared state
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return SharedRateLimiter(rate, burst, descriptor=self._tables, table=next(self._next_table))
 
     def told(self, event: str, listener: Callable[[], None]) -> Callable[[], None]:
-        """See :class:`Processes`: workers tell it, too."""
+        """See :class:`ProcessModel`. Workers can trigger the listener too."""
         self._listeners[event] = listener
         return listener
 
     def turns(self, count: int) -> Turns:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         self._turns = DeferredSemaphore(count)
         return self._turns
 
     def served(self, resource: object) -> object:
-        """See :class:`Processes`: workers may ask any of them."""
+        """See :class:`ProcessModel`. Workers may forward requests to any resource."""
         self._resources[type(resource).__name__] = resource
         return resource
 
     def render(self, metrics: Metrics) -> Render:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         self._metrics = AddedUp(metrics.registry)
         return self._rendered
 
@@ -90,18 +90,18 @@ class AnsweringProcess(Processes):
         return exposition(self._metrics)
 
     def _ask_for_samples(self, worker: Channel) -> Deferred[None]:
-        """What a worker that is busy said last has to do."""
+        """Fetch a worker's metric samples. If the worker is too busy to reply, its previous samples are used."""
         asked = with_timeout(worker.call("samples"), _SAMPLES_PATIENCE_SECONDS, self._reactor, TimeoutError)
         return asked.addCallback(partial(self._metrics.update, worker))
 
-    # The answers
+    # Handlers
 
     def channel_to_worker(self, node: ServedNode, more: Answers, lost: Callable[[], object]) -> Channel:
         """
-        Make the end, in this process, of the channel to a new worker.
+        Create this process's end of the channel to a new worker.
 
-        :param more: what it gets answered besides.
-        :param lost: called when the worker is gone; what it had of this process is free again.
+        :param extra_handlers: additional handlers for the worker's calls.
+        :param lost: called after the worker has exited and everything it held in this process has been released.
         """
         requests, turns = RequestsOfWorker(self._resources), TurnsOfWorker(self._turns)
         at_port = ConnectionsOfPort(node.site)
@@ -133,7 +133,7 @@ class AnsweringProcess(Processes):
 
 
 def _answers_of(node: ServedNode) -> Answers:
-    """What a worker asks or tells the store, and the disk."""
+    """Return the handlers for a worker's messages about the metadata store and the disk."""
 
     def apply(data: bytes) -> Deferred[bytes]:
         return node.kept.apply(decode_command(data)).addCallbacks(encode_result, _refused)
@@ -156,5 +156,5 @@ def _tell(listener: Callable[[], None], _body: bytes) -> None:
 def _refused(failure: Failure) -> bytes:
     if isinstance(failure.value, CallFSError):
         return encode_refusal(failure.value)
-    _log.failure("a command of a worker failed", failure)
+    _log.failure("a metadata command from a worker failed", failure)
     return encode_refusal(InternalError("the metadata store couldn't apply this change"))

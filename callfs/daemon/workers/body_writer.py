@@ -1,8 +1,8 @@
 """
-Has a worker write the body of a request to a file for the main process, which the bytes then needn't pass through.
+Direct writes of a forwarded request's body by the worker, so that the data bypasses the main process.
 
-The main process gives an order for each piece. It waits for the answer to an order even when nobody wants it any
-more: so only one process writes to a file at a time.
+The main process sends one write instruction per chunk. It waits for the reply even if the request has been
+canceled, which guarantees that only one process writes to a file at a time.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ WITHDRAW = "withdraw"
 
 class Order(msgspec.Struct, frozen=True, array_like=True):
     """
-    Which piece is to be written, and where.
+    An instruction to write the next chunk of a request body at a position in a file.
 
-    :param number: of the request.
-    :param most_bytes: a longer piece isn't written.
+    :param number: identifies the request.
+    :param max_bytes: the maximum chunk size. A larger chunk is returned instead of being written.
     """
 
     number: int
@@ -39,9 +39,9 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
 
 class BodyWriter:
     """
-    In a worker: carries the orders out.
+    The worker's side, which executes write instructions.
 
-    :param jobs: where files are written.
+    :param jobs: runs the blocking file writes.
     """
 
     def __init__(self, jobs: Jobs) -> None:
@@ -50,10 +50,11 @@ class BodyWriter:
 
     async def write(self, order: Order, body: AsyncIterator[bytes]) -> int | bytes:
         """
-        Wait for the next piece, and write it.
+        Wait for the next chunk and write it.
 
-        :return: how many bytes were written, or the piece where it wasn't; empty at the end.
-        :raises callfs.errors.CallFSError: the body breaks off.
+        :return: the number of bytes written, or the chunk itself if it was not written. An empty chunk marks the
+            end of the body.
+        :raises callfs.errors.CallFSError: the body was interrupted.
         """
         waiting = self._waiting[order.number] = Deferred.fromCoroutine(_next_piece(body))
         try:
@@ -67,12 +68,12 @@ class BodyWriter:
         try:
             await self._jobs.run(_write, order.path, order.offset, piece)
         except OSError:
-            # The main process tries it, too, and knows what to say of it.
+            # The main process retries the write and reports any error properly.
             return piece
         return len(piece)
 
     def withdraw(self, number: int) -> None:
-        """Wait no longer for the body of this request."""
+        """Stop waiting for the body of this request."""
         if (waiting := self._waiting.get(number)) is not None:
             waiting.cancel()
 
@@ -94,10 +95,11 @@ def _write(path: str, offset: int, piece: bytes) -> None:
 
 async def ordered(channel: Channel, order: Order) -> tuple[bytes, CancelledError | None]:
     """
-    In the main process: give an order. When this ends the worker has left off.
+    Send a write instruction from the main process. The worker has stopped writing by the time this returns.
 
-    :return: the worker's answer; and what cancelled this, which the caller raises when it has acted on the answer.
-    :raises callfs.errors.MetadataUnavailable: the worker is gone.
+    :return: the worker's reply, and the cancellation if one occurred. The caller raises the cancellation after
+        processing the reply.
+    :raises callfs.errors.MetadataUnavailable: the worker has exited.
     """
     outcomes: list[Any] = []
     ended = Signal()

@@ -1,8 +1,9 @@
 """
-Lets all processes of a node know the same of its bucket: that it was recognised, and whether it answers.
+Sharing of the bucket's state among a node's processes: whether it is verified and whether it is available.
 
-Only the main process looks whose the bucket is, and only there second copies wait for S3. So the workers are told
-when the bucket may be used, and when S3 is away: whichever process reaches it first again tells the main one.
+Only the main process verifies the bucket's ownership and runs the replications that wait for S3. It notifies the
+workers when the bucket may be used and when S3 becomes unavailable. The first process to reach S3 again notifies
+the main process.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ AWAY = b"away"
 
 
 def tell_of_bucket(bucket: SharedBucket, tell: Callable[[bytes], None]) -> None:
-    """Tell the workers what happens from now on."""
+    """Forward all future changes of the bucket's state to the workers through ``notify``."""
     bucket.gate.on_opened = partial(tell, RECOGNISED)
     bucket.bucket.client.on_away = partial(tell, AWAY)
 
 
 def news_so_far(bucket: SharedBucket | None) -> list[bytes]:
-    """What a worker has to know that begins now."""
+    """Return the events that bring a newly started worker up to date."""
     if bucket is None:
         return []
     known = {RECOGNISED: bucket.gate.is_open, AWAY: bucket.bucket.client.is_away}
@@ -31,7 +32,7 @@ def news_so_far(bucket: SharedBucket | None) -> list[bytes]:
 
 
 def hear_of_bucket(bucket: SharedBucket | None, news: bytes) -> None:
-    """In a worker: act upon what the main process has found."""
+    """Apply an event from the main process to a worker's bucket."""
     if bucket is None:
         return
     if news == RECOGNISED:

@@ -1,4 +1,4 @@
-"""Carries calls between the main process and a worker, in both directions, over a UNIX socket."""
+"""Bidirectional RPC between the main process and a worker over a UNIX socket."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ _NOTE = 0
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
-    One call, note or answer.
+    A call, a notification or a reply.
 
-    :param number: of the call, or of the one that is answered; 0 of a note, which has no answer.
-    :param kind: empty of an answer.
-    :param failed: whether an answer is that there is none.
+    :param number: the sequence number of the call, which its reply repeats. 0 for a notification, which gets no
+        reply.
+    :param kind: the name of the handler. Empty for a reply.
+    :param failed: for a reply, whether the handler failed.
     """
 
     number: int
@@ -43,11 +44,11 @@ _decode = msgspec.msgpack.Decoder(list[_Message]).decode
 
 class Channel(Protocol):
     """
-    One end. What is sent within one turn of the reactor goes out together, as one frame.
+    One end of the channel. Messages that are sent in the same reactor iteration are batched into one frame.
 
-    :param answers: for the calls and notes of the other end.
-    :param lost: called when the other end is gone.
-    :ivar reactor: whose turns those are; without one each message is a frame.
+    :param handlers: the handlers for calls and notifications from the other end.
+    :param lost: called when the other end disconnects.
+    :ivar reactor: the reactor used for batching. Without one, each message is sent as its own frame.
     """
 
     _log = Logger()
@@ -68,10 +69,10 @@ class Channel(Protocol):
 
     def call(self, kind: str, body: bytes = b"") -> Deferred[bytes]:
         """
-        Have the other end do something.
+        Call a handler at the other end.
 
-        :return: its answer; fails with :class:`callfs.errors.MetadataUnavailable` where there is none. Cancelling
-            it changes nothing at the other end.
+        :return: the reply. It fails with :class:`callfs.errors.MetadataUnavailable` if the handler fails or the
+            other end is gone. Canceling it has no effect on the other end.
         """
         if not self._is_open:
             return fail(_gone())
@@ -86,7 +87,7 @@ class Channel(Protocol):
         self._waiting.pop(number, None)
 
     def note(self, kind: str, body: bytes = b"") -> None:
-        """Tell the other end something."""
+        """Send a notification, which gets no reply."""
         if self._is_open:
             self._send(_Message(_NOTE, kind, body))
 
@@ -136,7 +137,7 @@ class Channel(Protocol):
 
     def _answer(self, outcome: bytes | Failure | None, kind: str, number: int) -> None:
         if isinstance(outcome, Failure):
-            self._log.failure("{kind} between the processes of this node failed", outcome, kind=kind)
+            self._log.failure("the {kind} call between this node's processes failed", outcome, kind=kind)
             answer = _Message(number, "", failed=True)
         else:
             answer = _Message(number, "", outcome or b"")
@@ -145,7 +146,7 @@ class Channel(Protocol):
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         self._is_open = False
-        # First: a worker ends with that, and has nothing to say of what it waits for.
+        # Do this first: a worker exits here, and should not report errors for its pending calls.
         self._lost()
         waiting, self._waiting = self._waiting, {}
         for each in waiting.values():
@@ -153,13 +154,13 @@ class Channel(Protocol):
 
 
 def _end_of_frame(data: bytes, start: int) -> int:
-    """Where the frame ends that begins at ``start``; as far as is known, where not even its length is there."""
+    """Return the end offset of the frame at ``start``, or of its length prefix if that is still incomplete."""
     begins = start + _LENGTH.size
     return begins + _LENGTH.unpack_from(data, start)[0] if len(data) >= begins else begins
 
 
 class _Only(Factory):
-    """Gives a connection the protocol that is there."""
+    """A factory that always returns one existing channel."""
 
     noisy = False
 
@@ -171,11 +172,11 @@ class _Only(Factory):
 
 
 def connect(reactor: Any, connection: socket.socket, channel: Channel) -> None:
-    """Have a channel speak over a connected UNIX socket, which is non-blocking and belongs to the reactor then."""
+    """Attach a channel to a connected, non-blocking UNIX socket. The reactor takes ownership of the socket."""
     channel.reactor = reactor
     with connection:
         reactor.adoptStreamConnection(connection.fileno(), socket.AF_UNIX, _Only(channel))
 
 
 def _gone() -> MetadataUnavailable:
-    return MetadataUnavailable("another process of this node didn't answer")
+    return MetadataUnavailable("another process of this node didn't respond")

@@ -1,4 +1,4 @@
-"""Gives workers the metadata and the locks that the main process has from its cluster, or from a server."""
+"""Worker access to the Raft metadata and the distributed locks, which the main process owns."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def replicated_store(
     channel: Channel, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics
 ) -> IMetadataStore:
-    """Build the store of a worker whose node is a member of a metadata cluster."""
+    """Build the metadata store for a worker whose node is a member of a Raft cluster."""
     from callfs.metadata.raft.shared_store import SharedReplicatedStore, SharedState
     from callfs.metadata.raft.state_files import STATE_FOLDER
 
@@ -39,15 +39,15 @@ def replicated_store(
 
 
 def shared_locks(channel: Channel, config: Config) -> ILockService | None:
-    """Build the locks of a worker; ``None`` where they are within each process."""
+    """Build a worker's lock service, or return ``None`` if locks are local to each process."""
     return None if config.dlm.type == "local" else SharedLocks(channel.call)
 
 
 def cluster_answers(membership: Membership | None, locks: ILockService) -> tuple[Answers, Callable[[], object]]:
     """
-    Return what answers a worker in the main process, and what is to be called when it has died.
+    Return the main process's handlers for one worker, and a cleanup function to call when the worker exits.
 
-    :param locks: without the measurement of its operations, which is the worker's.
+    :param locks: the uninstrumented lock service. The worker records the metrics for its own operations.
     """
     held = LocksOfProcess(locks)
     if membership is None:

@@ -1,4 +1,4 @@
-"""Hands connections from the process that accepts them to the one that speaks on them."""
+"""Handoff of connections from the process that accepts them to the worker that serves them."""
 
 from __future__ import annotations
 
@@ -15,14 +15,15 @@ from callfs.web.http.site import CallFSSite
 
 _NUMBER_BYTES = 8
 _AT_ONCE = 32
-"""How many connections a worker takes before it looks after those that it has."""
+"""Maximum number of new connections that a worker accepts before it returns to its existing ones."""
 
 
 class Way:
     """
-    The way of connections to one worker.
+    The socket pair over which connections are passed to one worker.
 
-    :ivar exit: the worker's end. This process has it, too: what a worker that died hadn't taken is still in there.
+    :ivar worker_end: the worker's end. The main process also keeps it open, so that it can recover the connections
+        that a dead worker never received.
     """
 
     def __init__(self) -> None:
@@ -32,10 +33,10 @@ class Way:
 
     def send(self, connection: socket.socket, number: int) -> bool:
         """
-        Send a connection.
+        Send a connection to the worker.
 
-        :param number: names it between the two processes.
-        :return: false where the worker has too many to take already.
+        :param number: identifies the connection in both processes.
+        :return: false if the worker's queue is full.
         """
         try:
             socket.send_fds(self._entrance, [number.to_bytes(_NUMBER_BYTES)], [connection.fileno()])
@@ -44,7 +45,9 @@ class Way:
         return True
 
     def close(self) -> Iterator[tuple[int, socket.socket]]:
-        """Close both ends; yields the connections, with numbers, that the worker, which is gone, never took."""
+        """
+        Close both ends after the worker has exited. Yield the number and socket of each unreceived connection.
+        """
         with self._entrance, self.exit:
             while True:
                 try:
@@ -56,8 +59,8 @@ class Way:
 
 
 def release(transport: Any) -> None:
-    """Have this process forget a connection that another one has now."""
-    # Not loseConnection: that would end it for the other as well.
+    """Drop this process's reference to a connection that another process now owns."""
+    # loseConnection would shut the connection down for the other process too.
     transport.stopReading()
     transport.stopWriting()
     transport.getHandle().close()
@@ -65,11 +68,12 @@ def release(transport: Any) -> None:
 
 class HandedOver(Protocol):
     """
-    A connection of a site that another process serves, as that site sees it.
+    The site's placeholder for a connection that another process serves.
 
-    :param hand_over: gives the other process the transport; false when that isn't possible.
-    :param serve_here: makes what serves it in this process instead; told what to call at its end.
-    :param ended: called at the end.
+    :param hand_over: passes the transport to the other process, and returns false if that is not possible.
+    :param serve_here: creates the protocol that serves the connection in this process instead. Its argument is the
+        callback for the end of the connection.
+    :param ended: called when the connection ends.
     """
 
     transport: Any
@@ -86,23 +90,23 @@ class HandedOver(Protocol):
         self._own: Any = None
 
     def makeConnection(self, transport: Any) -> None:
-        """For Twisted."""
+        """Hand the connection to a worker, or serve it in this process if that fails."""
         if not self._hand_over(self, transport):
             self._own = self._serve_here(lambda _: self.ended())
             transport.protocol = self._own
             self._own.makeConnection(transport)
 
     def ended(self) -> None:
-        """The connection is over."""
+        """Report that the connection has ended."""
         self._ended(self)
 
     def finish_soon(self) -> None:
-        """See :class:`callfs.web.http.door.SiteConnection`; the other process is told by itself."""
+        """See :class:`callfs.web.http.door.SiteConnection`. A worker is notified separately."""
         if self._own is not None:
             self._own.finish_soon()
 
     def cut(self) -> None:
-        """See :class:`callfs.web.http.door.SiteConnection`; the other process keeps the same time."""
+        """See :class:`callfs.web.http.door.SiteConnection`. A worker enforces the same deadline itself."""
         if self._own is not None:
             self._own.cut()
 
@@ -110,10 +114,10 @@ class HandedOver(Protocol):
 @implementer(IReadDescriptor)
 class Arrivals(Factory):
     """
-    Takes the connections that another process hands over, and has a site serve them.
+    The receiver of connections from another process, which passes them to a site.
 
-    :param source: where they come.
-    :param ended: told the number of each at its end.
+    :param source: the socket on which connections arrive.
+    :param ended: called with the number of each connection when it ends.
     """
 
     noisy = False
@@ -129,23 +133,23 @@ class Arrivals(Factory):
         site.connection_ended = self._connection_ended
 
     def start(self) -> None:
-        """Begin."""
+        """Start receiving connections."""
         self._reactor.addReader(self)
 
     def fileno(self) -> int:
-        """For the reactor."""
+        """Return the descriptor that the reactor polls."""
         return self._source.fileno()
 
     def logPrefix(self) -> str:
-        """For the reactor."""
+        """Return the log prefix that the reactor requires."""
         return "arrivals"
 
     def connectionLost(self, reason: Failure) -> None:
-        """For the reactor."""
+        """Stop reading when the reactor closes this reader."""
         self._reactor.removeReader(self)
 
     def doRead(self) -> None:
-        """For the reactor."""
+        """Receive a batch of pending connections."""
         for _ in range(_AT_ONCE):
             try:
                 data, descriptors, _, _ = socket.recv_fds(self._source, _NUMBER_BYTES, 1)
@@ -157,7 +161,7 @@ class Arrivals(Factory):
             self._arrived(int.from_bytes(data), descriptors)
 
     def _arrived(self, number: int, descriptors: list[int]) -> None:
-        # Without a descriptor: this process has as many as it may have.
+        # The descriptor is missing if this process has reached its limit on open files.
         if not descriptors:
             self._ended(number)
             return
@@ -166,11 +170,11 @@ class Arrivals(Factory):
             try:
                 self._reactor.adoptStreamConnection(connection.fileno(), connection.family, self)
             except OSError:
-                # The client has gone meanwhile.
+                # The client has already disconnected.
                 self._ended(number)
 
     def buildProtocol(self, addr: Any) -> Any:
-        """For Twisted."""
+        """Build the site's protocol for the connection that is being adopted."""
         protocol = self._site.buildProtocol(addr)
         if protocol is None:
             self._ended(self._next)

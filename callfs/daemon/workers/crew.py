@@ -1,4 +1,4 @@
-"""Starts the workers of a node, replaces those that die, and stops them; in the main process."""
+"""The worker pool, which runs in the main process and starts, replaces and stops the workers."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ from callfs.telemetry.log import LogObserver
 from callfs.telemetry.shared_output import shared_files
 
 _REPLACEMENT_DELAY_SECONDS = 1.0
-"""How long a worker that never served is waited with for its replacement; one that did is replaced at once."""
+"""Delay before replacing a worker that never served. A worker that did serve is replaced immediately."""
 _LAST_SECONDS = 3.0
-"""How much longer than they were told the workers may take to end."""
+"""Extra time that workers get to exit after their grace period."""
 
 _log = Logger()
 
 
 class _Worker:
     """
-    One of the processes, as the main one sees it.
+    The main process's record of one worker.
 
-    :param port: what it serves instead of connections.
+    :param port: the UDP port, if the worker serves that instead of connections.
     """
 
     def __init__(self, port: LeftPort | None) -> None:
@@ -53,17 +53,17 @@ class _Worker:
         self.channel: Channel
         self.store: SharedStore
         self.pid = 0
-        """0 until it serves."""
+        """The process ID, or 0 until the worker is serving."""
 
 
 class Crew(AnsweringProcess):
     """
-    The workers of this node.
+    The worker processes of this node.
 
-    :param size: how many there shall be.
-    :param config: of the node.
-    :param observer: writes the log, to which the workers write as well.
-    :param fork_server: is there already, or will be started.
+    :param size: the number of workers.
+    :param config: the node's configuration.
+    :param observer: the log observer, whose output the workers share.
+    :param fork_server: the fork server, which is started if it is not already running.
     """
 
     def __init__(
@@ -86,23 +86,23 @@ class Crew(AnsweringProcess):
         self._node: ServedNode
 
     def own_part(self, config: Config) -> Config:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return with_connections(config, self._store_connections.of_main)
 
     def datagrams(self, serve_here: Callable[[], DatagramProtocol]) -> DatagramProtocol:
-        """See :class:`Processes`: one further worker takes them."""
+        """See :class:`ProcessModel`. An additional worker serves the UDP port."""
         self._port = LeftPort(serve_here)
         return self._port
 
     def prepare(self) -> None:
-        """Import, beside the start of this process, all that workers need."""
-        # A failure comes again when a worker is to start.
+        """Start the fork server, so that it imports the workers' modules while this process starts up."""
+        # A failure will recur, and be reported, when a worker is started.
         with suppress(OSError):
             self._fork_server.start()
 
     @returns_deferred
     async def begin(self, node: ServedNode, config: Config) -> None:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         self._node, self._config = node, config
         if node.disk is not None:
             node.disk.kept.staged_elsewhere = self._staged
@@ -120,7 +120,7 @@ class Crew(AnsweringProcess):
         node.site.elsewhere = partial(HandedOver, self._distribution.hand_over)
 
     def _do_without(self, error: BaseException | None) -> None:
-        """Serve everything in this process, unless workers were asked for."""
+        """Fall back to serving everything in this process, unless workers were configured explicitly."""
         reason = str(error) if isinstance(error, OSError) else self._fork_server.trouble()
         if self._config.server.workers != AUTO:
             raise StartupError(f"the worker processes can't start: {reason}") from error
@@ -129,7 +129,7 @@ class Crew(AnsweringProcess):
         if self._port is not None:
             self._port.take_back()
         _log.warn(
-            "the worker processes can't start, and so one process serves everything: {reason}",
+            "the worker processes can't start, so a single process serves everything: {reason}",
             event="workers_unavailable",
             reason=reason,
         )
@@ -148,7 +148,7 @@ class Crew(AnsweringProcess):
         try:
             worker.pid = int(await worker.channel.call("begin", order))
         except MetadataUnavailable:
-            # One that is there but can't serve ends with its channel.
+            # If the worker is running but cannot serve, closing its channel makes it exit.
             worker.channel.transport.loseConnection()  # type: ignore[union-attr]
             raise
         self.serving.append(worker.channel)
@@ -163,14 +163,14 @@ class Crew(AnsweringProcess):
         return staged_by([worker.channel for worker in self._workers])
 
     def reload(self, config: Config) -> Deferred[None]:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         self._config = config
         told = [worker.channel.call("reload", packed(config)) for worker in self._workers]
-        # One that ends meanwhile has a successor that begins with it.
+        # If a worker exits in the meantime, its replacement starts with the new configuration.
         return DeferredList(told, consumeErrors=True).addCallback(lambda _: None)
 
     def reopen_logs(self) -> None:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         for worker in self._workers:
             worker.channel.note("reopen")
 
@@ -181,7 +181,7 @@ class Crew(AnsweringProcess):
         if not self._stopping:
             self._reactor.callLater(_REPLACEMENT_DELAY_SECONDS, reap, worker.pid)
             _log.error(
-                "a worker process has ended (process id {pid}); another takes its place",
+                "a worker process exited (PID {pid}); starting a replacement",
                 event="worker_ended",
                 pid=worker.pid,
             )
@@ -198,10 +198,10 @@ class Crew(AnsweringProcess):
             self._start_worker(port).addErrback(self._not_replaced, port)
 
     def _not_replaced(self, failure: Failure, port: LeftPort | None) -> None:
-        # The end of one that has begun is noticed as that of any other.
+        # If the worker was forked, its exit is handled like that of any other worker.
         if failure.trap(MetadataUnavailable, OSError) is OSError:
             _log.error(
-                "a worker process can't start: {reason}; it is tried again",
+                "a worker process can't start: {reason}; retrying",
                 event="worker_not_started",
                 reason=str(failure.value),
             )
@@ -209,7 +209,7 @@ class Crew(AnsweringProcess):
 
     @returns_deferred
     async def stop(self, patience_seconds: float) -> None:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         self._stopping = True
         self._distribution.stop()
         if self._workers:
@@ -225,9 +225,9 @@ def processes_of(
     config: Config, reactor: Any, observer: LogObserver, fork_server: ForkServer | None = None
 ) -> Processes:
     """
-    What serves a node of this configuration besides the process that runs it.
+    Return the process model for a configuration: a single process or a worker pool.
 
-    :param fork_server: see :func:`callfs.daemon.workers.fork_server.forked_early`.
+    :param fork_server: see :func:`callfs.daemon.workers.fork_server.prefork`.
     """
     size = workers_of(config, usable_cores())
     if size == 1:

@@ -1,8 +1,8 @@
 """
-Has a process of its own serve the UDP port of a node.
+A dedicated worker for a node's UDP port.
 
-HTTP/3 takes so much of the processor that what exists once in a node would wait for it. The main process opens the
-port and counts the connections; another process reads and writes there.
+HTTP/3 uses so much CPU that it would delay the singleton components in the main process. The main process therefore
+only opens the port and counts the connections, and another process does the I/O.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 class LeftPort(DatagramProtocol):
     """
-    A port that this process has open and doesn't read: datagrams wait there for the process that does.
+    A UDP port that this process keeps open but does not read. Datagrams queue there for the worker that does.
 
-    :param serve_here: makes what reads it in this process, should no other one do that.
+    :param serve_here: creates the protocol that reads the port in this process if no worker can.
     """
 
     noisy = False
@@ -38,14 +38,14 @@ class LeftPort(DatagramProtocol):
         self._serve_here = serve_here
 
     def take_back(self) -> None:
-        """Have this process read it after all."""
+        """Fall back to reading the port in this process."""
         port: Any = self.transport
         port.protocol = self._serve_here()
         port.protocol.makeConnection(port)
         port.startReading()
 
     def startProtocol(self) -> None:
-        """For Twisted, which begins to read after this."""
+        """Schedule a stop of reading, because Twisted starts reading right after this call."""
         port: Any = self.transport
         port.reactor.callLater(0, port.stopReading)
 
@@ -57,20 +57,20 @@ class LeftPort(DatagramProtocol):
 
 
 class _Counted:
-    """A :class:`callfs.web.http.door.SiteConnection` that another process has, and ends by itself."""
+    """A placeholder :class:`callfs.web.http.door.SiteConnection` for a connection that a worker owns and closes."""
 
     def finish_soon(self) -> None:
-        """It was told."""
+        """Do nothing: the worker is notified separately."""
 
     def cut(self) -> None:
-        """It keeps the same time."""
+        """Do nothing: the worker enforces the same deadline itself."""
 
 
 class ConnectionsOfPort:
     """
-    Counts, in the main process, the connections that another one has at a port.
+    The main process's count of the connections that a worker has on the UDP port.
 
-    :param site: has the limits.
+    :param site: the site that enforces the connection limits.
     """
 
     def __init__(self, site: CallFSSite) -> None:
@@ -92,16 +92,17 @@ class ConnectionsOfPort:
             self._site.forget(connection)
 
     def lost(self) -> None:
-        """The other process has ended."""
+        """Release all connections after the worker has exited."""
         while self._open:
             self._site.forget(self._open.popitem()[1])
 
 
 class CountedInMain:
     """
-    Lets connections begin, and has the main process count them; see :class:`callfs.web.http3.endpoint.Admission`.
+    A :class:`callfs.web.http3.endpoint.Admission` that admits connections and has the main process count them.
 
-    Nobody waits for its answer, which is there before the client's first request: one too many ends then.
+    The handshake does not wait for the main process. Its reply arrives before the client's first request, and a
+    connection over the limit is closed at that point.
     """
 
     def __init__(self, site: CallFSSite, channel: Channel) -> None:
@@ -111,7 +112,7 @@ class CountedInMain:
         self._numbers: dict[HTTP3Connection, int] = {}
 
     def admit(self, connection: HTTP3Connection, address: str) -> bool:
-        """Count a connection; whether there is room for it."""
+        """Count a connection, and return whether it is within this process's limit."""
         if not self._site.admit(connection, address):
             return False
         number = self._numbers[connection] = next(self._next)
@@ -120,7 +121,7 @@ class CountedInMain:
         return True
 
     def forget(self, connection: HTTP3Connection) -> None:
-        """It has ended."""
+        """Stop counting a connection that has ended."""
         self._site.forget(connection)
         number = self._numbers.pop(connection, None)
         if number is not None:
@@ -136,7 +137,7 @@ def serve_port(
     port: socket.socket, site: CallFSSite, certificate: Callable[[], Any], reactor: Any, channel: Channel
 ) -> None:
     """
-    Serve a site at a port that the main process has opened.
+    Serve a site on a UDP port that the main process has opened.
 
     :param certificate: see :class:`callfs.web.http3.endpoint.Certificate`.
     """

@@ -1,4 +1,4 @@
-"""Gives each connection to the worker that has the fewest; in the main process."""
+"""Least-connections load balancing across the workers. It runs in the main process."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _GIVE_AGAIN_SECONDS = 0.02
 
 class ConnectionsOfWorker:
     """
-    Those that one worker has.
+    The connections that are assigned to one worker.
 
-    :ivar source: where they come, for the worker.
+    :ivar source: the socket on which the worker receives them.
     """
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class ConnectionsOfWorker:
         return len(self._open)
 
     def add(self, connection: HandedOver, handle: socket.socket, number: int) -> bool:
-        """Send it one more; false where it has too many to take already."""
+        """Send a connection to the worker. Return false if its queue is full."""
         if not self._way.send(handle, number):
             return False
         self._open[number] = connection
@@ -42,7 +42,7 @@ class ConnectionsOfWorker:
         self._open.pop(int(number)).ended()
 
     def lost(self) -> Iterator[tuple[HandedOver, socket.socket]]:
-        """The worker is gone: its connections have ended, but for these that it never took."""
+        """Handle the worker's exit: yield the connections that it never received, and mark the others as ended."""
         for number, handle in self._way.close():
             yield self._open.pop(number), handle
         for connection in self._open.values():
@@ -51,9 +51,9 @@ class ConnectionsOfWorker:
 
 class Distribution:
     """
-    Gives connections to those workers that serve.
+    A load balancer that assigns connections to the running workers.
 
-    :param reactor: for time.
+    :param reactor: schedules the retries of reassignments.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -63,39 +63,39 @@ class Distribution:
         self._stopping = False
 
     def include(self, worker: ConnectionsOfWorker) -> None:
-        """A worker serves from now on."""
+        """Start assigning connections to a worker."""
         self._serving.append(worker)
 
     def lost(self, worker: ConnectionsOfWorker) -> None:
-        """A worker is gone, whether it served or not."""
+        """Remove a worker that has exited, whether or not it ever served."""
         if worker in self._serving:
             self._serving.remove(worker)
         for connection, handle in worker.lost():
             self._give_again(connection, handle)
 
     def stop(self) -> None:
-        """Give no connection a second time."""
+        """Stop reassigning connections."""
         self._stopping = True
 
     def hand_over(self, connection: HandedOver, transport: Any) -> bool:
-        """Give a connection to a worker; without one it is served here."""
+        """Pass a connection to a worker. Return false if it has to be served in this process instead."""
         if not isinstance(transport, Connection) or not self._give(connection, transport.getHandle()):
             return False
         release(transport)
         return True
 
     def _give(self, connection: HandedOver, handle: socket.socket) -> bool:
-        """Give a connection to the worker that has the fewest; whether there is one with room for it."""
+        """Send a connection to the worker that has the fewest. Return whether that succeeded."""
         worker = min(self._serving, key=len, default=None)
         if worker is None or not worker.add(connection, handle, next(self._numbers)):
             return False
-        # Of those that have equally many the next one is the next.
+        # Move the worker to the end, so that ties are broken round-robin.
         self._serving.remove(worker)
         self._serving.append(worker)
         return True
 
     def _give_again(self, connection: HandedOver, handle: socket.socket) -> None:
-        """Give a connection to another worker, once there is one, whose own worker never took it."""
+        """Reassign a connection that its worker never received, retrying until another worker is available."""
         if self._stopping or self._give(connection, handle):
             handle.close()
             if self._stopping:

@@ -1,11 +1,12 @@
 """
-The process that workers are forked from.
+The fork server, the process from which workers are forked.
 
-It has imported all that they need, once for all, and has no reactor, no thread, no lock and no connection: a copy
-of it is as good as a new process. It ends with the main process, and the workers end with it.
+The fork server has imported everything that workers need, and has no reactor, threads, locks or connections. A fork
+of it is therefore equivalent to a fresh process. It exits with the main process, and the workers exit with it.
 
-Where it can, the main process forks it from itself before it has any of these either: then nothing is imported
-twice, and all processes share the memory of what was. Otherwise it is a Python of its own.
+If possible, the main process forks the server from itself before creating any of those resources. Nothing is then
+imported twice, and all processes share the memory of the imported modules. Otherwise the server runs in a separate
+Python interpreter.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from callfs.runtime.imports import kept_for_good
 
 _REACTOR = "twisted.internet.reactor"
 _FOR_ALL = ("callfs.daemon.workers.worker", "twisted.internet.default", "encodings.idna")
-"""What workers need: themselves, the parts of a reactor, and what its ports look for by a name."""
+"""Modules that every worker needs: the worker itself, the reactor's components, and a codec that ports look up."""
 
 _REASON_BYTES = 1024
 _MOST_DESCRIPTORS = 16
@@ -36,14 +37,14 @@ _IN_THE_LOG = "the cause is in the log above"
 _PR_SET_PDEATHSIG = 1
 _STDOUT = 1
 _FOR_MAIN = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-"""Signals that a terminal or a supervisor sends to all processes, and that the main process acts upon."""
+"""Signals that a terminal or supervisor sends to all processes, and that only the main process handles."""
 
 
 class ForkServer:
     """
-    The process, as the main one sees it.
+    The main process's handle on the fork server.
 
-    :param modules: imported besides what all workers need.
+    :param modules: the modules to import in addition to those that every worker needs.
     """
 
     def __init__(self, modules: Sequence[str]) -> None:
@@ -53,9 +54,10 @@ class ForkServer:
 
     def fork(self) -> None:
         """
-        Fork it from this process, which has neither a reactor nor a thread, and has imported what workers need.
+        Fork the server from this process, which must have imported the workers' modules and have no reactor or
+        threads.
 
-        :raises OSError: no process can be started.
+        :raises OSError: the process cannot be created.
         """
         control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with theirs:
@@ -72,9 +74,9 @@ class ForkServer:
 
     def start(self) -> None:
         """
-        Start it, unless it is there. It may take a while to import everything, and takes orders already.
+        Spawn the server unless it is running. It can be sent requests while it is still importing modules.
 
-        :raises OSError: no process can be started.
+        :raises OSError: the process cannot be created.
         """
         if self._pid:
             return
@@ -92,13 +94,15 @@ class ForkServer:
 
     def fork_worker(self, clients: socket.socket, log: int, shared: Sequence[int]) -> socket.socket:
         """
-        Have a worker forked; the process is started where it has ended.
+        Fork a worker. The fork server is restarted if it has exited.
 
-        :param clients: where its clients come from; it gets a duplicate, as of the other descriptors.
-        :param log: where the log is written; its standard output.
+        :param clients: the socket on which the worker receives its clients. The worker gets a duplicate of this and
+            of the other descriptors.
+        :param log: the log output, which becomes the worker's standard output.
         :param shared: see :func:`callfs.daemon.workers.worker.run_worker`.
-        :return: the socket for a channel to it, non-blocking. Its end is closed when there is no worker.
-        :raises OSError: no process can be started.
+        :return: the non-blocking socket for the channel to the worker. Its other end is closed if the worker fails
+            to start or exits.
+        :raises OSError: the process cannot be created.
         """
         channel, its_channel = socket.socketpair()
         with its_channel:
@@ -117,13 +121,13 @@ class ForkServer:
             with suppress(OSError):
                 socket.send_fds(self._control, *order)
                 return
-            # It was killed, and all that it forked with it.
+            # The fork server was killed, and its workers died with it.
             self.end()
         self.start()
         socket.send_fds(self._control, *order)
 
     def trouble(self) -> str:
-        """Return why there is no worker, after one was asked for: as far as this process knows."""
+        """Return the reason why a requested worker did not start, as far as this process can tell."""
         if self._pid:
             try:
                 told = self._control.recv(_REASON_BYTES, socket.MSG_DONTWAIT)
@@ -135,17 +139,17 @@ class ForkServer:
                 return told.decode()
             status = os.waitstatus_to_exitcode(self._wait())
             if status < 0:
-                return f"the process that they are forked from was ended by {signal.Signals(-status).name}"
+                return f"the fork server was killed by {signal.Signals(-status).name}"
         return _IN_THE_LOG
 
     def end(self) -> None:
-        """End it, and all workers that are still there with it."""
+        """Kill the fork server, and with it any remaining workers."""
         if self._pid:
             os.kill(self._pid, signal.SIGKILL)
             self._wait()
 
     def _wait(self) -> int:
-        """Wait for its end, and return how that came."""
+        """Wait for the fork server to exit, and return its wait status."""
         pid, self._pid = self._pid, 0
         self._control.close()
         return os.waitpid(pid, 0)[1]
@@ -153,9 +157,9 @@ class ForkServer:
 
 def reap(worker: int) -> None:
     """
-    Let go of a worker that has ended.
+    Reap a worker that has exited.
 
-    Those that outlive the process that they were forked from are left to process 1: in a container this one.
+    Workers that outlive the fork server are reparented to PID 1, which in a container is this process.
     """
     if worker:
         with suppress(ChildProcessError):
@@ -163,7 +167,7 @@ def reap(worker: int) -> None:
 
 
 def modules_of(config: Config) -> Sequence[str]:
-    """Return what workers of such a node import besides what all do."""
+    """Return the additional modules that workers need for this configuration."""
     store = config.metadata_store.type
     return [
         *(["callfs.metadata.raft.shared_store"] if config.raft_metadata else []),
@@ -175,9 +179,9 @@ def modules_of(config: Config) -> Sequence[str]:
 
 def forked_early(config: Config) -> ForkServer | None:
     """
-    Import what workers need, and fork the process that they are forked from.
+    Import the workers' modules and fork the fork server from this process.
 
-    :return: ``None`` where none is needed, or where it must be a Python of its own.
+    :return: the server, or ``None`` if none is needed or if it must run in a separate interpreter.
     """
     is_early = _REACTOR not in sys.modules and threading.active_count() == 1
     if not is_early or workers_of(config, usable_cores()) == 1:
@@ -185,7 +189,7 @@ def forked_early(config: Config) -> ForkServer | None:
     modules = modules_of(config)
     _import_all(modules)
     server = ForkServer(modules)
-    # It is tried again when there is a log that can say so.
+    # On failure, startup tries again once the log is available to report the error.
     with suppress(OSError):
         server.fork()
     return server
@@ -193,18 +197,19 @@ def forked_early(config: Config) -> ForkServer | None:
 
 class _ReactorToCome:
     """
-    Stands for the reactor in modules that import it before there is one (klein does no more than that); later it is
-    the reactor of the process.
+    A stand-in for the reactor in modules that import it before one is installed, as Klein does without using it.
+
+    Once the process has a reactor, the stand-in delegates to it.
     """
 
     def callLater(self, *args: Any, **kwargs: Any) -> Any:
-        """Do as the reactor will; txredisapi takes hold of this method when it is imported."""
+        """Delegate to the reactor. txredisapi binds this method at import time."""
         return self.__getattr__("callLater")(*args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
         reactor: Any = sys.modules.get(_REACTOR)
         if reactor is None or reactor is self:
-            raise AttributeError(f"{name} of the reactor is used while modules are imported")
+            raise AttributeError(f"the reactor attribute {name} was accessed at import time")
         return getattr(reactor, name)
 
 
@@ -220,7 +225,7 @@ def _import_all(modules: Sequence[str]) -> None:
 
 
 def _serve(control: socket.socket) -> None:
-    """Run the process, and in a fork of it the worker."""
+    """Run the fork server's loop. In each forked child, run a worker."""
     for number in _FOR_MAIN:
         signal.signal(number, signal.SIG_IGN)
     server = os.getpid()
@@ -249,7 +254,7 @@ def _serve(control: socket.socket) -> None:
 
 
 def main(control: int, modules: Sequence[str]) -> None:
-    """Be the process, as a Python of its own."""
+    """Run the fork server in a separate Python interpreter."""
     _import_all(modules)
     _serve(socket.socket(fileno=control))
 

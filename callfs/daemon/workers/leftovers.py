@@ -1,4 +1,4 @@
-"""Removes what a process of this node was writing when it was killed."""
+"""Cleanup of the staged blobs that a process of this node was writing when it was killed."""
 
 from __future__ import annotations
 
@@ -15,29 +15,31 @@ from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.runtime.deferreds import returns_deferred
 
 WAIT_SECONDS = 60.0
-"""Small blobs are written in one step, and no process says which: those that were begun before are done by then."""
+"""
+Delay before the cleanup. No process reports its single-step writes of small blobs, so those must finish first.
+"""
 
 
 @returns_deferred
 async def staged_by(workers: Sequence[Channel]) -> Collection[str]:
     """
-    Ask workers which blobs they are writing.
+    Ask the workers which blobs they are writing.
 
-    :raises callfs.errors.MetadataUnavailable: one of them doesn't say.
+    :raises callfs.errors.MetadataUnavailable: a worker did not reply.
     """
     try:
         answers = await gatherResults([worker.call("staged") for worker in workers], consumeErrors=True)
     except FirstError as error:
-        raise MetadataUnavailable("a worker of this node didn't say what it is writing") from error
+        raise MetadataUnavailable("a worker of this node didn't report its staged blobs") from error
     return {blob_id for answer in answers for blob_id in msgspec.msgpack.decode(answer, type=list[str])}
 
 
 def remove_later(blobs: IBlobBackend, clock: Any, ended_at: int) -> None:
     """
-    Remove the staged blobs of a process that has ended, after a while.
+    Schedule the removal of the staged blobs of a process that has exited.
 
-    :param blobs: on the disk of this node; it knows what the processes that are alive write.
-    :param ended_at: when it ended, in microseconds.
+    :param blobs: this node's disk backend, which knows the blobs that live processes are writing.
+    :param exited_at: the time of the exit, in microseconds.
     """
 
     def remove() -> None:
@@ -47,5 +49,5 @@ def remove_later(blobs: IBlobBackend, clock: Any, ended_at: int) -> None:
 
 
 def _left_for_the_janitor(failure: Failure) -> None:
-    """Another process didn't say what it writes, or the disk is read-only: the janitor removes them some day."""
+    """Leave the blobs to the janitor if a process did not report its staged blobs or the disk is read-only."""
     failure.trap(CallFSError)

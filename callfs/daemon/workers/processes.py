@@ -1,4 +1,4 @@
-"""Says what the processes of a node share among them; here there is one process, which does everything."""
+"""The process model, which defines the state that a node's processes share, and its single-process default."""
 
 from __future__ import annotations
 
@@ -26,36 +26,36 @@ if TYPE_CHECKING:
 
 
 class ServedNode(Protocol):
-    """What further processes need of the one that has the node's store: see :class:`callfs.daemon.node.Node`."""
+    """The parts of the main process's :class:`callfs.daemon.node.Node` that workers depend on."""
 
     @property
     def site(self) -> CallFSSite:
-        """Accepts the connections."""
+        """The site that accepts the connections."""
 
     @property
     def kept(self) -> IMetadataStore:
-        """Carries out the commands."""
+        """The uninstrumented metadata store, which applies the workers' commands."""
 
     @property
     def membership(self) -> Membership | None:
-        """Takes part in a metadata cluster."""
+        """The Raft member, if the node belongs to a metadata cluster."""
 
     @property
     def locks(self) -> Locks:
-        """Locks paths for all nodes, or within this process."""
+        """The lock service, which is either distributed or local to this process."""
 
     @property
     def disk(self) -> LocalDisk | None:
-        """Removes what was left staged."""
+        """The local disk backend, which removes stale staged blobs."""
 
     @property
     def bucket(self) -> SharedBucket | None:
-        """Was recognised, or will be."""
+        """The S3 backend, which may not have been verified yet."""
 
 
 class Processes:
     """
-    A node in one process. Where there are more, each has a class of its own for what is different there.
+    The process model of a single-process node. The main process and the workers each override it in a subclass.
 
     :ivar writer_activity: see :class:`callfs.metadata.sqlite.store.SqliteStore`.
     """
@@ -63,63 +63,63 @@ class Processes:
     writer_activity: WriterActivity | None = None
 
     def own_part(self, config: Config) -> Config:
-        """Return the configuration of this process, where the node's has what all of them have together."""
+        """Return this process's configuration, in which node-wide limits are replaced by its share."""
         return config
 
     def store(self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics) -> IMetadataStore | None:
-        """Build the store of a process that hasn't the node's own; ``None`` where it has."""
+        """Build a worker's metadata store. Return ``None`` in the process that owns the node's store."""
         return None
 
     def locks(self, _config: Config) -> ILockService | None:
-        """Build the lock service of a process that hasn't the node's own; ``None`` where it has."""
+        """Build a worker's lock service. Return ``None`` in a process that uses its own."""
         return None
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
-        """Make a rate limit that counts for the whole node."""
+        """Create a node-wide rate limiter."""
         return RateLimiter(rate, burst)
 
     def told(self, _event: str, listener: Callable[[], None]) -> Callable[[], None]:
-        """What to call when something has happened that the node's own ``listener`` has to know."""
+        """Return a function that reports an event to ``listener`` in the main process."""
         return listener
 
     def render(self, metrics: Metrics) -> Render:
-        """What makes the metrics of the whole node."""
+        """Return the function that renders the metrics of the whole node."""
         return metrics.render
 
     def turns(self, count: int) -> Turns:
-        """Let so many at a time do something, of the whole node; may be called once."""
+        """Create a node-wide semaphore with ``count`` permits. This may be called only once."""
         return DeferredSemaphore(count)
 
     def share(self, count: int) -> int:
-        """How many this process may have of what the node may have so many of."""
+        """Return this process's share of a node-wide limit."""
         return count
 
     def served(self, resource: object) -> object:
-        """Return what serves the routes of a resource in this process."""
+        """Return the object that serves a resource's routes in this process: the resource itself or a proxy."""
         return resource
 
     def datagrams(self, serve_here: Callable[[], DatagramProtocol]) -> DatagramProtocol:
-        """Make what takes the datagrams of the node's UDP port."""
+        """Create the protocol for the node's UDP port."""
         return serve_here()
 
     def prepare(self) -> None:
-        """Begin with what takes a while and needs nothing."""
+        """Begin slow preparations that depend on nothing else."""
 
     def begin(self, _node: ServedNode, _config: Config) -> Deferred[None]:
         """
-        Have the others serve the clients of this node, which is ready.
+        Start the workers once the node is ready.
 
-        :raises callfs.errors.StartupError: they can't.
+        :raises callfs.errors.StartupError: the workers cannot start.
         """
         return succeed(None)
 
     def reload(self, _config: Config) -> Deferred[None]:
-        """Have the others take over a configuration; fires when they have."""
+        """Send a new configuration to the workers. The result fires once they have applied it."""
         return succeed(None)
 
     def reopen_logs(self) -> None:
-        """Have the others go on in new files where the old ones were renamed."""
+        """Make the workers reopen their log files after rotation."""
 
     def stop(self, _patience_seconds: float) -> Deferred[None]:
-        """Stop the others gracefully; fires when they have ended."""
+        """Stop the workers gracefully. The result fires once they have exited."""
         return succeed(None)

@@ -1,4 +1,4 @@
-"""Counts requests for a rate limit in memory that all processes of a node share."""
+"""Rate limits that are counted in memory shared by all processes of a node."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ TABLE_BYTES = _SETS * _SET * _BUCKET.size
 
 class SharedRateLimiter(RateLimiter):
     """
-    A :class:`callfs.web.rate_limit.RateLimiter` whose buckets are in a table.
+    A :class:`callfs.web.rate_limit.RateLimiter` that stores its token buckets in a shared hash table.
 
-    A bucket is one of eight in a place that follows from its client. When all of these are in use, the one that is
-    full again first is forgotten. The lock is the kernel's, which gives it back for a process that was killed.
+    Each client hashes to a set of eight slots. If all eight are in use, the bucket that refills first is evicted.
+    The table is protected by a kernel file lock, which is released automatically if a process is killed.
 
-    :param descriptor: of the file with the tables, which all these processes have; emptied by nobody.
-    :param table: which one is for this limit, from 0.
+    :param descriptor: the shared file that holds the tables. The file is never cleared.
+    :param table: the zero-based index of this limit's table.
     """
 
     def __init__(self, rate: float, burst: int, *, descriptor: int, table: int) -> None:
@@ -36,7 +36,7 @@ class SharedRateLimiter(RateLimiter):
         self._memory = mmap.mmap(descriptor, 0)
 
     def take(self, client: str, now: float) -> float:
-        """See :meth:`callfs.web.rate_limit.RateLimiter.take`; ``now`` is of the clock of the whole machine."""
+        """See :meth:`callfs.web.rate_limit.RateLimiter.take`. ``now`` must come from a system-wide clock."""
         with self._bucket(client) as (place, full_at):
             full_at, wait = self._counted(full_at, now)
             if not wait:
@@ -44,14 +44,14 @@ class SharedRateLimiter(RateLimiter):
             return wait
 
     def give_back(self, client: str) -> None:
-        """Uncount a request that was counted."""
+        """Refund a request that was counted."""
         with self._bucket(client) as (place, full_at):
             if full_at:
                 _BUCKET.pack_into(self._memory, place, _name(client), full_at - self._interval)
 
     @contextmanager
     def _bucket(self, client: str) -> Iterator[tuple[int, float]]:
-        """The place of a client's bucket, and when it is full; nobody else changes it meanwhile."""
+        """Lock the table, and yield the offset of a client's bucket and the time at which it is full."""
         name = _name(client)
         first = self._start + int.from_bytes(name) % _SETS * _SET * _BUCKET.size
         fcntl.lockf(self._descriptor, fcntl.LOCK_EX)
@@ -70,7 +70,7 @@ def _name(client: str) -> bytes:
 
 
 def shared_tables(count: int) -> int:
-    """Make the file for so many limits; a descriptor that a new process doesn't inherit by itself."""
+    """Create the shared file for ``count`` rate limits, and return a close-on-exec descriptor."""
     descriptor = os.memfd_create("callfs-limits", os.MFD_CLOEXEC)
     os.ftruncate(descriptor, count * TABLE_BYTES)
     return descriptor

@@ -1,4 +1,4 @@
-"""Gives a running node another configuration, in each of its processes: what takes effect without a restart."""
+"""Application of a reloaded configuration in each process of a node, for settings that need no restart."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from callfs.daemon.settings import encoded, use_keys
 
 
 def take_over(node: Node, config: Config) -> None:
-    """Use keys, secrets, certificates, limits and log settings of this configuration from now on."""
+    """Apply the keys, secrets, certificates, limits and log settings of this configuration."""
     use_keys(node.keys, config)
     node.others.client.replace_secrets(config.auth.internal_proxy_secret)
     node.internal_secrets[:] = encoded(config.auth.internal_proxy_secret)
@@ -26,10 +26,10 @@ def take_over(node: Node, config: Config) -> None:
 
 
 def packed(*values: object) -> bytes:
-    """Encode what another process of this node needs to know, such as the configuration."""
+    """Serialize values, such as the configuration, for another process of this node."""
     return pickle.dumps(values)
 
 
 def unpacked(data: bytes) -> Any:
-    """Decode what :func:`packed` made in another process of this node."""
+    """Deserialize the values that another process of this node passed to :func:`pack`."""
     return pickle.loads(data)  # noqa: S301 - no one else has this socket # nosec B301

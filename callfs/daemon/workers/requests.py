@@ -1,9 +1,9 @@
 """
-Has the main process answer requests that a worker can't: those about what exists once.
+Forwarding of requests from a worker to the main process, for routes that need the node's singleton components.
 
-The worker calls a route there with all that it knows of the request. The bodies are asked for piece by piece, that
-of the request by the main process, that of the response by the worker. So nothing piles up, and a body that isn't
-wanted isn't sent.
+The worker sends everything that it knows about the request, and the main process calls the route. Bodies are pulled
+chunk by chunk: the request body by the main process, and the response body by the worker. This provides
+back-pressure, and a body that is not needed is never sent.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ _log = Logger()
 
 class _Question(msgspec.Struct, frozen=True):
     """
-    A request, for a route of a resource.
+    A request that is forwarded to a route of a resource.
 
-    :param number: names it between the two processes.
-    :param body: all of it, if it is there already and short.
+    :param number: identifies the request in both processes.
+    :param body: the whole body, if it is short and has already arrived.
     """
 
     number: int
@@ -63,10 +63,10 @@ class _Question(msgspec.Struct, frozen=True):
 
 class _Answer(msgspec.Struct, frozen=True):
     """
-    A response.
+    The response to a forwarded request.
 
-    :param path: for the log, as ``link_of``.
-    :param body: ``None``: it is to be asked for, and its end to be told.
+    :param path: used for the log, as is ``link_of``.
+    :param body: the whole body, or ``None`` if the worker must pull it and report the end of the transfer.
     """
 
     status: int
@@ -80,11 +80,11 @@ class _Answer(msgspec.Struct, frozen=True):
 
 class _Piece(msgspec.Struct, frozen=True):
     """
-    Some of a body.
+    A chunk of a body.
 
-    :param data: empty: that was all.
-    :param written: so many bytes were written where they belong, and aren't here.
-    :param error: why there isn't more; the code of the error first.
+    :param data: the content. Empty at the end of the body.
+    :param written: the number of bytes that the worker wrote directly to the file instead of sending them.
+    :param error: the code and message of the error that interrupted the body.
     """
 
     data: bytes = b""
@@ -92,17 +92,17 @@ class _Piece(msgspec.Struct, frozen=True):
     error: tuple[str, str] | None = None
 
 
-_REQUEST_OVER = _Piece(error=(BadRequest.code, "the client has gone"))
-"""Not the end: what came of the body must not be taken for all of it."""
+_REQUEST_OVER = _Piece(error=(BadRequest.code, "the client disconnected"))
+"""An error instead of the end of the body, so that a partial body is not mistaken for a complete one."""
 
 _encode = msgspec.msgpack.encode
 
 
 class RequestsToMain:
     """
-    The worker's side.
+    The worker's side of request forwarding.
 
-    :param channel: to the main process.
+    :param channel: the channel to the main process.
     """
 
     def __init__(self, channel: Channel) -> None:
@@ -112,7 +112,7 @@ class RequestsToMain:
         self.writer: BodyWriter
 
     def standing_for(self, resource: object) -> object:
-        """Make a resource with the same routes, which the other one in the main process answers."""
+        """Create a proxy with the same routes as ``resource``, which forwards each request to the main process."""
         own = type(resource)
         members = {name: self._route(own.__name__, entry) for name, entry in entries_of(resource).items()}
         stand_in: Any = object.__new__(type(own.__name__, (own,), members))
@@ -179,7 +179,7 @@ class RequestsToMain:
 
     @returns_deferred
     async def body(self, number: bytes) -> bytes:
-        """For the channel: the next piece of a request's body."""
+        """Channel handler: return the next chunk of a request body."""
         try:
             return _encode(_Piece(await anext(self._bodies[msgspec.msgpack.decode(number)])))
         except StopAsyncIteration:
@@ -191,7 +191,7 @@ class RequestsToMain:
 
     @returns_deferred
     async def write(self, data: bytes) -> bytes:
-        """For the channel: write the next piece of a request's body."""
+        """Channel handler: write the next chunk of a request body to a file."""
         order = msgspec.msgpack.decode(data, type=Order)
         if order.number not in self._bodies:
             return _encode(_REQUEST_OVER)
@@ -202,31 +202,31 @@ class RequestsToMain:
         return _encode(_Piece(written=written) if isinstance(written, int) else _Piece(written))
 
     def withdraw(self, number: bytes) -> None:
-        """For the channel: what was to be written isn't wanted any more."""
+        """Channel handler: cancel a pending write."""
         self.writer.withdraw(msgspec.msgpack.decode(number))
 
 
 class _Unhurried:
-    """The source of a body that is asked for; see :class:`callfs.web.http.request_body.BodySource`."""
+    """A no-op :class:`callfs.web.http.request_body.BodySource` for a body that is pulled from a worker."""
 
     def ask_for_body(self) -> None:
-        """It is."""
+        """Do nothing: each chunk is requested explicitly."""
 
     def pause_body(self) -> None:
-        """No more comes than is asked for."""
+        """Do nothing: chunks only arrive on request."""
 
     def resume_body(self) -> None:
-        """As :meth:`pause_body`."""
+        """Do nothing: chunks only arrive on request."""
 
     def taken(self, count: int) -> None:
-        """The worker counts."""
+        """Do nothing: the worker counts the consumed bytes."""
 
     def wait_for_body(self, waiting: bool) -> None:
-        """The worker does."""
+        """Do nothing: the worker waits for the client."""
 
 
 class _Body(BodyStream):
-    """A request's body that a worker has."""
+    """A request body that is pulled from a worker."""
 
     def __init__(self, question: _Question, channel: Channel) -> None:
         super().__init__(question.declared_length, _Unhurried())
@@ -264,9 +264,9 @@ class _Body(BodyStream):
 
 class RequestsOfWorker:
     """
-    The main process's side, for one worker.
+    The main process's side of request forwarding, for one worker.
 
-    :param resources: what may be asked, by the names of their classes.
+    :param resources: the resources that requests can be forwarded to, by class name.
     """
 
     def __init__(self, resources: Mapping[str, object]) -> None:
@@ -344,7 +344,7 @@ class RequestsOfWorker:
 
     @returns_deferred
     async def _cancel(self, data: bytes) -> None:
-        """The client has gone, before the worker had the response."""
+        """Cancel a request whose client disconnected before the worker received the response."""
         number = msgspec.msgpack.decode(data)
         running = self._running.get(number)
         if running is not None:
@@ -368,7 +368,7 @@ class RequestsOfWorker:
 
     @returns_deferred
     async def lost(self) -> None:
-        """The worker is gone, and its clients with it."""
+        """Cancel all requests after the worker has exited, since its clients are disconnected."""
         for running in list(self._running.values()):
             running.cancel()
         while self._open:

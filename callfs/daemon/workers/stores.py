@@ -1,4 +1,4 @@
-"""Shares a metadata store on a server among the processes of a node, each of which is a client of it."""
+"""Sharing of a PostgreSQL or Redis metadata store among a node's processes, each of which is a client of it."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from callfs.metadata.interfaces import IMetadataStore
 @dataclass(frozen=True)
 class SharedStore:
     """
-    What a worker has to know to use the store.
+    The information that a worker needs to use the store.
 
-    :param connections: how many it may have.
-    :param opened: what the main process found when it opened the store; see the class of the store.
+    :param connections: the maximum number of connections that the worker may open.
+    :param opened: the state that the main process found on opening the store. See the store's class.
     """
 
     connections: int
@@ -24,10 +24,10 @@ class SharedStore:
 
 class Connections:
     """
-    Divides the connections that a node may have to its store among its processes.
+    The division of a node's metadata store connections among its processes.
 
     :param count: ``metadata_store.pool_size``.
-    :param workers: how many there are besides the main process, which has a part for itself.
+    :param workers: the number of workers. The main process gets a share of its own in addition.
     """
 
     def __init__(self, count: int, workers: int) -> None:
@@ -36,19 +36,19 @@ class Connections:
         self._free = [each + (number < more) for number in range(workers)]
 
     def take(self, store: IMetadataStore) -> SharedStore:
-        """Give a new worker its part."""
+        """Allocate a share to a new worker."""
         return SharedStore(self._free.pop(0), getattr(store, "opened", None))
 
     def give_back(self, share: SharedStore) -> None:
-        """A worker has ended, and its connections with it."""
+        """Release the share of a worker that has exited."""
         self._free.insert(0, share.connections)
 
 
 def with_connections(config: Config, count: int) -> Config:
-    """Return the configuration of a process that may have so many connections to the store."""
+    """Return the configuration for a process that may open ``count`` connections to the store."""
     return replace(config, metadata_store=replace(config.metadata_store, pool_size=count))
 
 
 def is_on_server(config: Config) -> bool:
-    """Whether each process asks the store itself, and gives it its commands."""
+    """Return whether the store is on a database server, which each process reads from and writes to directly."""
     return not config.raft_metadata and config.metadata_store.type in ("postgres", "redis")

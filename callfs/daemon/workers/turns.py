@@ -1,4 +1,4 @@
-"""Counts for all processes of a node together how many are at something that takes much memory."""
+"""A semaphore that limits the concurrency of memory-intensive work across all processes of a node."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _OVER = "turn_over"
 
 class TurnsInMain:
     """
-    Asks the main process for each turn.
+    A worker's proxy for the semaphore, which requests each permit from the main process.
 
-    :param channel: to the main process.
+    :param channel: the channel to the main process.
     """
 
     def __init__(self, channel: Channel) -> None:
@@ -36,9 +36,9 @@ class TurnsInMain:
 
 class TurnsOfWorker:
     """
-    Those that one worker has or waits for, in the main process.
+    The main process's record of the permits that one worker holds or is waiting for.
 
-    :param turns: of the node.
+    :param semaphore: the node-wide semaphore.
     """
 
     def __init__(self, turns: DeferredSemaphore) -> None:
@@ -62,7 +62,7 @@ class TurnsOfWorker:
         self._turns.release()
 
     def lost(self) -> None:
-        """The worker is gone: what it had is free for others."""
+        """Release all permits of a worker that has exited."""
         for waiting in self._waiting:
             waiting.cancel()
         while self._count:

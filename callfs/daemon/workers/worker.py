@@ -1,4 +1,4 @@
-"""Serves clients of a node in a process beside the main one, which keeps what must exist once."""
+"""The worker process, which serves a node's clients and leaves the singleton components to the main process."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 
 _SAMPLES_SECONDS = 5.0
-"""How often the main process is told what was counted: so much is lost of a worker that is killed."""
+"""Interval at which metrics are sent to the main process. A killed worker loses the samples since then."""
 
 _SERVED_HERE = (
     FileResource,
@@ -80,25 +80,25 @@ _SERVED_HERE = (
     LockResource,
 )
 """
-Resources that any process can serve, because all that they keep is in the metadata, on the disk or in the
-configuration. The main process answers for all others.
+The resources that any process can serve, because all of their state is in the metadata, on disk or in the
+configuration. Requests for any other resource are forwarded to the main process.
 """
 
 _log = Logger()
 
 
 def _asked_elsewhere() -> Deferred[Any]:
-    """Whether the node is ready is asked in the main process."""
-    return fail(MetadataUnavailable("this process doesn't know"))
+    """Always fail, because readiness is only checked in the main process."""
+    return fail(MetadataUnavailable("readiness is only checked in the main process"))
 
 
 class MainProcess(Processes):
     """
-    What a worker leaves to the main process of its node.
+    The process model of a worker, which delegates node-wide state to the main process.
 
     :param limits: the descriptor of the tables for :class:`callfs.daemon.workers.rate_limits.SharedRateLimiter`.
     :param activity: the descriptor of the memory for :class:`callfs.metadata.sqlite.activity.WriterActivity`.
-    :param shared: the metadata store, where that is on a server.
+    :param shared: the worker's share of the metadata store, if that is on a database server.
     """
 
     def __init__(
@@ -119,11 +119,11 @@ class MainProcess(Processes):
         self._tables = 0
 
     def own_part(self, config: Config) -> Config:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return with_connections(config, self._shared.connections)
 
     def store(self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics) -> IMetadataStore | None:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         if is_on_server(config):
             return build_store(config, reactor, pool, metrics, opened=self._shared.opened)
         if config.raft_metadata:
@@ -141,7 +141,7 @@ class MainProcess(Processes):
         )
 
     def locks(self, config: Config) -> ILockService | None:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return shared_locks(self._channel, config)
 
     def _submit(self, command: Command[Any]) -> Deferred[Any]:
@@ -149,24 +149,24 @@ class MainProcess(Processes):
         return answer.addCallback(lambda data: decode_answer(command, data))
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         self._tables += 1
         return SharedRateLimiter(rate, burst, descriptor=self._limits, table=self._tables - 1)
 
     def told(self, event: str, _listener: Callable[[], None]) -> Callable[[], None]:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return lambda: self._channel.note(event)
 
     def turns(self, _count: int) -> Turns:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return TurnsInMain(self._channel)
 
     def share(self, count: int) -> int:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return max(1, count // self._workers)
 
     def served(self, resource: object) -> object:
-        """See :class:`Processes`."""
+        """See :class:`ProcessModel`."""
         return resource if isinstance(resource, _SERVED_HERE) else self._requests.standing_for(resource)
 
 
@@ -174,7 +174,7 @@ class Worker:
     """
     A process that serves clients.
 
-    :param clients: where connections come from the main process, or the UDP port for HTTP/3.
+    :param clients: the socket on which the main process passes connections, or the UDP port for HTTP/3.
     :param shared: see :func:`run_worker`.
     """
 
@@ -198,7 +198,7 @@ class Worker:
             WRITE: lambda order: self._requests.write(order),
             WITHDRAW: lambda number: self._requests.withdraw(number),
         }
-        # Without the main process nothing can be acknowledged, and another one may be starting.
+        # Exit if the main process is gone: nothing can be acknowledged without it, and a new one may be starting.
         self.channel = Channel(answers, lambda: os._exit(1))
         self._requests = RequestsToMain(self.channel)
 
@@ -220,7 +220,7 @@ class Worker:
         node.others.verify_as(config)
         self._requests.writer = BodyWriter(ThreadRunner(self._reactor, node.pools.disk))
         node.pools.start()
-        # What the main process says from now on is for this node.
+        # From here on, messages from the main process are applied to this node.
         self._node = node
         for news in bucket_news:
             self._hear_of_bucket(news)
@@ -250,7 +250,7 @@ class Worker:
         repeating.start(seconds, now=at_once)
 
     def _unable(self, reason: str) -> None:
-        _log.critical("a worker process can't go on: {reason}", reason=reason)
+        _log.critical("a worker process can't continue: {reason}", reason=reason)
         os._exit(1)
 
     def _connection_ended(self, number: int) -> None:
@@ -296,10 +296,10 @@ class Worker:
 
 def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequence[int]) -> None:
     """
-    Be a worker until the main process says otherwise, or has ended.
+    Run a worker until the main process stops it or exits.
 
-    :param shared: what all processes of the node have: the tables of the rate limits, the activity of the metadata
-        writer, and the files of :func:`callfs.telemetry.shared_output.shared_files`.
+    :param shared: the descriptors that all processes of the node share: the rate limit tables, the metadata
+        writer's activity counter, and the files from :func:`callfs.telemetry.shared_output.shared_files`.
     """
     from twisted.internet import reactor
 
