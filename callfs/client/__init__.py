@@ -1,5 +1,5 @@
 """
-A blocking client for CallFS servers. Its public names stay compatible from version to version::
+A blocking client for CallFS servers. Its public names remain compatible across versions::
 
     from callfs.client import Client, FileNotFound
 
@@ -7,19 +7,19 @@ A blocking client for CallFS servers. Its public names stay compatible from vers
         files.write("/docs/hello.txt", b"hello")
         print(files.read("/docs/hello.txt"))
 
-It needs nothing but the standard library, and nothing of the server.
+The package depends only on the standard library and imports no server code.
 
 =======================  ==================================================================
 ``client.py``            :class:`Client`
-``values.py``            What it gives: :class:`Entry`, :class:`Stored`, :class:`Link`, :class:`OwnLink`
-``errors.py``            What it raises: a class for each code of the API
-``downloads.py``         :class:`Download`: a file as a stream, through broken connections
-``local_files.py``       Saves downloads in files, and goes on with those that broke off
-``resumed_uploads.py``   Sends large files, and goes on with those that broke off
-``piped_uploads.py``     Sends what can be read only once, and goes on after a broken connection
-``bodies.py``            What is uploaded, in pieces
-``connections.py``       HTTP connections, which are kept
-``retries.py``           What is repeated, and for how long
+``values.py``            Return values: :class:`Entry`, :class:`Stored`, :class:`Link`, :class:`OwnLink`
+``errors.py``            Exceptions: one class for each API error code
+``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections
+``local_files.py``       Saves downloads to local files and resumes interrupted ones
+``resumed_uploads.py``   Uploads large files and resumes interrupted uploads
+``piped_uploads.py``     Uploads non-seekable streams and resumes after a dropped connection
+``bodies.py``            Request bodies, read in chunks
+``connections.py``       The pool of keep-alive HTTP connections
+``retries.py``           The retry policy
 =======================  ==================================================================
 """
 

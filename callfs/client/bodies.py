@@ -1,4 +1,4 @@
-"""The content of an upload: how long it is, its pieces, and whether it can be sent again."""
+"""Request bodies: their size, their chunks, and whether they can be sent again."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ DEFAULT_CONTENT_TYPE = "application/octet-stream"
 
 Content = bytes | bytearray | memoryview | BinaryIO | Iterable[bytes]
 Progress = Callable[[int], object]
-"""Called with the number of bytes that have just been sent or received; with less than 0 for what is sent again."""
+"""A callback that receives the number of bytes just transferred. A negative count undoes bytes that are resent."""
 
 
 class Body:
     """
-    What a request sends.
+    The body of a request.
 
-    :param pieces: begins the content anew, or for the first and only time.
-    :param size: bytes; ``None`` when it isn't known before the end.
-    :param repeatable: whether ``pieces`` can be called again.
-    :param progress: told of every piece that is on its way.
-    :ivar begun: whether some of it has been taken.
+    :param chunks: returns the content from its start. It is called only once unless the body is repeatable.
+    :param size: the size in bytes, or ``None`` if it is not known in advance.
+    :param repeatable: whether ``chunks`` can be called again.
+    :param progress: called after each chunk is sent.
+    :ivar started: whether reading of the body has started.
     """
 
     def __init__(
@@ -45,7 +45,10 @@ class Body:
 
     def digest(self) -> bytes:
         """
-        The SHA-256 of the content: read for it where that can be repeated, else of what has been sent.
+        Return the SHA-256 of the content.
+
+        A repeatable body is read in full to compute it. For any other body, the digest covers the bytes sent so
+        far.
         """
         if not self.repeatable:
             return self._sent.digest()
@@ -55,7 +58,7 @@ class Body:
         return found.digest()
 
     def __iter__(self) -> Iterator[bytes]:
-        """The pieces, to be sent."""
+        """Yield the chunks to send."""
         self.begun = True
         self._report(-self._reported)
         for piece in self._pieces():
@@ -65,7 +68,7 @@ class Body:
             self._report(len(piece))
 
     def _report(self, count: int) -> None:
-        # What is sent again counts once.
+        # Track the total so that resent bytes are counted only once.
         self._reported += count
         if self._progress is not None and count:
             self._progress(count)
@@ -76,10 +79,10 @@ EMPTY = Body(lambda: (), 0)
 
 def body_of(content: Content, progress: Progress | None = None) -> Body:
     """
-    Make a body of what a caller gives.
+    Create a body from content supplied by the caller.
 
-    :param content: a file counts from its position on.
-    :raises TypeError: it is text, or no content at all.
+    :param content: bytes, a binary file or an iterable of chunks. A file is read from its current position.
+    :raises TypeError: the content is text or has an unsupported type.
     """
     if isinstance(content, bytes | bytearray | memoryview):
         view = memoryview(content).cast("B")
@@ -98,7 +101,7 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
 
 
 def part_of(file: BinaryIO, start: int, size: int, progress: Progress | None = None) -> Body:
-    """Make a body of a part of a file that can seek."""
+    """Create a body from a byte range of a seekable file."""
     return Body(lambda: _part(file, start, size), size, progress=progress)
 
 
@@ -108,17 +111,17 @@ def _cut(view: memoryview) -> Iterator[bytes]:
 
 
 def _part(file: BinaryIO, start: int, size: int) -> Iterator[bytes]:
-    """No more of a file than it had at first: it may be growing."""
+    """Yield exactly ``size`` bytes from offset ``start``, even if the file grows in the meantime."""
     file.seek(start)
     while size and (piece := file.read(min(size, PIECE_BYTES))):
         size -= len(piece)
         yield piece
     if size:
-        raise EOFError("the file became shorter while it was sent")
+        raise EOFError("the file was truncated while it was being uploaded")
 
 
 def content_type_of(path: str) -> str:
-    """What the ending of a name says."""
+    """Guess the content type from the file extension."""
     kind, encoding = mimetypes.guess_type(path.rpartition("/")[2])
     if encoding is not None:
         return "application/gzip" if encoding == "gzip" else DEFAULT_CONTENT_TYPE

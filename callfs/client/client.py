@@ -55,19 +55,22 @@ _LINKS = "/v1/links"
 
 class Client:
     """
-    Speaks to one server with one API key. Several threads may share it.
+    A client for one server and one API key. It can be shared between threads.
 
-    Paths are those of the server, ``/docs/report.pdf``. Every method raises :class:`~callfs.client.CallFSError`,
-    with a class of its own for each reason. What fails because the server or the network is away for a moment is
-    repeated if that can do no harm: reading, ``mkdir``, ``change``, an unconditional ``write``, and what the
-    server says it hasn't done. Other changes whose answer got lost may have happened, and are left to the caller.
+    Paths are server paths, such as ``/docs/report.pdf``. Every method raises a subclass of
+    :class:`~callfs.client.CallFSError` that identifies the cause of a failure.
 
-    :param url: such as ``https://files.example:8443``.
+    If the server or the network is temporarily unavailable, requests that are safe to repeat are retried: reads,
+    ``mkdir``, ``change``, an unconditional ``write``, and any request that the server reports it did not execute.
+    Any other change whose response was lost may have taken effect, and the caller must decide how to proceed.
+
+    :param url: the server's base URL, such as ``https://files.example:8443``.
     :param key: an API key.
-    :param timeout_seconds: how long a connection may stand still.
-    :param patience_seconds: for how long a request is repeated. A server that has never answered isn't waited for.
-    :param tls: what certificates are trusted, and own ones; by default what the system trusts.
-    :raises ValueError: the address or the key can't be used.
+    :param timeout_seconds: how long a connection may stall.
+    :param patience_seconds: how long a request is retried. Requests are not retried until the server has responded
+        at least once.
+    :param tls: the trusted certificates and any client certificate. The default is the system's trust store.
+    :raises ValueError: the URL or the key is invalid.
     """
 
     def __init__(
@@ -79,9 +82,9 @@ class Client:
         patience_seconds: float = 60.0,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        # What http.client says of a header that it refuses would show it.
+        # Validate here, because the error that http.client raises for an invalid header would reveal the key.
         if _KEY.fullmatch(key) is None:
-            raise ValueError("an API key consists of visible ASCII characters without blanks")
+            raise ValueError("an API key must consist of visible ASCII characters without spaces")
         self._connections = Connections(url, {"Authorization": f"Bearer {key}"}, timeout_seconds, tls)
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
@@ -95,30 +98,30 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connections that are kept for the next request."""
+        """Close the idle keep-alive connections."""
         self._connections.close()
 
-    # looking
+    # Metadata
 
     def stat(self, path: str) -> Entry:
-        """What is known of a file or directory, with the SHA-256 of a file."""
+        """Return the metadata of a file or directory, including the SHA-256 of a file."""
         target = _target(path)
         try:
             answer = self._ask(Call(method="HEAD", target=target, repeatable=True))
         except ApiError as error:
             if error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 raise
-            # The answer to HEAD has no body, which would say why: so the question is put once more.
+            # A HEAD response has no body to carry the error code, so repeat the request as a GET.
             answer = self._ask(Call(method="GET", target=target, headers={"Range": "bytes=0-0"}, repeatable=True))
         answer.close()
         return from_headers(path, answer.headers)
 
     def list(self, path: str = "/", *, recursive: bool = False, max_depth: int = DEEPEST) -> Iterator[Entry]:
         """
-        What is in a directory, in the order of the paths' bytes; in constant memory, however much it is.
+        Yield the entries of a directory in bytewise path order, using constant memory.
 
-        :param recursive: everything below as well.
-        :param max_depth: the deepest level of a recursive listing; 0 is what is in the directory itself.
+        :param recursive: whether to include all descendants.
+        :param max_depth: the maximum depth of a recursive listing. 0 lists only the directory's direct children.
         """
         query = {"limit": str(PAGE_ENTRIES)}
         if recursive:
@@ -130,30 +133,31 @@ class Client:
                 return
             query["cursor"] = page["next_cursor"]
 
-    # reading
+    # Reading
 
     def open(self, path: str, *, start: int = 0, end: int | None = None) -> Download:
         """
-        Open a file for reading, as a binary file that can't seek.
+        Open a file for reading as a non-seekable binary stream.
 
-        :param start: the first byte that is wanted.
-        :param end: the byte before which to stop; ``None`` for the end of the file.
+        :param start: the offset of the first byte to read.
+        :param end: the offset at which to stop (exclusive), or ``None`` for the end of the file.
         """
         return self._open(path, start, end, None)
 
     def read(self, path: str) -> bytes:
-        """The whole content of a file, in memory."""
+        """Read the whole content of a file into memory."""
         with self.open(path) as file:
             return file.readall()
 
     def download(self, path: str, target: str | os.PathLike[str], *, progress: Progress | None = None) -> Entry:
         """
-        Save a file under a local name, with its time. What is there is replaced once the whole file has come.
+        Download a file to a local path, preserving its modification time.
 
-        A large download that broke off is gone on with when it is asked for again.
+        An existing local file is replaced only once the download is complete. If a large download is interrupted,
+        calling this method again resumes it.
 
-        :param progress: called with the number of bytes that have just come.
-        :raises OSError: the local file can't be written.
+        :param progress: called with the number of bytes just received.
+        :raises OSError: the local file cannot be written.
         """
         return local_files.save(Path(target), lambda start, etag: self._open(path, start, None, etag), progress)
 
@@ -163,7 +167,7 @@ class Client:
 
         return Download(path, ask, start, end, {} if etag is None else {"If-Match": etag})
 
-    # writing
+    # Writing
 
     def write(
         self,
@@ -176,16 +180,17 @@ class Client:
         progress: Progress | None = None,
     ) -> Stored:
         """
-        Create a file, or give it new content. When this returns, the server has it on stable storage.
+        Create a file or replace its content. The write is durable when this method returns.
 
-        Its checksum is verified: by the server before anything is replaced where the content can be read twice,
-        else afterwards.
+        If the content can be read twice, the server verifies its checksum before replacing anything. Otherwise the
+        checksum is verified after the write.
 
-        :param content: bytes, a file that is open in binary mode, or anything that gives pieces of bytes.
-        :param content_type: by default what the ending of the name says.
-        :param overwrite: else the file must not be there yet (:class:`~callfs.client.PreconditionFailed`).
+        :param content: bytes, a file opened in binary mode, or an iterable of byte chunks.
+        :param content_type: the media type. By default it is guessed from the file extension.
+        :param overwrite: whether to replace an existing file. If false, an existing file raises
+            :class:`~callfs.client.PreconditionFailed`.
         :param if_match: the entity tag that the file must still have.
-        :param progress: called with the number of bytes that have just been sent.
+        :param progress: called with the number of bytes just sent.
         """
         body = body_of(content, progress)
         kind = content_type or content_type_of(path)
@@ -215,31 +220,32 @@ class Client:
         progress: Progress | None = None,
     ) -> Stored:
         """
-        Store a local file, with its time; the parameters are those of :meth:`write`.
+        Upload a local file, preserving its modification time. The parameters are the same as for :meth:`write`.
 
-        A large upload that broke off is gone on with when it is asked for again.
+        If a large upload is interrupted, calling this method again resumes it.
 
-        :raises OSError: the local file can't be read.
+        :raises OSError: the local file cannot be read.
         """
         with Path(source).open("rb") as file:
-            # As it was before: with the time of a change that isn't in it, old content would pass for the new one.
+            # Read the mtime before the content. Otherwise old content could get the mtime of a later change and
+            # appear up to date.
             status = os.fstat(file.fileno())
             mtime = moment(status.st_mtime_ns // 1000)
             if stat.S_ISREG(status.st_mode) and status.st_size >= resumed_uploads.LEAST_BYTES:
                 said = {"filetype": content_type or content_type_of(path), "mtime": mtime.isoformat()}
                 large = resumed_uploads.Sender(self.url, self._ask_once, self._retries, progress)
-                # A server that knows no such uploads gets the file in one request.
+                # Fall back to a single request if the server does not support resumable uploads.
                 with suppress(NotFound):
                     return large.send(file, path, _target(path), said, overwrite)
                 file.seek(0)
             stored = self.write(path, file, content_type=content_type, overwrite=overwrite, progress=progress)
-        # Where others have replaced the file already, the time is that of their content.
+        # If another client has already replaced the file, leave the mtime of its content alone.
         with suppress(PreconditionFailed):
             self.change(path, mtime=mtime, if_match=stored.etag)
         return stored
 
     def mkdir(self, path: str) -> bool:
-        """Make a directory, and those above it; whether it is new."""
+        """Create a directory and any missing parents. Return whether the directory was created."""
         call = Call(method="POST", target=_target(path).rstrip("/") + "/", repeatable=True)
         return self._done(call).status == HTTPStatus.CREATED
 
@@ -248,10 +254,10 @@ class Client:
         target = _target(path, {"copy_from": source})
         return self._stored(Call(method="PUT" if overwrite else "POST", target=target, repeatable=overwrite))
 
-    # changing
+    # Other operations
 
     def move(self, source: str, path: str, *, overwrite: bool = False) -> None:
-        """Move or rename a file or a directory with all that is in it; missing directories above are made."""
+        """Move or rename a file or a directory tree, creating any missing parent directories."""
         self._patch(source, {"destination": path, "overwrite": overwrite, "create_parents": True}, {}, False)
 
     def change(
@@ -266,13 +272,13 @@ class Client:
         if_match: str | None = None,
     ) -> None:
         """
-        Change what is known of a file or directory.
+        Change the metadata of a file or directory.
 
-        :param mode: permission bits, ``0o600``.
-        :param mtime: with its time zone.
-        :param headers: sent with the file: ``Cache-Control``, ``Content-Disposition``, ``Content-Encoding`` and
-            ``Content-Language``; an empty text removes one.
-        :param owner: a user; for administrators only.
+        :param mode: permission bits, such as ``0o600``.
+        :param mtime: the modification time, as a timezone-aware value.
+        :param headers: response headers to serve with the file: ``Cache-Control``, ``Content-Disposition``,
+            ``Content-Encoding`` and ``Content-Language``. An empty string removes a header.
+        :param owner: the new owner. Only administrators can change it.
         :param if_match: the entity tag that the file must still have.
         """
         wanted = {
@@ -282,7 +288,7 @@ class Client:
             "headers": headers,
             "owner": owner,
         }
-        # None of this changes the entity tag, so that the condition holds for the second time, too.
+        # These fields do not change the entity tag, so the precondition still holds on a retry.
         asked = {name: value for name, value in wanted.items() if value is not None}
         self._patch(path, asked, _if_match(if_match), True)
 
@@ -290,7 +296,7 @@ class Client:
         """
         Delete a file or a directory.
 
-        :param recursive: with everything in it.
+        :param recursive: whether to delete a directory's contents as well.
         :param if_match: the entity tag that the file must still have.
         """
         target = _target(path, {"recursive": "true"} if recursive else {})
@@ -306,12 +312,15 @@ class Client:
         upload: bool = False,
     ) -> Link:
         """
-        Make a link that works without a key: it downloads a file once, or all in a directory as a ZIP archive.
+        Create a share link, which works without an API key.
 
-        :param seconds: how long it is good; a day at most.
-        :param max_uses: how often it works.
-        :param password: asked for before anything is told or given.
-        :param upload: others put files into the directory with it, as often as they like, and see nothing of it.
+        By default the link downloads a file once, or a directory's contents as a ZIP archive.
+
+        :param seconds: how long the link is valid, at most one day.
+        :param max_uses: how many times the link can be used.
+        :param password: a password that is required before the link reveals or serves anything.
+        :param upload: whether to create an upload link. It lets others upload any number of files to the directory
+            without seeing its contents.
         """
         order = {"path": path, "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
         if upload:
@@ -324,15 +333,15 @@ class Client:
         return Link(answer["url"], answer["token"], datetime.fromisoformat(answer["expires_at"]))
 
     def links(self) -> Sequence[OwnLink]:
-        """One's own links that can still be used, by their end."""
+        """Return the caller's links that are still usable, ordered by expiry time."""
         answer = self._json(Call(method="GET", target=_LINKS, repeatable=True))
         return [own_link(item) for item in answer["links"]]
 
     def unshare(self, link_id: str) -> None:
-        """Take a link back."""
+        """Revoke a link."""
         self._done(Call(method="DELETE", target=f"{_LINKS}/{quote(link_id)}"))
 
-    # asking
+    # Requests
 
     def _patch(self, path: str, wanted: Mapping[str, Any], headers: Mapping[str, str], repeatable: bool) -> None:
         self._done(replace(_json_call("PATCH", _target(path), wanted, headers), repeatable=repeatable))
@@ -340,7 +349,9 @@ class Client:
     def _verified(self, path: str, stored: Stored, body: Body) -> Stored:
         entry = self.stat(path)
         if entry.etag == stored.etag and entry.sha256 not in (None, body.digest()):
-            raise ContentDamaged(f"{path} arrived damaged, and is stored so: write it once more")
+            raise ContentDamaged(
+                f"{path} was corrupted in transit and the stored content is damaged; upload it again"
+            )
         return stored
 
     def _stored(self, call: Call) -> Stored:
@@ -356,7 +367,7 @@ class Client:
             raise NotCallFS(NOT_CALLFS) from error
 
     def _done(self, call: Call) -> Answer:
-        """An answer of which only the head counts."""
+        """Send a request, discard the response body, and return the response for its status and headers."""
         answer = self._ask(call)
         answer.read()
         return answer
@@ -379,7 +390,7 @@ class Client:
 
 
 def _target(path: str, query: Mapping[str, str] | None = None, route: str = _FILES) -> str:
-    # Local names that are no UTF-8 go as they are, so that the server says what is wrong with them.
+    # Send local names that are not valid UTF-8 unchanged, so that the server reports the problem.
     quoted = quote(path.lstrip("/"), errors="surrogateescape")
     return f"{route}/{quoted}" + (f"?{urlencode(query)}" if query else "")
 

@@ -1,9 +1,9 @@
 """
-Sends requests over HTTP/1.1 and keeps connections for the next ones.
+An HTTP/1.1 client with a pool of keep-alive connections.
 
-The standard library does it: a client that is a few modules without dependencies starts fast and can be put
-anywhere. What is added here is what it leaves to its users: an answer that comes before the whole body is sent,
-connections that died while they were idle, and bodies that end too early.
+It is built on the standard library, because a small client without dependencies starts quickly and can be installed
+anywhere. This module handles the cases that ``http.client`` leaves to its callers: a response that arrives before
+the whole request body is sent, connections that were closed while idle, and truncated response bodies.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from callfs.client.bodies import EMPTY, Body
 from callfs.client.errors import ConnectionFailed
 
 IDLE_SECONDS = 10.0
-"""Servers and proxies close idle connections; one that was idle for longer isn't used again."""
+"""The maximum idle time of a connection that is reused. Servers and proxies close idle connections."""
 ANSWER_SECONDS = 3600.0
-"""How long a change may take once it is sent: a large copy on the server takes its time."""
+"""The response timeout for requests that change data. A large server-side copy can take a long time."""
 
 _KEEPALIVE = (("TCP_KEEPIDLE", 20), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 4))
 
@@ -32,10 +32,10 @@ _KEEPALIVE = (("TCP_KEEPIDLE", 20), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 4))
 @dataclass(frozen=True, kw_only=True)
 class Call:
     """
-    A request.
+    An HTTP request.
 
     :param target: the path and query, percent-encoded.
-    :param repeatable: whether it may be sent again when nobody knows what became of it.
+    :param repeatable: whether the request may be retried if its outcome is unknown.
     """
 
     method: str
@@ -46,7 +46,7 @@ class Call:
 
 
 class _Headers(dict[str, str]):
-    """Headers by their names in any spelling."""
+    """A header mapping with case-insensitive names."""
 
     def __init__(self, headers: Iterable[tuple[str, str]]) -> None:
         super().__init__((name.lower(), value) for name, value in headers)
@@ -63,7 +63,7 @@ class _Headers(dict[str, str]):
 
 
 class Answer:
-    """A response whose body is read when it is wanted; :meth:`close` it."""
+    """An HTTP response whose body is read on demand. The caller must :meth:`close` it."""
 
     def __init__(
         self, connections: Connections, connection: http.client.HTTPConnection, response: http.client.HTTPResponse
@@ -78,9 +78,9 @@ class Answer:
 
     def readinto(self, buffer: memoryview) -> int:
         """
-        Fill a buffer as far as bytes are there; 0 at the end.
+        Read available bytes into a buffer and return their count, or 0 at the end of the body.
 
-        :raises ConnectionFailed: the connection broke before the end.
+        :raises ConnectionFailed: the connection was lost before the end of the body.
         """
         try:
             count = self._response.readinto(buffer)
@@ -91,14 +91,14 @@ class Answer:
             self._left -= count
             if not count and self._left and len(buffer):
                 self.close()
-                raise ConnectionFailed("the connection broke off in the middle of the answer", sent=True)
+                raise ConnectionFailed("the connection was lost in the middle of the response", sent=True)
         return count
 
     def read(self) -> bytes:
         """
-        All of the body, which is short.
+        Read the whole body, which must be small.
 
-        :raises ConnectionFailed: the connection broke before the end.
+        :raises ConnectionFailed: the connection was lost before the end of the body.
         """
         try:
             body = self._response.read()
@@ -109,12 +109,12 @@ class Answer:
         return body
 
     def close(self) -> None:
-        """Let go of the connection; it is kept if the answer was read to its end."""
+        """Release the connection. It returns to the pool if the response was read completely."""
         connection, self._connection = self._connection, None
         if connection is None:
             return
         if self._response.length == 0:
-            # Only a reader who asks for more than nothing learns that this was all.
+            # http.client marks an empty response as complete only after a non-zero-length read.
             self._response.read()
         if self._response.isclosed() and not self._response.will_close:
             self._connections.keep(connection)
@@ -125,13 +125,13 @@ class Answer:
 
 class Connections:
     """
-    The connections to one server; any thread may use them.
+    A thread-safe pool of connections to one server.
 
-    :param url: ``http`` or ``https``, host, port, and the path that a proxy puts before the API.
-    :param headers: sent with every request.
-    :param timeout_seconds: how long the server may be silent, but for changes under way.
-    :param tls: what certificates are trusted; ``None`` for those of the system.
-    :raises ValueError: ``url`` can't be used.
+    :param url: the scheme (``http`` or ``https``), host, port, and any path prefix added by a proxy.
+    :param headers: headers to send with every request.
+    :param timeout_seconds: the socket timeout. It does not apply while waiting for the response to a change.
+    :param tls: the trusted certificates, or ``None`` for the system's trust store.
+    :raises ValueError: ``url`` is invalid.
     """
 
     def __init__(
@@ -139,9 +139,9 @@ class Connections:
     ) -> None:
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment:
-            raise ValueError(f"{url} isn't the address of a server: write it like https://files.example:8443")
+            raise ValueError(f"{url} is not a valid server URL; use the form https://files.example:8443")
         if parts.username is not None:
-            raise ValueError("the address of the server has a user in it: the API key is given apart")
+            raise ValueError("the server URL must not contain a user name; pass the API key separately")
         self.url = url.rstrip("/")
         self._prefix = parts.path.rstrip("/")
         self._host, self._port = parts.hostname, parts.port
@@ -150,21 +150,21 @@ class Connections:
         self._timeout_seconds = timeout_seconds
         self._idle: list[tuple[float, http.client.HTTPConnection]] = []
         self.answered = False
-        """Whether this server has ever answered."""
+        """Whether the server has responded at least once."""
 
     def ask(self, call: Call) -> Answer:
         """
-        Send a request and wait for the head of its answer.
+        Send a request and wait for the response headers.
 
-        :raises ConnectionFailed: there was none.
+        :raises ConnectionFailed: no response was received.
         """
-        # What can be sent once only doesn't go over a connection that may have been closed meanwhile.
+        # A body that can be sent only once gets a new connection, because the server may have closed an idle one.
         connection = (self._kept() if call.body.repeatable else None) or self._opened()
         try:
             whole = self._send(connection, call)
             response = self._head(connection, call)
             if not whole:
-                # A proxy may still wait for the rest of the body, and would take the next request for it.
+                # A proxy may still be waiting for the rest of the body and would mistake the next request for it.
                 response.will_close = True
         except BaseException:
             connection.close()
@@ -173,11 +173,11 @@ class Connections:
         return Answer(self, connection, response)
 
     def keep(self, connection: http.client.HTTPConnection) -> None:
-        """Keep a connection whose answer has been read to its end."""
+        """Return a connection to the pool after its response has been read completely."""
         self._idle.append((time.monotonic(), connection))
 
     def close(self) -> None:
-        """Close all that are idle."""
+        """Close all idle connections."""
         while self._idle:
             self._idle.pop()[1].close()
 
@@ -187,7 +187,7 @@ class Connections:
                 since, connection = self._idle.pop()
             except IndexError:
                 return None
-            # An idle connection that can be read from has been closed by the server.
+            # If an idle connection is readable, the server has closed it.
             if time.monotonic() - since < IDLE_SECONDS and not _readable(connection.sock):
                 return connection
             connection.close()
@@ -203,7 +203,7 @@ class Connections:
             connection.connect()
         except OSError as error:
             connection.close()
-            raise ConnectionFailed(f"{self.url} can't be reached: {_reason(error)}", sent=False) from error
+            raise ConnectionFailed(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
         connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in _KEEPALIVE:
             if hasattr(socket, name):
@@ -211,7 +211,7 @@ class Connections:
         return connection
 
     def _send(self, connection: http.client.HTTPConnection, call: Call) -> bool:
-        """Whether all of the body was sent, and not only what the server wanted of it."""
+        """Send the request. Return whether the whole body was sent, or false if the server stopped it early."""
         connection.putrequest(call.method, self._prefix + call.target, skip_accept_encoding=True)
         for name, value in {**self._headers, **call.headers}.items():
             connection.putheader(name, value)
@@ -234,8 +234,9 @@ class Connections:
         return size is not None or self._send_piece(connection, b"0\r\n\r\n")
 
     def _send_piece(self, connection: http.client.HTTPConnection, piece: bytes) -> bool:
-        """Whether there is use in sending more: the server may have refused the request already."""
-        # Over TLS what can be read may be no answer; the end of the connection then tells it.
+        """Send one chunk. Return whether to continue, since the server may already have rejected the request."""
+        # With TLS, a readable socket does not imply a response, so a rejection is detected when the connection
+        # closes.
         if self._tls is None and _readable(connection.sock):
             return False
         try:
@@ -256,13 +257,13 @@ class Connections:
 
 
 def _hold(sock: socket.socket, held: bool) -> None:
-    """Send headers and the first of the body in one packet, where the system can: the server has all at once."""
+    """Set ``TCP_CORK``, if available, so that the headers and the first chunk reach the server in one packet."""
     if hasattr(socket, "TCP_CORK"):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, held)
 
 
 def _framed(piece: bytes, size: int | None) -> bytes:
-    """A piece as it is sent: with its length before it where that of the whole isn't known."""
+    """Apply chunked transfer encoding to a chunk if the size of the body is unknown."""
     if size is not None or not piece:
         return piece
     return b"%x\r\n%b\r\n" % (len(piece), piece)
@@ -276,12 +277,12 @@ def _readable(sock: socket.socket) -> bool:
 
 def _broken(error: Exception) -> ConnectionFailed:
     reason = str(error) or type(error).__name__
-    return ConnectionFailed(f"the connection broke before the whole answer was there: {reason}", sent=True)
+    return ConnectionFailed(f"the connection was lost before the response was complete: {reason}", sent=True)
 
 
 def _reason(error: OSError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate isn't trusted: {error.verify_message}"
+        return f"its certificate is not trusted: {error.verify_message}"
     if isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
-        return "it speaks plain HTTP, so begin the URL with http://"
+        return "it uses plain HTTP; start the URL with http://"
     return str(error)

@@ -1,4 +1,4 @@
-"""Reads the content of a file as a stream: goes on where a connection broke, and verifies the checksum."""
+"""Streaming downloads that resume after a dropped connection and verify the checksum."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 Ask = Callable[[Mapping[str, str]], Answer]
-"""Asks for the file with more headers; repeats that while it is of use."""
+"""A function that requests the file with extra headers, retrying transient failures."""
 
 
 MOST_BREAKS = 10
-"""After so many connections that broke one after the other without having brought a byte, it is given up."""
+"""The maximum number of consecutive connections that may fail without delivering a byte."""
 
 
 class Download(io.RawIOBase):
     """
-    The content of a file, to be read like any binary file; it can't seek.
+    The content of a file as a non-seekable binary stream.
 
-    A connection that breaks is replaced, and reading goes on at the same byte. When the whole file has been read,
-    its SHA-256 is compared.
+    If the connection drops, the download reconnects and resumes at the same offset. The SHA-256 is verified once
+    the whole file has been read.
 
-    :ivar entry: the file.
+    :ivar entry: the file's metadata.
     """
 
     entry: Entry
@@ -53,31 +53,31 @@ class Download(io.RawIOBase):
         if self.entry.is_directory:
             self._answer.close()
             raise NotAFile(f"{self.entry.path} is a directory", code=NotAFile.code)
-        # An empty file, and one that is no longer what If-Range says, come whole.
+        # The server sends the whole file if it is empty or no longer matches If-Range.
         self._position = start if self._answer.status == 206 else 0
         self._end = self.entry.size if end is None or self._answer.status != 206 else min(end, self.entry.size)
         self._whole = self._position == 0 and self._end == self.entry.size
 
     @property
     def position(self) -> int:
-        """The place in the file of the next byte that is read."""
+        """The file offset of the next byte to be read."""
         return self._position
 
     def begun_with(self, digest: hashlib._Hash) -> None:
         """
-        Take the bytes before :attr:`position` as read, too, so that the checksum of the whole is verified.
+        Account for the bytes before :attr:`position`, so that the checksum of the whole file can be verified.
 
-        :param digest: has seen them all, and no others.
+        :param digest: a SHA-256 object that has been fed exactly those bytes.
         """
         self._hash = digest
         self._whole = self._end == self.entry.size
 
     def readable(self) -> bool:
-        """Say that it can be read."""
+        """Return ``True``."""
         return True
 
     def readall(self) -> bytes:
-        """Read all that is left."""
+        """Read all remaining bytes."""
         buffer = bytearray(max(self._end - self._position, 0))
         view, place = memoryview(buffer), 0
         while count := self.readinto(view[place:]):
@@ -88,10 +88,10 @@ class Download(io.RawIOBase):
         """
         Read the next bytes into a buffer.
 
-        :return: how many; 0 at the end of the file.
-        :raises ContentDamaged: the file's checksum isn't that of the bytes that came.
-        :raises ContentChanged: the connection broke, and the file has new content by now.
-        :raises CallFSError: the server can't go on with it.
+        :return: the number of bytes read, or 0 at the end of the file.
+        :raises ContentDamaged: the received bytes do not match the file's checksum.
+        :raises ContentChanged: the connection dropped, and the file's content has since been replaced.
+        :raises CallFSError: the download cannot be resumed.
         """
         view = memoryview(buffer).cast("B")
         if self._position >= self._end or not len(view):
@@ -102,7 +102,7 @@ class Download(io.RawIOBase):
                 break
             self._go_on()
         else:
-            raise ConnectionFailed(f"{self.entry.path} doesn't come: the connection breaks each time", sent=True)
+            raise ConnectionFailed(f"cannot download {self.entry.path}: the connection keeps dropping", sent=True)
         self._position += count
         self._hash.update(view[:count])
         if self._position == self._end:
@@ -110,7 +110,7 @@ class Download(io.RawIOBase):
         return count
 
     def close(self) -> None:
-        """Let go of the connection."""
+        """Release the connection."""
         if not self.closed:
             self._answer.close()
         super().close()
@@ -127,19 +127,21 @@ class Download(io.RawIOBase):
         try:
             answer = self._ask({"Range": _range(self._position, self._end), "If-Match": etag})
         except (PreconditionFailed, FileNotFound) as error:
-            raise ContentChanged(f"{self.entry.path} got new content while it was read") from error
+            raise ContentChanged(f"{self.entry.path} was modified while it was being read") from error
         if answer.status != 206:
             answer.close()
-            raise ContentChanged(f"{self.entry.path} came from its beginning when the rest was asked for")
+            raise ContentChanged(
+                f"cannot resume {self.entry.path}: the server sent the whole file instead of the requested range"
+            )
         self._answer = answer
 
     def _finish(self) -> None:
-        # Nothing is left; reading that lets the connection be used again.
+        # Read the end of the body so that the connection can be reused.
         self._answer.readinto(memoryview(bytearray(1)))
         self._answer.close()
         expected = self.entry.sha256
         if self._whole and expected is not None and self._hash.digest() != expected:
-            raise ContentDamaged(f"{self.entry.path} arrived damaged: its SHA-256 is another one")
+            raise ContentDamaged(f"{self.entry.path} was corrupted in transit: its SHA-256 does not match")
 
 
 def _range(start: int, end: int | None) -> str:

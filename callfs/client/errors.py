@@ -1,7 +1,8 @@
 """
-The errors that a client raises; each refusal of the API has a class of its own.
+The exceptions that the client raises. Each API error code has its own class.
 
-A refusal is an :class:`ApiError`. Its ``code`` is the stable word of the API, and picks the class::
+An error response raises an :class:`ApiError`. Its ``code`` is the API's stable error code and determines the
+class::
 
     CallFSError
         ConnectionFailed, NotCallFS, ContentDamaged, ContentChanged
@@ -11,7 +12,7 @@ A refusal is an :class:`ApiError`. Its ``code`` is the stable word of the API, a
             Conflict: FileAlreadyExists, DirectoryNotEmpty, ParentNotADirectory
             Unavailable: ResourceLocked, RateLimited, PeerUnavailable, MetadataUnavailable, InsufficientShards,
                 ServiceUnavailable
-            and the others, each by itself
+            all others are direct subclasses of ApiError
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ from typing import Any
 
 
 class CallFSError(Exception):
-    """Base of all errors of this package."""
+    """The base class of all exceptions in this package."""
 
 
 class ConnectionFailed(CallFSError):
     """
-    The server can't be reached, or the connection broke before the whole answer was there.
+    The server is unreachable, or the connection was lost before the response was complete.
 
-    :ivar sent: whether the server may have got the request; a change then may or may not have happened.
+    :ivar sent: whether the server may have received the request. If so, a change may or may not have taken effect.
     """
 
     def __init__(self, message: str, *, sent: bool) -> None:
@@ -39,26 +40,26 @@ class ConnectionFailed(CallFSError):
 
 
 class NotCallFS(CallFSError):
-    """What answers at the address isn't a CallFS server."""
+    """The server at this URL is not a CallFS server."""
 
 
 class ContentDamaged(CallFSError):
-    """The bytes that arrived don't have the file's checksum."""
+    """The received bytes do not match the file's checksum."""
 
 
 class ContentChanged(CallFSError):
-    """The file got new content while it was being read, and the connection to the old one broke."""
+    """The file's content was replaced during a download, and the connection serving the old content was lost."""
 
 
 class ApiError(CallFSError):
     """
-    The server refused a request.
+    The server rejected a request.
 
-    :ivar code: the API's word for the reason; empty when the answer isn't one of CallFS, such as a proxy's.
+    :ivar code: the API error code. It is empty if the response did not come from CallFS, for example from a proxy.
     :ivar status: the HTTP status.
-    :ivar request_id: under which the server's log has the request.
-    :ivar retry_after_seconds: when to come again; ``None`` where the server doesn't say.
-    :ivar details: further fields of the answer, such as ``existing_path``.
+    :ivar request_id: the ID of the request in the server's log.
+    :ivar retry_after_seconds: how long to wait before retrying, or ``None`` if the server did not specify it.
+    :ivar details: additional fields of the response, such as ``existing_path``.
     """
 
     code = ""
@@ -82,61 +83,61 @@ class ApiError(CallFSError):
 
 
 class BadRequest(ApiError):
-    """The request can't be understood or used as it is."""
+    """The request is malformed or invalid."""
 
     code = "BAD_REQUEST"
 
 
 class InvalidPath(BadRequest):
-    """The path has a character, a length or a form that isn't allowed."""
+    """The path is malformed, too long, or contains a forbidden character."""
 
     code = "INVALID_PATH"
 
 
 class ChecksumMismatch(BadRequest):
-    """The content arrived damaged, or changed while it was sent; it wasn't stored."""
+    """The content was corrupted or modified in transit and was not stored."""
 
     code = "CHECKSUM_MISMATCH"
 
 
 class NotAFile(BadRequest):
-    """A directory stands where a file is needed."""
+    """The operation requires a file, but the path is a directory."""
 
     code = "NOT_A_FILE"
 
 
 class NotADirectory(BadRequest):
-    """A file stands where a directory is needed."""
+    """The operation requires a directory, but the path is a file."""
 
     code = "NOT_A_DIRECTORY"
 
 
 class AuthenticationFailed(ApiError):
-    """The server doesn't know the API key."""
+    """The server does not recognize the API key."""
 
     code = "AUTHENTICATION_FAILED"
 
 
 class PermissionDenied(ApiError):
-    """The user of the key may not do this."""
+    """The API key's user does not have permission for this operation."""
 
     code = "PERMISSION_DENIED"
 
 
 class NotFound(ApiError):
-    """The server has no such route, or nothing is there."""
+    """The route or resource does not exist."""
 
     code = "NOT_FOUND"
 
 
 class FileNotFound(NotFound):
-    """Nothing is at this path."""
+    """The path does not exist."""
 
     code = "FILE_NOT_FOUND"
 
 
 class LinkNotFound(NotFound):
-    """The link is unknown, or its file is gone."""
+    """The link is unknown, or its file no longer exists."""
 
     code = "LINK_NOT_FOUND"
 
@@ -148,119 +149,119 @@ class ShardNotFound(NotFound):
 
 
 class MethodNotAllowed(ApiError):
-    """The route doesn't take this method."""
+    """The route does not support this method."""
 
     code = "METHOD_NOT_ALLOWED"
 
 
 class RequestTimeout(ApiError):
-    """The server waited too long for the request's next bytes."""
+    """The server timed out waiting for the rest of the request."""
 
     code = "REQUEST_TIMEOUT"
 
 
 class Conflict(ApiError):
-    """What is there, or a simultaneous change, forbids this."""
+    """The request conflicts with the current state or with a concurrent change."""
 
     code = "CONFLICT"
 
 
 class FileAlreadyExists(Conflict):
-    """Something is at this path already."""
+    """The path already exists."""
 
     code = "FILE_ALREADY_EXISTS"
 
 
 class DirectoryNotEmpty(Conflict):
-    """The directory has something in it."""
+    """The directory is not empty."""
 
     code = "DIRECTORY_NOT_EMPTY"
 
 
 class ParentNotADirectory(Conflict):
-    """A file stands where a directory above this path would have to be."""
+    """An ancestor of the path is a file instead of a directory."""
 
     code = "PARENT_NOT_A_DIRECTORY"
 
 
 class LinkExpired(ApiError):
-    """The link's time is over."""
+    """The link has expired."""
 
     code = "LINK_EXPIRED"
 
 
 class LinkUsed(ApiError):
-    """The link has been used."""
+    """The link has already been used."""
 
     code = "LINK_USED"
 
 
 class PreconditionFailed(ApiError):
-    """What is there isn't what the caller expected, or something is there where nothing should be."""
+    """The file does not match the caller's precondition, or it exists although it was required not to."""
 
     code = "PRECONDITION_FAILED"
 
 
 class PayloadTooLarge(ApiError):
-    """The content is larger than the server takes."""
+    """The content exceeds the server's size limit."""
 
     code = "PAYLOAD_TOO_LARGE"
 
 
 class UriTooLong(ApiError):
-    """The path is longer than the server reads."""
+    """The path exceeds the server's URI length limit."""
 
     code = "URI_TOO_LONG"
 
 
 class UnsupportedMediaType(ApiError):
-    """The content is in the envelope of a form."""
+    """The content was sent as form data instead of as the raw request body."""
 
     code = "UNSUPPORTED_MEDIA_TYPE"
 
 
 class RangeNotSatisfiable(ApiError):
-    """The file has no such part."""
+    """The requested range is outside the file."""
 
     code = "RANGE_NOT_SATISFIABLE"
 
 
 class HeadersTooLarge(ApiError):
-    """The headers are longer than the server reads."""
+    """The request headers exceed the server's size limit."""
 
     code = "HEADERS_TOO_LARGE"
 
 
 class InternalError(ApiError):
-    """The server failed; its log has the cause under ``request_id``."""
+    """The server encountered an internal error. Its log records the cause under ``request_id``."""
 
     code = "INTERNAL_ERROR"
 
 
 class OutcomeUnknown(ApiError):
-    """The change may or may not have happened: look before repeating it."""
+    """The change may or may not have taken effect. Check the current state before retrying."""
 
     code = "OUTCOME_UNKNOWN"
 
 
 class InsufficientStorage(ApiError):
-    """The server has no room; nothing was stored."""
+    """The server is out of space. Nothing was stored."""
 
     code = "INSUFFICIENT_STORAGE"
 
 
 class ContentLost(ApiError):
-    """The bytes of the file are gone."""
+    """The file's content has been lost."""
 
     code = "CONTENT_LOST"
 
 
 class Unavailable(ApiError):
-    """Nothing was done; the same request may succeed later."""
+    """The request was not executed and may succeed if retried later."""
 
 
 class ResourceLocked(Unavailable):
-    """Others are changing this."""
+    """Another request is modifying the resource."""
 
     code = "RESOURCE_LOCKED"
 
@@ -272,19 +273,19 @@ class RateLimited(Unavailable):
 
 
 class PeerUnavailable(Unavailable):
-    """The bytes can't be read just now."""
+    """The file's content is temporarily unavailable."""
 
     code = "PEER_UNAVAILABLE"
 
 
 class MetadataUnavailable(Unavailable):
-    """The server's metadata doesn't answer."""
+    """The server's metadata store is not responding."""
 
     code = "METADATA_UNAVAILABLE"
 
 
 class InsufficientShards(Unavailable):
-    """Too few shards of the file can be read just now."""
+    """Too few of the file's shards are currently readable."""
 
     code = "INSUFFICIENT_SHARDS"
 
@@ -306,17 +307,17 @@ _BY_CODE = {kind.code: kind for kind in _below(ApiError) if kind.code}
 
 def refusal(status: int, reason: str, headers: Mapping[str, str], body: bytes) -> ApiError:
     """
-    Read the server's refusal.
+    Convert an error response to the matching exception.
 
-    :param headers: by any spelling of their names.
+    :param headers: the response headers, with case-insensitive lookup.
     """
     try:
         details = json.loads(body)
         code, message = str(details.pop("code")), str(details.pop("message"))
     except (ValueError, KeyError, TypeError, AttributeError):
-        code, message, details = "", f"the server answers {status} {reason}", {}
+        code, message, details = "", f"the server responded with {status} {reason}", {}
         if "Location" in headers:
-            message += f": it may have to be asked at {headers['Location']}"
+            message += f"; it may have moved to {headers['Location']}"
     wait = headers.get("Retry-After") or ""
     kind = _BY_CODE.get(code) or (Unavailable if status == HTTPStatus.SERVICE_UNAVAILABLE else ApiError)
     return kind(

@@ -1,8 +1,8 @@
 """
-Saves downloads in local files: a file is there under its name when it is whole, and not before.
+Saving downloads to local files. A file appears under its final name only when it is complete.
 
-Until then it lies beside its place under a name that begins with a dot. Of a large one that breaks off the part
-stays, and the next attempt goes on with it if the file on the server is still the same.
+Until then the data is written to a hidden partial file in the same directory. If a large download is interrupted,
+its partial file is kept, and the next attempt resumes it provided that the file on the server is unchanged.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ from callfs.client.values import Entry, microseconds
 
 ENDING = ".callfs-part"
 LEAST_KEPT_BYTES = 8 * 1024 * 1024
-"""The part of a smaller file isn't left behind."""
+"""The minimum file size for which the partial file of an interrupted download is kept."""
 
 _BUFFER_BYTES = 512 * 1024
 _MOST_NAME_BYTES = 200
 _NEW = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
 
 Begin = Callable[[int, str | None], Download]
-"""Opens the file at a place; with an entity tag only if the file still has it."""
+"""A function that opens the file at an offset. If an entity tag is given, the file must still have it."""
 
 
 def save(target: Path, begin: Begin, progress: Progress | None = None) -> Entry:
     """
-    Write a file's content to ``target``, and give it the file's time.
+    Write a file's content to ``target`` and set its modification time.
 
-    :raises OSError: the local file can't be written.
-    :raises callfs.client.errors.CallFSError: the content can't be read.
+    :raises OSError: the local file cannot be written.
+    :raises callfs.client.errors.CallFSError: the content cannot be downloaded.
     """
     report = progress or (lambda _: None)
     download = begin(0, None)
@@ -49,7 +49,7 @@ def save(target: Path, begin: Begin, progress: Progress | None = None) -> Entry:
             return download.entry
         with _part(target, download.entry) as (path, descriptor):
             if size := os.fstat(descriptor).st_size:
-                # Only now is it known that this is a part of the same content.
+                # The first request was needed to learn that the partial file belongs to the same content.
                 download.close()
                 download = _rest(begin, download.entry, descriptor, size)
                 report(download.position)
@@ -65,7 +65,7 @@ def save(target: Path, begin: Begin, progress: Progress | None = None) -> Entry:
 
 
 def _is_special(target: Path) -> bool:
-    """Whether there is a device or a pipe, which takes the bytes and must not be replaced."""
+    """Return whether the target is a device or a pipe, which must be written to rather than replaced."""
     try:
         mode = target.stat().st_mode
     except OSError:
@@ -74,7 +74,7 @@ def _is_special(target: Path) -> bool:
 
 
 def _mode(target: Path) -> int | None:
-    """The rights of the file that is going to be replaced: the new one keeps them."""
+    """Return the permission bits of the file being replaced, if any. The new file inherits them."""
     try:
         return target.stat().st_mode & 0o777
     except OSError:
@@ -83,7 +83,11 @@ def _mode(target: Path) -> int | None:
 
 @contextmanager
 def _part(target: Path, entry: Entry) -> Iterator[tuple[Path, int]]:
-    """An open file beside the target, with what an earlier attempt left in it; one that can be used again stays."""
+    """
+    Open the partial file next to the target, including any data from an earlier attempt.
+
+    On failure the partial file is kept only if the download can be resumed from it.
+    """
     stem = "." + os.fsdecode(os.fsencode(target.name)[:_MOST_NAME_BYTES])
     large = entry.size >= LEAST_KEPT_BYTES
     path = target.parent / f"{stem}.{hashlib.sha256((entry.etag or '').encode()).hexdigest()[:16]}{ENDING}"
@@ -108,7 +112,7 @@ def _part(target: Path, entry: Entry) -> Iterator[tuple[Path, int]]:
 
 
 def _is_ours(path: Path, descriptor: int) -> bool:
-    """Whether no other download is at work on this part, or has just finished it."""
+    """Lock the partial file. Return false if another download is using it or has just completed it."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return os.path.samestat(os.fstat(descriptor), path.stat())
@@ -117,9 +121,9 @@ def _is_ours(path: Path, descriptor: int) -> bool:
 
 
 def _forget_others(path: Path, stem: str) -> None:
-    """Remove the parts of older content, which nothing can use any more."""
+    """Delete the partial files of older versions of the content, which can no longer be resumed."""
     a_part = re.compile(re.escape(f"{stem}.") + r"[0-9a-f]{16}" + re.escape(ENDING))
-    # This is done for each large file: in a folder with many of them every microsecond counts.
+    # This runs for every large file, so it must be fast in a directory that contains many of them.
     for name in [name for name in os.listdir(path.parent) if name.endswith(ENDING)]:
         if name != path.name and a_part.fullmatch(name):
             other = path.parent / name
@@ -129,8 +133,8 @@ def _forget_others(path: Path, stem: str) -> None:
 
 
 def _rest(begin: Begin, entry: Entry, descriptor: int, size: int) -> Download:
-    """Open the file where its part ends."""
-    # At least one byte is asked for: the end of a file is no range.
+    """Resume the download at the end of the partial file."""
+    # Request at least one byte, because a range that starts at the end of the file is unsatisfiable.
     start = min(size, entry.size - 1)
     found = hashlib.sha256()
     place = 0

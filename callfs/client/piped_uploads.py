@@ -1,8 +1,8 @@
 """
-Sends what can be read only once, as from a pipe, and goes on with it after a broken connection.
+Uploads of streams that can be read only once, such as pipes. They resume after a dropped connection.
 
-The server takes it part by part, and learns at the end how long it is (tus 1.0). Two parts are in memory:
-one on its way, and the next, which is read meanwhile.
+The stream is sent part by part, and its length is declared at the end (tus 1.0). Two parts are held in memory: the
+one in flight and the next one, which is read concurrently.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ def send(
     ask: Ask, retries: Retries, body: Body, target: str, metadata: Mapping[str, str], conditions: Mapping[str, str]
 ) -> Stored | Body:
     """
-    Send a body.
+    Upload a body that can be read only once.
 
-    :param ask: makes one request, and raises what it is refused with.
-    :param target: where the server has the file.
-    :param metadata: what is to be known of it.
-    :param conditions: headers that say when it may be written.
-    :return: the body, to be sent in one request, where it is short, or the server knows no such uploads.
+    :param send_once: sends one request and raises the exception for an error response.
+    :param target: the request target of the file.
+    :param metadata: the upload metadata.
+    :param conditions: the precondition headers for the write.
+    :return: the stored file, or a body for the caller to send in a single request if the content is small or the
+        server does not support resumable uploads.
     """
     parts = _parts(iter(body))
     first = next(parts, b"")
@@ -43,7 +44,7 @@ def send(
     headers = {**conditions, "Upload-Defer-Length": "1", "Upload-Metadata": encoded_metadata(metadata)}
     begin = Call(method="POST", target=UPLOADS, headers=headers)
     try:
-        # Of one that was begun twice the first is empty, and ends when its time is over.
+        # If a retry creates a second upload, the first one stays empty and eventually expires.
         url = f"{UPLOADS}/{retries.run(lambda: _done(ask, begin), passes).headers['Location'].rpartition('/')[2]}"
     except NotFound:
         return Body(lambda: chain((first,), parts), None, repeatable=False)
@@ -52,7 +53,7 @@ def send(
 
 
 def _parts(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """The same bytes in parts of one length, but for the last."""
+    """Regroup chunks into parts of ``PART_BYTES`` bytes. The last part may be shorter."""
     part = bytearray()
     for piece in pieces:
         rest = memoryview(piece)
@@ -68,7 +69,7 @@ def _parts(pieces: Iterator[bytes]) -> Iterator[bytes]:
 
 
 class _Upload:
-    """An upload that has begun."""
+    """An upload that has been created on the server."""
 
     def __init__(self, ask: Ask, retries: Retries, url: str) -> None:
         self._ask = ask
@@ -77,7 +78,7 @@ class _Upload:
         self._is_unsure = False
 
     def run(self, parts: Iterator[bytes]) -> Answer:
-        """Send all parts; whatever fails for good, also the pipe itself, leaves nothing on the server."""
+        """Send all parts. On a permanent failure, including a read error on the stream, delete the upload."""
         offset, sending = 0, None
         try:
             with ThreadPoolExecutor(1, thread_name_prefix="callfs-pipe") as sender:
@@ -95,7 +96,7 @@ class _Upload:
             raise
 
     def _send(self, part: bytes, offset: int, more: Mapping[str, str] | None = None) -> Answer:
-        """Send a part until the server has all of it."""
+        """Send a part, retrying until the server has all of it."""
         begin, end = offset, offset + len(part)
 
         def attempt() -> Answer:
@@ -106,7 +107,7 @@ class _Upload:
                 if "ETag" in answer.headers or (part and begin == end):
                     return answer
                 if not offset <= begin <= end:
-                    raise ContentDamaged("the server has lost a part of what was sent")
+                    raise ContentDamaged("the server lost part of the uploaded data")
             self._is_unsure = True
             headers = {
                 "Content-Type": "application/offset+octet-stream",

@@ -1,8 +1,8 @@
 """
-Sends a large local file, and goes on with it after a broken connection, also when the program ended meanwhile.
+Uploads of large local files. They resume after a dropped connection, even if the program was restarted.
 
-The server says how much it has (tus 1.0). Which upload a file belongs to is remembered in a small file of its own
-under ``~/.cache/callfs/uploads``, as long as the upload isn't finished.
+The server reports how many bytes it has received (tus 1.0). The URL of each unfinished upload is stored in a small
+state file under ``~/.cache/callfs/uploads``.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from callfs.client.retries import FRONT_STATUSES, Retries
 from callfs.client.values import Stored
 
 LEAST_BYTES = 32 * 1024 * 1024
-"""A smaller file is sent in one request, and again from its beginning if need be."""
+"""The minimum size for a resumable upload. A smaller file is sent in one request and restarted on failure."""
 
 UPLOADS = "/v1/uploads"
 _FORGOTTEN_SECONDS = 7 * 24 * 3600.0
@@ -38,10 +38,10 @@ Ask = Callable[[Call], Answer]
 
 class Sender:
     """
-    Sends large files to one server.
+    An uploader of large files to one server.
 
-    :param url: of the server.
-    :param ask: makes one request, and raises what it is refused with.
+    :param url: the server's base URL.
+    :param send_once: sends one request and raises the exception for an error response.
     """
 
     def __init__(self, url: str, ask: Ask, retries: Retries, progress: Progress | None) -> None:
@@ -52,17 +52,18 @@ class Sender:
 
     def send(self, file: BinaryIO, path: str, target: str, said: Mapping[str, str], overwrite: bool) -> Stored:
         """
-        Send a file, or the rest of it.
+        Upload a file, resuming an earlier upload if there is one.
 
-        :param target: where the server has the file.
-        :param said: what else is to be known of it.
-        :raises callfs.client.errors.NotFound: the server has no such uploads.
+        :param target: the request target of the file.
+        :param extra_metadata: upload metadata in addition to the path and the overwrite flag.
+        :raises callfs.client.errors.NotFound: the server does not support resumable uploads.
         """
         replaces = self._retries.run(lambda: etag_of(self._ask, target), passes) is not None
         metadata = {"path": path, "overwrite": "true" if overwrite else "false", **said}
         source = os.path.abspath(os.fsdecode(file.name))
         file.seek(0)
-        # Size and time can stay while the content changes, and the server checks the digest that it was told first.
+        # Identify the upload by digest. The content can change while the size and mtime stay the same, and the
+        # server verifies the digest that it was given when the upload was created.
         digest = b64encode(body_of(file).digest()).decode()
         with _memory((self._url, source, digest, *metadata.values())) as memory:
             upload = _Upload(self._ask, self._retries, file, digest, metadata, memory, self._progress)
@@ -71,20 +72,24 @@ class Sender:
                     self._retries.run(lambda: self._forget_replaced(memory, target), passes)
                 answer = upload.run()
             except NotFound:
-                upload.reach(0)  # it is sent in another way
+                upload.reach(0)  # Reset the progress, since the caller falls back to a single request.
                 raise
             memory.forget()
         return Stored(unquote(answer.headers["X-CallFS-Path"]), answer.headers["ETag"], not replaces)
 
     def _forget_replaced(self, memory: _Memory, target: str) -> None:
-        """An upload that an earlier program finished counts only as long as the file is still what came of it."""
+        """Discard an upload that an earlier run completed if the file has since been replaced or deleted."""
         finished = etag_of(self._ask, memory.url)
         if finished and finished != etag_of(self._ask, target):
             memory.forget()
 
 
 def etag_of(ask: Ask, target: str) -> str | None:
-    """That of a file, or of what an upload came to: empty while it isn't finished; ``None`` without any."""
+    """
+    Return the entity tag of a file, or of the file that an upload produced.
+
+    :return: an empty string if the upload is unfinished, or ``None`` if the target does not exist.
+    """
     try:
         answer = ask(Call(method="HEAD", target=target))
         answer.read()
@@ -96,7 +101,7 @@ def etag_of(ask: Ask, target: str) -> str | None:
 
 
 class _Memory:
-    """The URL of an upload, in a file; without one it is forgotten with this object."""
+    """The URL of an upload, persisted in a state file. Without a path, the URL is kept only in memory."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -106,14 +111,14 @@ class _Memory:
                 self.url = path.read_text()
 
     def keep(self, url: str) -> None:
-        """Remember the URL."""
+        """Store the URL."""
         self.url = url
         if self._path is not None:
             with suppress(OSError):
                 self._path.write_text(url)
 
     def forget(self) -> None:
-        """The upload is finished, or gone."""
+        """Delete the stored URL because the upload is complete or no longer exists."""
         self.url = ""
         if self._path is not None:
             with suppress(OSError):
@@ -122,7 +127,11 @@ class _Memory:
 
 @contextmanager
 def _memory(names: tuple[str, ...]) -> Iterator[_Memory]:
-    """What is remembered of an upload; nothing while another process is at it, or where nothing can be written."""
+    """
+    Lock and yield the saved state of an upload.
+
+    The state is not persisted if another process holds the lock or the cache directory is not writable.
+    """
     home = os.environ.get("XDG_CACHE_HOME") or os.path.join(os.path.expanduser("~"), ".cache")
     folder = Path(home, "callfs", "uploads")
     path = folder / hashlib.sha256("\0".join(names).encode("utf-8", "surrogateescape")).hexdigest()[:32]
@@ -143,7 +152,7 @@ def _memory(names: tuple[str, ...]) -> Iterator[_Memory]:
 
 
 def _forget_old(folder: Path) -> None:
-    """Remove what is remembered of uploads that the server has forgotten."""
+    """Delete the state files of uploads that have expired on the server."""
     for path in folder.iterdir():
         with suppress(OSError):
             if path.stat().st_mtime < time.time() - _FORGOTTEN_SECONDS:
@@ -151,7 +160,7 @@ def _forget_old(folder: Path) -> None:
 
 
 class _Upload:
-    """One file on its way."""
+    """The upload of one file."""
 
     def __init__(
         self,
@@ -175,7 +184,7 @@ class _Upload:
         self._offset = 0
 
     def run(self) -> Answer:
-        """Send until all is there; patience begins anew whenever something has arrived."""
+        """Send the rest of the file. The retry timeout restarts whenever the server's offset advances."""
         try:
             return self._retries.run(self._attempt, passes, lambda: self._offset)
         except ChecksumMismatch:
@@ -183,12 +192,12 @@ class _Upload:
             raise
 
     def _attempt(self) -> Answer:
-        """Find out how much is there, and send the rest."""
+        """Query the server's offset and send the remaining bytes."""
         if self._memory.url:
             try:
                 answer = self._done(Call(method="HEAD", target=self._memory.url))
             except ApiError as error:
-                # The answer to HEAD has no body, and so no code.
+                # A HEAD response has no body, and therefore no error code.
                 if error.status != HTTPStatus.NOT_FOUND:
                     raise
                 self._memory.forget()
@@ -210,7 +219,7 @@ class _Upload:
             "Repr-Digest": f"sha-256=:{self._digest}:",
         }
         answer = self._done(Call(method="POST", target=UPLOADS, headers=headers))
-        # The path that a proxy puts before it is added to each request anyway.
+        # Drop any proxy path prefix, since the connection pool adds it to each request.
         self._memory.keep(f"{UPLOADS}/{answer.headers['Location'].rpartition('/')[2]}")
         return answer
 
@@ -224,21 +233,25 @@ class _Upload:
         self._progress(count)
 
     def reach(self, offset: int) -> None:
-        """So much is there for certain, whatever was sent."""
+        """Record the offset that the server has confirmed, and correct the reported progress to match it."""
         self._offset = offset
         if offset != self._reported:
             self._sent(offset - self._reported)
 
 
 def encoded_metadata(said: Mapping[str, str]) -> str:
-    """What is said of a file, as the server reads it."""
+    """Encode metadata for the ``Upload-Metadata`` header."""
     return ",".join(
         f"{name} {b64encode(value.encode('utf-8', 'surrogateescape')).decode()}" for name, value in said.items()
     )
 
 
 def passes(error: CallFSError) -> bool:
-    """Whether the upload can be gone on with: nothing is done twice, because the server says where it is."""
+    """
+    Return whether an upload can be resumed after this error.
+
+    Resuming never writes data twice, because the server reports its offset.
+    """
     if isinstance(error, ApiError):
         return error.status in _PASSING
     return isinstance(error, ConnectionFailed)

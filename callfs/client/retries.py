@@ -1,4 +1,4 @@
-"""Repeats what is safe to repeat, while the server or the way to it is out of order."""
+"""Retries of requests that are safe to repeat while the server or the network is unavailable."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ T = TypeVar("T")
 FIRST_DELAY_SECONDS = 0.2
 LONGEST_DELAY_SECONDS = 10.0
 FRONT_STATUSES = (502, 503, 504)
-"""What a proxy answers when the server behind it is away."""
+"""The statuses that a proxy returns when its upstream server is unavailable."""
 
 
 def may_repeat(error: CallFSError, *, harmless: bool) -> bool:
     """
-    Whether a request that failed may be sent again.
+    Return whether a failed request may be retried.
 
-    :param harmless: whether doing it twice is the same as doing it once.
+    :param idempotent: whether executing the request twice has the same effect as executing it once.
     """
     if isinstance(error, ConnectionFailed):
         return harmless or not error.sent
     if isinstance(error, ApiError):
-        # With Retry-After the server says that it did nothing.
+        # Retry-After indicates that the server did not execute the request.
         return error.retry_after_seconds is not None or (
             harmless and not error.code and error.status in FRONT_STATUSES
         )
@@ -34,9 +34,9 @@ def may_repeat(error: CallFSError, *, harmless: bool) -> bool:
 
 class Retries:
     """
-    Tries again with growing delays.
+    A retry loop with exponential backoff.
 
-    :param patience_seconds: for how long after the first failure in a row.
+    :param timeout_seconds: how long to keep retrying after the first of a series of consecutive failures.
     """
 
     def __init__(
@@ -58,9 +58,9 @@ class Retries:
         """
         Call ``attempt`` until it succeeds.
 
-        :param repeatable: whether it may be called again after this error.
-        :param offset: how far a transfer has come; patience begins anew whenever that has changed.
-        :raises CallFSError: the last one, when it may not, or patience is at its end.
+        :param retryable: returns whether to retry after the given error.
+        :param offset: returns the progress of a transfer. The timeout restarts whenever the value changes.
+        :raises CallFSError: the last error, if it is not retryable or the timeout has expired.
         """
         delay = FIRST_DELAY_SECONDS
         end: float | None = None

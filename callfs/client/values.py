@@ -1,4 +1,4 @@
-"""The values that a client gives: entries of directories, what was stored, links."""
+"""The values that the client returns: directory entries, write results and links."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from urllib.parse import unquote
 
 from callfs.client.errors import NotCallFS
 
-NOT_CALLFS = "what answers there isn't a CallFS server"
+NOT_CALLFS = "the server at this URL is not a CallFS server"
 _SHA256 = "sha-256=:"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
 
 def moment(microseconds: int) -> datetime:
-    """Turn a number of microseconds since 1970, as precise as the server keeps time, into a time in UTC."""
+    """Convert microseconds since the Unix epoch, the server's time resolution, to a UTC datetime."""
     return _EPOCH + timedelta(microseconds=microseconds)
 
 
 def microseconds(when: datetime) -> int:
-    """Turn a time into the number of microseconds since 1970."""
+    """Convert a datetime to microseconds since the Unix epoch."""
     return (when - _EPOCH) // _MICROSECOND
 
 
@@ -33,12 +33,12 @@ class Entry:
     """
     A file or a directory.
 
-    :ivar mode: permission bits.
-    :ivar mtime: when it was changed last; in UTC.
-    :ivar etag: of a file: new with every new content, the same through renames and moves.
-    :ivar backend: where the bytes of a file are.
-    :ivar instance_id: the node that has them.
-    :ivar sha256: the digest of a file's content; listings don't have it.
+    :ivar mode: the permission bits.
+    :ivar mtime: the modification time, in UTC.
+    :ivar etag: the entity tag of a file. It changes with every write of the content, but not on a rename or move.
+    :ivar backend: the backend that stores a file's content.
+    :ivar instance_id: the node that stores the content.
+    :ivar sha256: the digest of a file's content. It is not included in listings.
     """
 
     path: str
@@ -55,16 +55,16 @@ class Entry:
 
     @property
     def name(self) -> str:
-        """The last part of the path; empty for the root."""
+        """The last segment of the path, or an empty string for the root."""
         return self.path.rpartition("/")[2]
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
     """
-    A file that was written.
+    The result of writing a file.
 
-    :ivar created: whether it is new, and not new content of an older one.
+    :ivar created: whether the write created the file instead of replacing an existing file's content.
     """
 
     path: str
@@ -75,9 +75,9 @@ class Stored:
 @dataclass(frozen=True, slots=True)
 class Link:
     """
-    A link that works without a key.
+    A share link, which works without an API key.
 
-    :ivar expires_at: when it ends; in UTC.
+    :ivar expires_at: the expiry time, in UTC.
     """
 
     url: str
@@ -88,12 +88,12 @@ class Link:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnLink:
     """
-    A link of one's own that can still be used.
+    One of the caller's links that is still usable.
 
-    :ivar id: takes it back; nobody can use the link with it.
-    :ivar path: of the file or directory, as it is called now.
-    :ivar is_upload: whether others put files into the directory with it.
-    :ivar uses: how many transfers have got to their end.
+    :ivar id: the ID used to revoke the link. It does not grant access through the link.
+    :ivar path: the current path of the file or directory.
+    :ivar is_upload: whether the link lets others upload files to the directory.
+    :ivar uses: the number of completed transfers.
     """
 
     id: str
@@ -106,7 +106,7 @@ class OwnLink:
 
 
 def own_link(item: Mapping[str, Any]) -> OwnLink:
-    """Read an entry of the list of links."""
+    """Parse an item of the link list."""
     return OwnLink(
         id=item["id"],
         path=item["path"],
@@ -119,7 +119,7 @@ def own_link(item: Mapping[str, Any]) -> OwnLink:
 
 
 def from_listing(item: Mapping[str, Any]) -> Entry:
-    """Read an entry of a listing."""
+    """Parse an item of a directory listing."""
     return Entry(
         path=item["path"],
         is_directory=item["type"] == "directory",
@@ -136,9 +136,9 @@ def from_listing(item: Mapping[str, Any]) -> Entry:
 
 def from_headers(path: str, headers: Mapping[str, str]) -> Entry:
     """
-    Read what the headers of an answer say of a file or directory.
+    Parse the metadata of a file or directory from response headers.
 
-    :raises NotCallFS: they aren't those of CallFS.
+    :raises NotCallFS: the headers did not come from a CallFS server.
     """
     try:
         return _from_headers(path, headers)
@@ -164,7 +164,7 @@ def _from_headers(path: str, headers: Mapping[str, str]) -> Entry:
 
 
 def _sha256(digests: str) -> bytes | None:
-    """The SHA-256 in ``Repr-Digest`` (RFC 9530, section 3)."""
+    """Extract the SHA-256 from a ``Repr-Digest`` header (RFC 9530, section 3)."""
     for digest in digests.split(","):
         text = digest.strip()
         if text.lower().startswith(_SHA256):
