@@ -1,14 +1,14 @@
 """
-The command line: ``callfs``.
+The ``callfs`` command line.
 
-Each command is in a module of its own, imported when it is used, so that ``callfs --version`` needn't wait for
-the daemon's imports.
+Each command has its own module, which is imported on first use so that ``callfs --version`` does not wait for the
+daemon's imports.
 
 ======================  =================================================================
 ``server.py``           ``callfs server``
 ``config.py``           ``callfs config``
 ``metadata.py``         ``callfs metadata``
-``metadata_file.py``    Reads and writes exported metadata in a file
+``metadata_file.py``    Reads and writes metadata export files
 ``cluster.py``          ``callfs cluster``
 ``cluster_status.py``   Merges the views of all nodes for ``callfs cluster status``
 ``cluster_recover.py``  ``callfs cluster recover``
@@ -20,10 +20,10 @@ the daemon's imports.
 ``files/``              ``callfs ls``, ``get``, ``put``, ``sync`` ...: files on any server
 ``everyday/``           ``callfs serve``, ``user``, ``where``, ``doctor``, ``completion``
 ``tls.py``              ``callfs tls``
-``api_client.py``       Asks the running daemon
-``options.py``          The option ``-c/--config``, and loading the configuration
-``output.py``           Tables, sizes and progress
-``interrupt.py``        Ends a command on SIGINT or SIGTERM
+``api_client.py``       The client for the running daemon's internal API
+``options.py``          The ``-c/--config`` option and configuration loading
+``output.py``           Formatting of tables, sizes and progress
+``interrupt.py``        Stops a command on SIGINT or SIGTERM
 ======================  =================================================================
 """
 
@@ -43,39 +43,39 @@ from callfs.cli.options import config_option
 from callfs.cli.output import os_error_text
 
 COMMANDS = {
-    "server": ("callfs.cli.server", "server", "Run the daemon; so does callfs alone."),
-    "config": ("callfs.cli.config", "config", "Check the configuration, show it, or write a first one."),
-    "metadata": ("callfs.cli.metadata", "metadata", "Move the metadata to another store."),
+    "server": ("callfs.cli.server", "server", "Run the daemon (the default command)."),
+    "config": ("callfs.cli.config", "config", "Validate, show or create the configuration."),
+    "metadata": ("callfs.cli.metadata", "metadata", "Migrate the metadata to another store."),
     "cluster": (
         "callfs.cli.cluster",
         "cluster",
-        "The nodes that keep the metadata: join, status, remove, recover.",
+        "Manage the metadata cluster: join, status, remove, recover.",
     ),
-    "node": ("callfs.cli.node", "node", "Take a node away."),
-    "replication": ("callfs.cli.replication", "replication", "Second copies: what waits, and what is missing."),
-    "erasure": ("callfs.cli.erasure", "erasure", "Files in shards: what is missing, and its repair."),
-    "backup": ("callfs.cli.backups.backup", "backup", "Back this node up while it serves."),
-    "restore": ("callfs.cli.backups.restore", "restore", "Bring this node back from a backup."),
-    "fsck": ("callfs.cli.fsck", "fsck", "Check that names and bytes fit together."),
-    "serve": ("callfs.cli.everyday.serve", "serve", "Serve from a folder, without any preparation."),
-    "user": ("callfs.cli.everyday.user", "user", "Users and their keys: add, rotate, remove, list."),
-    "where": ("callfs.cli.everyday.where", "where", "Which nodes have a file's bytes, and which file a blob is."),
-    "doctor": ("callfs.cli.everyday.doctor", "doctor", "Look for what is wrong, and say what to do about it."),
-    "completion": ("callfs.cli.everyday.completion", "completion", "Completion for the shell."),
-    "tls": ("callfs.cli.tls", "tls", "Make a certificate for trials."),
+    "node": ("callfs.cli.node", "node", "Drain and remove nodes."),
+    "replication": ("callfs.cli.replication", "replication", "Show pending replicas and create missing ones."),
+    "erasure": ("callfs.cli.erasure", "erasure", "Check and repair erasure-coded files."),
+    "backup": ("callfs.cli.backups.backup", "backup", "Back up this node while it is running."),
+    "restore": ("callfs.cli.backups.restore", "restore", "Restore this node from a backup."),
+    "fsck": ("callfs.cli.fsck", "fsck", "Check that metadata and content are consistent."),
+    "serve": ("callfs.cli.everyday.serve", "serve", "Start a server in a directory, with no configuration."),
+    "user": ("callfs.cli.everyday.user", "user", "Manage users and API keys: add, rotate, remove, list."),
+    "where": ("callfs.cli.everyday.where", "where", "Show where a file is stored, or which file owns a blob."),
+    "doctor": ("callfs.cli.everyday.doctor", "doctor", "Diagnose problems and suggest fixes."),
+    "completion": ("callfs.cli.everyday.completion", "completion", "Print a shell completion script."),
+    "tls": ("callfs.cli.tls", "tls", "Create a certificate for testing."),
 }
-"""Every command for a node: its module, its name there, and its line in the help text."""
+"""The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 
 
 class LazyGroup(click.Group):
     """A group whose commands are imported when they are called."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names of all commands, in the order of the help text."""
+        """Return the names of all commands in the order of the help text."""
         return [*COMMANDS, *files.COMMANDS]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import a command; ``None`` if there is none of this name."""
+        """Import and return a command, or return ``None`` if it does not exist."""
         found = COMMANDS.get(cmd_name) or files.COMMANDS.get(cmd_name)
         if found is None:
             return None
@@ -84,11 +84,11 @@ class LazyGroup(click.Group):
         return command
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Do the command; its output may go to a disk that is full."""
+        """Run the command, and report an error if its output cannot be written because the disk is full."""
         try:
             return super().invoke(ctx)
         except OSError as error:
-            # A pipe that nothing reads any more is click's to deal with; other files are the commands'.
+            # Click handles broken pipes, and each command handles errors on the files that it opens.
             if error.errno not in (errno.ENOSPC, errno.EDQUOT) or error.filename is not None:
                 raise
             click.echo(f"callfs: {os_error_text(error)}", err=True)
@@ -105,8 +105,8 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands without importing them."""
         for title, commands in (
-            ("Commands for a node", COMMANDS),
-            ("Commands for files, on any server", files.COMMANDS),
+            ("Node commands", COMMANDS),
+            ("File commands (for any server)", files.COMMANDS),
         ):
             with formatter.section(title):
                 formatter.write_dl([(name, text) for name, (_, _, text) in commands.items()])
@@ -124,15 +124,16 @@ def main(ctx: click.Context) -> None:
     """
     CallFS: a file system behind a REST API.
 
-    Without a command the daemon is started, as by `callfs server`. Without -c the configuration is config.yaml,
-    config.yml or config.json in the working directory, else /etc/callfs/config.yaml; environment variables
-    (CALLFS_SERVER__LISTEN_ADDR=:8080) win over it.
+    Without a command, callfs starts the daemon, like `callfs server`. Without -c, the configuration is read from
+    config.yaml, config.yml or config.json in the working directory, or else from /etc/callfs/config.yaml.
+    Environment variables such as CALLFS_SERVER__LISTEN_ADDR=:8080 override the file.
 
-    Exit status: 0 good, 1 findings or failure, 2 wrong usage or configuration.
+    Exit status: 0 on success, 1 on failure or if problems were found, 2 on a usage or configuration error.
     """
     if ctx.obj is not None and ctx.invoked_subcommand in files.COMMANDS:
         raise click.UsageError(
-            "-c is for commands on a node; those for files ask the server of `callfs login` or CALLFS_CLIENT_URL"
+            "-c applies only to node commands; file commands use the server from `callfs login` or "
+            "CALLFS_CLIENT_URL"
         )
     if ctx.invoked_subcommand is None:
         command = main.get_command(ctx, "server")

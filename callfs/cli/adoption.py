@@ -1,4 +1,4 @@
-"""Makes a new root folder a node's own, in the place of one whose disk is lost."""
+"""Adoption of a new data directory as the replacement for a node's lost disk."""
 
 from __future__ import annotations
 
@@ -18,25 +18,28 @@ _PATIENCE_SECONDS = 5.0
 
 
 class NodeAlive(StartupError):
-    """The folder is to take the place of one that a running node uses."""
+    """The data directory would replace one that a running node is still using."""
 
 
 async def adopt(
     store: IMetadataStore, root: RootFolder, identity: Identity | None, config: Config, now: int
 ) -> None:
     """
-    Register a folder; one that an earlier call marked and couldn't register any more keeps its mark.
+    Register a data directory as this node's.
 
-    :param identity: what the folder says; ``None``: nothing yet.
-    :param now: in microseconds since 1970.
-    :raises NodeAlive: a daemon that runs elsewhere has this node's name, and its files would be taken for lost.
+    If an earlier call wrote the directory's identity but failed to register it, that identity is kept.
+
+    :param identity: the identity stored in the directory, or ``None`` if it has none yet.
+    :param now: the current time in microseconds since the Unix epoch.
+    :raises NodeAlive: a daemon with this node's ID is running elsewhere, and its files would be considered lost.
     """
     instance_id = config.instance_discovery.instance_id
     for instance in await store.instances():
         if instance.id == instance_id and _is_alive(instance, config, now):
             raise NodeAlive(
-                f"{instance_id} runs at {instance.api_endpoint}, with a root folder of its own. If this is another "
-                "node, give it another instance_discovery.instance_id; if it takes that one's place, stop that one"
+                f"{instance_id} is running at {instance.api_endpoint} with its own data directory. If this is a "
+                "different node, give it a different instance_discovery.instance_id. If this node replaces that "
+                "one, stop that one first"
             )
     await store.apply(
         RegisterInstance(
@@ -47,11 +50,15 @@ async def adopt(
             replace_root=True,
         )
     )
-    click.echo(f"The root folder {root.path} is this node's now.")
+    click.echo(f"This node now uses the data directory {root.path}.")
 
 
 def _is_alive(instance: Instance, config: Config, now: int) -> bool:
-    """Whether it gave a sign of life, which it only does while it has its folder, and still answers."""
+    """
+    Return whether the node sent a recent heartbeat and still responds.
+
+    A node sends heartbeats only while it has its data directory.
+    """
     if now - instance.last_seen_at > _SILENT_MICROSECONDS:
         return False
     try:
@@ -59,6 +66,6 @@ def _is_alive(instance: Instance, config: Config, now: int) -> bool:
             "/v1/internal/nodes"
         )
     except DaemonFailure as failure:
-        # A refusal is an answer, too: the new node may have another internal secret.
+        # An error response also shows that the node is alive. The new node may have a different internal secret.
         return bool(failure.code)
     return True

@@ -1,4 +1,4 @@
-"""Asks the running daemon, for commands, over its internal routes."""
+"""The client that commands use to call the running daemon's internal API."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ _BEARER = re.compile(r"[\x21-\x7e]+")
 
 FAILURE_STATUS = 1
 TIMEOUT_SECONDS = 600.0
-"""A batch of files that travel between nodes may take long; a daemon that is gone is noticed all the same."""
+"""The default timeout. It allows for moving a batch of files between nodes but still detects a dead daemon."""
 
 
 class DaemonFailure(Exception):
     """
-    The daemon couldn't be asked, or refused; the message says why and what to do.
+    The daemon was unreachable or rejected a request. The message gives the cause and the remedy.
 
-    :ivar code: the refusal's stable code; empty when there was no answer of a daemon.
+    :ivar code: the stable error code, or an empty string if no daemon responded.
     """
 
     def __init__(self, message: str, code: str = "") -> None:
@@ -40,26 +40,27 @@ class DaemonFailure(Exception):
 
 
 def url_option(function: F) -> F:
-    """Give a command the option ``--url``: which daemon it talks to."""
+    """Add the ``--url`` option, which selects the daemon that a command connects to."""
     return click.option(
         "--url",
         metavar="URL",
         default=None,
-        help="Base URL of the daemon to talk to; by default the one that this configuration runs here.",
+        help="Base URL of the daemon. Defaults to the local daemon of this configuration.",
     )(function)
 
 
 class DaemonClient:
     """
-    Asks one daemon.
+    A client for one daemon.
 
-    :ivar date: of its last answer, by its own clock, as HTTP has it.
-    :param config: says where it listens, and has the internal secret.
-    :param url: another daemon's base URL; ``None`` for the one of this configuration.
-    :param timeout_seconds: how long the daemon may be silent.
-    :param secret: another internal secret than the configuration's.
-    :param own_certificate: whether that of this configuration is trusted at ``url``, too, whoever signed it.
-    :raises DaemonFailure: ``url`` is none, or the secret can't be sent.
+    :ivar date: the ``Date`` header of the last response, which reflects the daemon's clock.
+    :param config: provides the listen address and the internal secret.
+    :param url: the base URL of another daemon, or ``None`` for the daemon of this configuration.
+    :param timeout_seconds: the socket timeout.
+    :param secret: an internal secret to use instead of the configured one.
+    :param own_certificate: whether to also trust this configuration's certificate at ``url``, regardless of its
+        issuer.
+    :raises DaemonFailure: ``url`` is invalid, or the secret cannot be sent in a header.
     """
 
     def __init__(
@@ -73,15 +74,15 @@ class DaemonClient:
         scheme = "https" if config.tls else "http"
         base = default_base_url(config.server.listen_addr, scheme) if url is None else base_url(url, scheme)
         if base is None:
-            raise DaemonFailure(f"{url} isn't a base URL: write it like https://node-1.example:8443")
+            raise DaemonFailure(f"{url} is not a valid base URL; use the form https://node-1.example:8443")
         self.url = base
         self.date: str | None = None
         self._secret = config.auth.internal_proxy_secret[0].reveal() if secret is None else secret
-        # What http.client says of a header that it refuses would show it.
+        # Validate here, because the error that http.client raises for an invalid header would reveal the secret.
         if _BEARER.fullmatch(self._secret) is None:
-            raise DaemonFailure("the internal secret must be visible ASCII characters without blanks")
+            raise DaemonFailure("the internal secret must consist of visible ASCII characters without spaces")
         self._timeout_seconds = timeout_seconds
-        # Without proxies of the environment: the secret goes to the daemon and to nobody else.
+        # Ignore proxies configured in the environment, so that only the daemon sees the secret.
         self._opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}),
             urllib.request.HTTPSHandler(context=_trust(config, url is None, own_certificate)),
@@ -90,17 +91,17 @@ class DaemonClient:
 
     def get(self, path: str) -> Any:
         """
-        The JSON at an internal path, which begins with ``/v1/internal/``.
+        Fetch JSON from a path under ``/v1/internal/``.
 
-        :raises DaemonFailure: no answer, or a refusal.
+        :raises DaemonFailure: the daemon did not respond, or it rejected the request.
         """
-        return self._ask(urllib.request.Request(self.url + path))  # noqa: S310 - base_url admits http(s) alone
+        return self._ask(urllib.request.Request(self.url + path))  # noqa: S310 - base_url allows only http(s)
 
     def post(self, path: str, body: Mapping[str, Any]) -> Any:
         """
-        Send JSON to an internal path; the JSON that is answered.
+        Post JSON to an internal path and return the JSON response.
 
-        :raises DaemonFailure: no answer, or a refusal.
+        :raises DaemonFailure: the daemon did not respond, or it rejected the request.
         """
         data = json.dumps(body).encode()
         headers = {"Content-Type": "application/json"}
@@ -117,23 +118,24 @@ class DaemonClient:
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "reason", error)
             raise DaemonFailure(
-                f"the daemon at {self.url} can't be asked: {reason}. Is it running, and is that its URL?"
+                f"cannot reach the daemon at {self.url}: {reason}. Check that it is running and that the URL is "
+                "correct."
             ) from error
         try:
             return json.loads(body)
         except ValueError:
-            raise DaemonFailure(f"what answers at {self.url} isn't a CallFS daemon") from None
+            raise DaemonFailure(f"the server at {self.url} is not a CallFS daemon") from None
 
 
 class _NoRedirect(urllib.request.HTTPRedirectHandler):
-    """The daemon never redirects; whoever does isn't to see the secret."""
+    """A handler that refuses redirects. The daemon never redirects, and no other server may see the secret."""
 
     def redirect_request(self, *args: Any, **kwargs: Any) -> None:
-        """Follow nothing."""
+        """Do not follow the redirect."""
 
 
 def _trust(config: Config, asks_this_node: bool, own_certificate: bool) -> ssl.SSLContext:
-    """What verifies the daemon's certificate."""
+    """Return the TLS context that verifies the daemon's certificate."""
     if asks_this_node and config.server.cert_file is not None:
         return _own_certificate(config.server.cert_file)
     backend = config.backend
@@ -150,8 +152,10 @@ def _trust(config: Config, asks_this_node: bool, own_certificate: bool) -> ssl.S
 
 def _own_certificate(cert_file: Path) -> ssl.SSLContext:
     """
-    Trust the configured certificate itself: it is for the name that clients use, not for ``localhost``, and may be
-    from an authority that this machine doesn't know.
+    Return a TLS context that trusts the configured certificate directly.
+
+    The certificate is issued for the name that clients use, not for ``localhost``, and this machine may not trust
+    its CA.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -164,7 +168,7 @@ def _add_certificate(context: ssl.SSLContext, cert_file: Path) -> None:
     try:
         context.load_verify_locations(cafile=str(cert_file))
     except OSError as error:
-        raise DaemonFailure(f"the certificate of server.cert_file can't be used: {cert_file}: {error}") from error
+        raise DaemonFailure(f"cannot use the certificate in server.cert_file: {cert_file}: {error}") from error
 
 
 def _refusal(error: urllib.error.HTTPError, url: str) -> DaemonFailure:
@@ -172,19 +176,20 @@ def _refusal(error: urllib.error.HTTPError, url: str) -> DaemonFailure:
         body = json.loads(error.read())
         code, message = str(body["code"]), str(body["message"])
     except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError):
-        return DaemonFailure(f"{url} answers {error.code} {error.reason}: is that a CallFS daemon?")
+        return DaemonFailure(f"{url} responded with {error.code} {error.reason}; check that it is a CallFS daemon")
     if code == "AUTHENTICATION_FAILED":
         message = (
-            f"the daemon at {url} has another internal secret: auth.internal_proxy_secret is the same on all nodes"
+            f"the daemon at {url} uses a different internal secret; auth.internal_proxy_secret must be the same "
+            "on all nodes"
         )
     return DaemonFailure(message, code)
 
 
 def failing_with_status(command: str, job: Callable[[], None]) -> None:
     """
-    Do a command's job; when the daemon can't be asked or refuses, say so and end with status 1.
+    Run a command's job. If the daemon is unreachable or rejects a request, print the error and exit with status 1.
 
-    :param command: as the user types it, without ``callfs``.
+    :param command: the command as the user types it, without ``callfs``.
     """
     try:
         job()

@@ -1,4 +1,4 @@
-"""``callfs cluster``: shows and changes the members of the metadata cluster."""
+"""``callfs cluster``: shows and changes the membership of the metadata cluster."""
 
 from __future__ import annotations
 
@@ -25,9 +25,10 @@ _ROUTES = "/v1/internal/raft"
 @config_option
 def cluster() -> None:
     """
-    The cluster that keeps the metadata (metadata_store.type: raft).
+    Manage the metadata cluster (metadata_store.type: raft).
 
-    Every command but recover asks a running daemon, by default this configuration's own; any node will do.
+    All commands except recover connect to a running daemon, by default the one of this configuration. Any node can
+    handle them.
     """
 
 
@@ -36,25 +37,31 @@ cluster.add_command(recover)
 
 @cluster.command("join")
 @config_option
-@click.option("--leader", metavar="URL", required=True, help="Base URL of the API of any node of the cluster.")
-@click.option("--node-id", metavar="ID", help="Who joins; by default this configuration's node.")
-@click.option("--raft-addr", metavar="HOST:PORT", help="Where the others reach it; default raft.advertise_addr.")
-@click.option("--api-endpoint", metavar="URL", help="Base URL of its API, for its peers.")
+@click.option("--leader", metavar="URL", required=True, help="Base URL of the API of any node in the cluster.")
+@click.option("--node-id", metavar="ID", help="ID of the joining node. Defaults to this configuration's node.")
+@click.option(
+    "--raft-addr",
+    metavar="HOST:PORT",
+    help="Raft address at which peers reach the node. Defaults to raft.advertise_addr.",
+)
+@click.option("--api-endpoint", metavar="URL", help="Base URL at which peers reach the node's API.")
 @click.option(
     "--internal-secret",
     metavar="SECRET",
-    help="The cluster's internal secret; default auth.internal_proxy_secret, which no list of processes shows.",
+    help="The cluster's internal secret. Defaults to auth.internal_proxy_secret, which keeps it out of the "
+    "process list.",
 )
 def join_command(
     leader: str, node_id: str | None, raft_addr: str | None, api_endpoint: str | None, internal_secret: str | None
 ) -> None:
     """
-    Let a node into a cluster.
+    Add a node to a cluster.
 
-    The node's daemon has to be running, with raft metadata, an empty raft.data_dir and raft.bootstrap off. It gets
-    all of the log first, and votes when it has it. Joining twice changes nothing, nor does a join that is refused.
+    The node's daemon must be running with Raft metadata, an empty raft.data_dir and raft.bootstrap off. The node
+    first replicates the log and becomes a voter once it has caught up. A repeated or rejected join changes nothing.
 
-    Exit status: 0 it belongs to the cluster, 1 refusal or failure, 2 wrong usage or configuration.
+    Exit status: 0 if the node is a member, 1 if the join was rejected or failed, 2 on a usage or configuration
+    error.
     """
     config: Config = loaded_configuration(config_path()).config
     joining = {
@@ -66,8 +73,8 @@ def join_command(
     def job() -> None:
         answer = DaemonClient(config, leader, CHANGE_SECONDS, internal_secret).post(f"{_ROUTES}/join", joining)
         click.echo(
-            f"Node {joining['node_id']} belongs to the cluster that {_leader(answer)} leads. "
-            "It votes as soon as it has all of the log; 'callfs cluster status' shows how far it is."
+            f"Node {joining['node_id']} has joined the cluster led by {_leader(answer)}. It becomes a voter once "
+            "it has caught up with the log; 'callfs cluster status' shows its progress."
         )
 
     failing_with_status("cluster join", job)
@@ -79,18 +86,19 @@ def join_command(
 @click.argument("node")
 def remove_command(url: str | None, node: str) -> None:
     """
-    Remove NODE from the cluster for good, running or not.
+    Permanently remove NODE from the cluster, whether or not it is running.
 
-    To come back it needs an empty raft.data_dir and has to join again. Removing twice changes nothing.
+    To return, the node must join again with an empty raft.data_dir. Removing a node twice changes nothing.
 
-    Exit status: 0 it doesn't belong to the cluster, 1 refusal or failure, 2 wrong usage or configuration.
+    Exit status: 0 if the node is no longer a member, 1 if the removal was rejected or failed, 2 on a usage or
+    configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
 
     def job() -> None:
         answer = DaemonClient(config, url, CHANGE_SECONDS).post(f"{_ROUTES}/remove", {"node_id": node})
-        # Who mistyped the name sees here that the node that was meant is still a member.
-        click.echo(f"Node {node} doesn't belong to the cluster. Its members are: {_members(answer)}.")
+        # List the members, so that a user who mistyped the ID sees that the intended node is still one.
+        click.echo(f"Node {node} is not a member of the cluster. Current members: {_members(answer)}.")
 
     failing_with_status("cluster remove", job)
 
@@ -101,15 +109,16 @@ def remove_command(url: str | None, node: str) -> None:
 @click.argument("node")
 def transfer_command(url: str | None, node: str) -> None:
     """
-    Hand the leadership to NODE, which must be a voter that is up to date.
+    Transfer leadership to NODE, which must be an up-to-date voter.
 
-    Exit status: 0 it leads, 1 refusal or failure (the old leader goes on then), 2 wrong usage or configuration.
+    Exit status: 0 if NODE is the leader, 1 if the transfer was rejected or failed (the old leader then remains), 2
+    on a usage or configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
 
     def job() -> None:
         DaemonClient(config, url, CHANGE_SECONDS).post(f"{_ROUTES}/transfer-leader", {"node_id": node})
-        click.echo(f"Node {node} leads the cluster.")
+        click.echo(f"Node {node} is the leader.")
 
     failing_with_status("cluster transfer-leader", job)
 
@@ -117,16 +126,18 @@ def transfer_command(url: str | None, node: str) -> None:
 @cluster.command("status")
 @config_option
 @url_option
-@click.option("--json", "as_json", is_flag=True, help="For programs.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status_command(url: str | None, as_json: bool) -> None:
     """
-    Show the nodes: role, term, last contact, log positions, lag.
+    Show each node's role, term, last contact, log positions and lag.
 
-    The daemon that is asked names the members, and each of them is asked for its own view, so this also works
-    without a leader. CONTACT is how long ago the leader heard the node (without a leader: the node its leader), LAG
-    how many entries of the leader's log it lacks.
+    The queried daemon lists the members, and each member is then queried for its own view, so the command also
+    works without a leader. CONTACT is the time since the leader last heard from the node or, without a leader,
+    since the node last heard from its leader. LAG is the number of entries by which the node trails the leader's
+    log.
 
-    Exit status: 0 all is well, 1 something isn't (it is listed) or failure, 2 wrong usage or configuration.
+    Exit status: 0 if the cluster is healthy, 1 on failure or if problems were found (they are listed), 2 on a usage
+    or configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
     failing_with_status("cluster status", lambda: _show(config, url, as_json))
@@ -146,7 +157,7 @@ def _ask(config: Config, members: Sequence[MemberView]) -> Mapping[str, NodeView
     def ask(member: MemberView) -> None:
         answers[member.node_id] = _answer(config, member)
 
-    # Daemon threads, so that the end of the process doesn't wait for nodes that are silent.
+    # Use daemon threads so that process exit does not wait for unresponsive nodes.
     threads = [Thread(target=ask, args=(member,), daemon=True) for member in members]
     for thread in threads:
         thread.start()
@@ -170,12 +181,12 @@ def _status_of(client: DaemonClient) -> NodeView:
     try:
         return parsed(answer)
     except msgspec.ValidationError as error:
-        raise DaemonFailure(f"what {client.url} answers can't be understood: {error}") from None
+        raise DaemonFailure(f"invalid response from {client.url}: {error}") from None
 
 
 def _leader(answer: object) -> str:
     leader = answer.get("leader_id") if isinstance(answer, dict) else None
-    return f"node {leader}" if leader else "a node that is just being elected"
+    return f"node {leader}" if leader else "a node that is still being elected"
 
 
 def _members(answer: object) -> str:

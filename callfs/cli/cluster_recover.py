@@ -1,4 +1,4 @@
-"""``callfs cluster recover``: makes a new cluster of one survivor when the majority of the old one is lost."""
+"""``callfs cluster recover``: forms a new cluster from one surviving node after a permanent loss of quorum."""
 
 from __future__ import annotations
 
@@ -32,18 +32,20 @@ _NO_STATE = SnapshotMeta(0, 0, NO_MEMBERSHIP)
     "--yes-data-may-be-lost",
     "confirmed",
     is_flag=True,
-    help="Do it. Without this option the command only says what it would do, and what may be lost.",
+    help="Perform the recovery. By default the command only reports what it would do and what may be lost.",
 )
 def recover(confirmed: bool) -> None:
     """
     Make this stopped node the only voter of a new cluster.
 
-    For the day on which so many nodes are lost for ever that the rest has no majority. Stop all daemons, and run it
-    on one survivor, the one whose log ends last, as the user that runs the daemon. All that is in this node's log
-    survives; what was acknowledged by others alone is lost. The other nodes of the old cluster must never be
-    started again with their raft.data_dir: empty it, start them, and let them join.
+    Use this command when so many nodes are permanently lost that the rest cannot form a quorum. Stop all daemons,
+    then run it as the daemon's user on the one surviving node with the most recent log. Everything in that node's
+    log is kept. Changes that only other nodes acknowledged are lost.
 
-    Exit status: 0 the node can be started, 1 nothing was done, 2 wrong usage or configuration.
+    Never start the other nodes of the old cluster with their existing raft.data_dir. Empty it, start them, and join
+    them to the new cluster.
+
+    Exit status: 0 if the node is ready to start, 1 if nothing was changed, 2 on a usage or configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
     try:
@@ -53,7 +55,7 @@ def recover(confirmed: bool) -> None:
         click.echo(f"callfs cluster recover: {error}", err=True)
         done = False
     except (sqlite3.Error, OSError) as error:
-        click.echo(f"callfs cluster recover: {config.raft.data_dir} can't be used: {error}", err=True)
+        click.echo(f"callfs cluster recover: cannot use {config.raft.data_dir}: {error}", err=True)
         done = False
     if not done:
         sys.exit(FAILURE_STATUS)
@@ -67,54 +69,55 @@ def _recover(config: Config, confirmed: bool) -> bool:
         survivor = recovery.examine()
         click.echo("\n".join(described(survivor)))
         if not confirmed:
-            click.echo("Nothing was changed. To do it, say --yes-data-may-be-lost.", err=True)
+            click.echo("Nothing was changed. To perform the recovery, pass --yes-data-may-be-lost.", err=True)
             return False
         membership = recovery.carry_out(
             raft_address=config.raft_advertise_addr, api_endpoint=config.advertise_url, version=COMMAND_VERSION
         )
     click.echo(
-        f"Node {survivor.node_id} is the only voter of the new cluster {membership.cluster_id}. Start its daemon; "
-        "then empty the raft.data_dir of each other node, start it with raft.bootstrap off, and run "
-        "'callfs cluster join' there."
+        f"Node {survivor.node_id} is the only voter of the new cluster {membership.cluster_id}. Start its daemon. "
+        "Then, on each other node, empty raft.data_dir, start the daemon with raft.bootstrap off, and run "
+        "'callfs cluster join'."
     )
     return True
 
 
 def described(survivor: Survivor) -> list[str]:
     """
-    Describe what the operator has to know beforehand, a line each.
+    Return the lines of the report that the operator must read before a recovery.
 
-    :param survivor: what the node has.
+    :param survivor: the state of this node.
     """
     others = ", ".join(f"{member.node_id} ({member.raft_address})" for member in survivor.others)
     cluster_id = survivor.membership.cluster_id
     lines = [
-        f"Node {survivor.node_id} of cluster {cluster_id}; the others were: {others or 'none'}.",
-        f"Its log ends with entry {survivor.last_index} of term {survivor.last_term}; up to entry "
-        f"{survivor.committed} it knows that a majority agreed.",
-        "! Changes that were acknowledged after that entry are lost: files written since then are missing, files "
-        "deleted since then are back, and their bytes may be gone. Compare the line above with that of every other "
-        "survivor, and take the node with the highest term, among these the one with the last entry.",
-        "! Entries that no majority may have agreed on take effect: changes of which no client was told that they "
-        "were made.",
-        "! The other nodes must never run again with the raft.data_dir that they have: two clusters would then "
-        "change the same files. Empty it first.",
+        f"Node {survivor.node_id} of cluster {cluster_id}; other members: {others or 'none'}.",
+        f"Its log ends with entry {survivor.last_index} of term {survivor.last_term}; entries up to "
+        f"{survivor.committed} are known to be committed.",
+        "! Changes acknowledged after the end of this log are lost: files written since then will be missing, "
+        "and files deleted since then will reappear, possibly without their content. Compare the line above on "
+        "all surviving nodes and choose the one with the highest term; if several have it, choose the one with "
+        "the highest entry.",
+        "! Entries that may never have been committed will take effect. These are changes that were not "
+        "acknowledged to any client.",
+        "! Never start the other nodes with their existing raft.data_dir, or two clusters will modify the same "
+        "files. Empty it first.",
     ]
     if survivor.log_lost:
-        lines.append("! The log of this node is gone; only its state is there, which is older than the log was.")
+        lines.append("! This node's log is missing. Only its state remains, which is older than the log was.")
     if survivor.outdated:
-        lines.append("! The log of this node doesn't fit its state: the state counts, and the log is thrown away.")
+        lines.append("! This node's log does not match its state. The state will be kept and the log discarded.")
     if not survivor.belongs:
         lines.append(
-            "! This node is no voter of that cluster, or was one on another disk: it may lack much more than a "
-            "voter would. Prefer any voter that is left."
+            "! This node is not a voter of that cluster, or was a voter with a different disk. It may be missing "
+            "far more than a voter would. Prefer any remaining voter."
         )
     return lines
 
 
 def _check_stopped(folder: Path, node_id: str) -> None:
     """
-    See to the log before the state, whose complaint about a running daemon says less.
+    Check that the daemon is stopped by opening the log, which gives a clearer error than opening the state.
 
     :raises LogUnusable: the daemon is running, or the log is damaged.
     """
@@ -126,7 +129,7 @@ def _check_stopped(folder: Path, node_id: str) -> None:
 
 @contextmanager
 def _held(folder: Path) -> Iterator[SnapshotMeta]:
-    """What the state contains, while no daemon can use it; a missing one isn't made."""
+    """Lock the state against use by a daemon and yield its snapshot metadata. A missing state is not created."""
     if current_state(folder) is None:
         yield _NO_STATE
         return

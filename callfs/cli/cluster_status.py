@@ -1,4 +1,4 @@
-"""Merges the views of all nodes that answered into what ``callfs cluster status`` shows."""
+"""Merges the views of all responding nodes into the output of ``callfs cluster status``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from callfs.cli.output import table
 
 
 class MemberView(msgspec.Struct, frozen=True):
-    """A member, as any node knows it."""
+    """A cluster member, as reported by any node."""
 
     node_id: str
     voter: bool
@@ -20,7 +20,7 @@ class MemberView(msgspec.Struct, frozen=True):
 
 
 class PeerView(msgspec.Struct, frozen=True):
-    """A follower, as its leader sees it."""
+    """A follower, as seen by its leader."""
 
     node_id: str
     state: str
@@ -31,7 +31,7 @@ class PeerView(msgspec.Struct, frozen=True):
 
 
 class NodeView(msgspec.Struct, frozen=True):
-    """What a node answers of itself and of the cluster; see :func:`callfs.web.resources.cluster.status_as_json`."""
+    """A node's report on itself and the cluster. See :func:`callfs.web.resources.cluster.status_as_json`."""
 
     node_id: str
     cluster_id: str
@@ -52,23 +52,23 @@ class NodeView(msgspec.Struct, frozen=True):
 
     @property
     def leads(self) -> bool:
-        """Whether it leads, as far as it knows itself."""
+        """Whether the node believes that it is the leader."""
         return self.role == "leader" and not self.stopped_because
 
 
 Ask = Callable[[Sequence[MemberView]], Mapping[str, NodeView | str]]
-"""Asks members side by side: by id, what each answered, or why it didn't."""
+"""A function that queries members concurrently and maps each node ID to its view or to an error message."""
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
     """
-    A line of the table: one node.
+    The table row for one node.
 
-    :param role: what it says of itself; ``unreachable`` when it didn't answer, ``removed`` and ``stopped`` when it
-        takes no part.
-    :param contact_seconds: since the leader heard it, or it the leader; ``None`` for the leader itself, and
-        where nobody knows.
-    :param lag: entries that it lacks of the leader's log; ``None`` when nobody knows.
+    :param role: the role that the node reports. It is ``unreachable`` if the node did not respond, and ``removed``
+        or ``stopped`` if it is not participating.
+    :param contact_seconds: the time since the leader last heard from the node, or the node from the leader. It is
+        ``None`` for the leader itself, or if unknown.
+    :param lag: the number of entries by which the node trails the leader's log, or ``None`` if unknown.
     """
 
     node_id: str
@@ -88,8 +88,8 @@ class ClusterView(msgspec.Struct, frozen=True, kw_only=True):
     """
     The merged view of the cluster.
 
-    :param leader_id: the newest leader among those that answered, or that those know of.
-    :param findings: what isn't as it should be, a sentence each.
+    :param leader_id: the most recent leader among the responding nodes, or the one that they know of.
+    :param findings: the problems found, one sentence each.
     """
 
     cluster_id: str
@@ -101,13 +101,13 @@ class ClusterView(msgspec.Struct, frozen=True, kw_only=True):
 
 def gathered(first: NodeView, ask: Ask) -> ClusterView:
     """
-    Merge what a node knows of the cluster with what its members say of themselves.
+    Merge one node's view of the cluster with each member's view of itself.
 
-    :param first: of the node that was asked; what it knows of the others may be old.
+    :param first: the view of the node that was queried first. Its information about the others may be stale.
     """
     answers: dict[str, NodeView | str] = {first.node_id: first}
     members = first.members
-    # Twice, because the leader may know members that the first one doesn't know yet.
+    # Run two rounds, because the leader may know members that the first node does not know yet.
     for _ in range(2):
         unasked = [member for member in members if member.node_id not in answers]
         if unasked:
@@ -117,7 +117,7 @@ def gathered(first: NodeView, ask: Ask) -> ClusterView:
 
 
 def _best(first: NodeView, answers: Mapping[str, NodeView | str]) -> NodeView:
-    """Whose word counts: the newest leader's, else that of the one that was asked."""
+    """Return the view of the leader with the highest term, or else the view of the first node."""
     return max(_leaders(first, answers), key=lambda view: view.term, default=first)
 
 
@@ -147,7 +147,7 @@ def _put_together(
 
 def _row(member: MemberView, answer: NodeView | str, leader: NodeView | None, peers: Mapping[str, PeerView]) -> Row:
     peer = peers.get(member.node_id)
-    # A leader knows nothing of a node that hasn't answered it since its election.
+    # A leader does not know the log position of a node that has not responded since the election.
     position = peer if peer is not None and peer.match_index else None
     row = Row(
         node_id=member.node_id,
@@ -229,7 +229,7 @@ def _findings(
 
 
 def rendered(view: ClusterView) -> str:
-    """Write the view for people: a table, and below it what isn't as it should be."""
+    """Format the view as a table, followed by the problems found."""
     head = f"Cluster {view.cluster_id or '-'}, leader {view.leader_id or 'unknown'}, term {view.term}"
     columns = ("NODE", "ROLE", "TERM", "CONTACT", "LOG END", "COMMITTED", "APPLIED", "LAG", "RAFT", "API")
     lines = [
@@ -253,9 +253,9 @@ def rendered(view: ClusterView) -> str:
 
 def parsed(answer: Any) -> NodeView:
     """
-    Read a node's answer.
+    Parse a node's status response.
 
-    :raises msgspec.ValidationError: it isn't one.
+    :raises msgspec.ValidationError: the response is not a valid status.
     """
     return msgspec.convert(answer, NodeView)
 

@@ -1,4 +1,4 @@
-"""``callfs config``: checks the configuration, shows it, or writes a first one with fresh secrets."""
+"""``callfs config``: validates, shows or creates the configuration."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from callfs.runtime.cores import usable_cores
 from callfs.runtime.durable_files import sync_folder
 
 _TEMPLATE = """\
-# Every other setting has its default; 'callfs config show' lists them all.
+# All other settings use their defaults; 'callfs config show' lists them.
 server:
-  # This machine alone; ":8443" is every address. For what others reach, set cert_file and key_file.
+  # Local connections only. To allow remote clients, use ":8443" and set cert_file and key_file.
   listen_addr: "127.0.0.1:8443"
 
 auth:
@@ -42,16 +42,17 @@ metadata_store:
 
 
 def new_key() -> str:
-    """Make a key, or another secret."""
+    """Generate an API key or another secret."""
     return secrets.token_urlsafe(24)
 
 
 def first_configuration(data: Path, new_secret: Callable[[], str]) -> str:
     """
-    Write a configuration in YAML with one user, ``admin``, who is an administrator.
+    Return an initial YAML configuration with a single user, the administrator ``admin``.
 
-    :param data: where files and the database go; a relative path counts from the configuration's folder.
-    :param new_secret: makes an unguessable text.
+    :param data: the directory for files and the database. A relative path is resolved against the directory of the
+        configuration file.
+    :param new_secret: returns an unguessable string.
     """
     return _TEMPLATE.format(
         key=json.dumps(new_secret()),
@@ -67,19 +68,20 @@ def first_configuration(data: Path, new_secret: Callable[[], str]) -> str:
 @click.option(
     "--directory",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Where config.yaml is written; created if missing. By default the working directory.",
+    help="Directory for config.yaml, created if missing. Defaults to the working directory.",
 )
 @click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Where files and the database go; created if missing. By default the folder data beside it.",
+    help="Data directory for files and the database, created if missing. Defaults to data/ next to the "
+    "configuration file.",
 )
 def init(directory: Path | None, data: Path | None) -> None:
     """
-    Write a first configuration with freshly made keys.
+    Create an initial configuration with newly generated keys.
 
-    It goes to config.yaml in --directory, or to the YAML file that -c names, and is readable by its owner alone.
-    One that is there already is never overwritten.
+    The configuration is written to config.yaml in --directory, or to the YAML file given with -c, and is readable
+    only by its owner. An existing file is never overwritten.
     """
     target = _target(config_path(), directory)
     content = first_configuration(Path("data") if data is None else data.absolute(), new_key)
@@ -88,29 +90,29 @@ def init(directory: Path | None, data: Path | None) -> None:
         write_new(target, content)
         (target.parent / "data" if data is None else data).mkdir(mode=0o700, parents=True, exist_ok=True)
     except FileExistsError as error:
-        click.echo(f"{error.filename} is there already and stays as it is.", err=True)
+        click.echo(f"{error.filename} already exists and was left unchanged.", err=True)
         sys.exit(1)
     except OSError as error:
         click.echo(f"{error.filename or target}: {error.strerror}", err=True)
         sys.exit(1)
-    click.echo(f"Wrote {target}, with a key for the user admin in it.")
+    click.echo(f"Wrote {target}. It contains the API key for the user admin.")
 
 
 def _target(config: Path | None, directory: Path | None) -> Path:
     if config is None:
         return (directory or Path()) / "config.yaml"
     if directory is not None:
-        raise click.UsageError("Give --config or --directory, not both.")
+        raise click.UsageError("Specify either --config or --directory, not both.")
     if config.suffix.lower() not in (".yaml", ".yml"):
-        raise click.UsageError("What is written is YAML: the name must end in .yaml or .yml.")
+        raise click.UsageError("The configuration is written as YAML, so the file name must end in .yaml or .yml.")
     return config
 
 
 def write_new(target: Path, content: str, mode: int = 0o600) -> None:
     """
-    Write a file, by default one that its owner alone can read.
+    Create a file, by default readable only by its owner.
 
-    :raises OSError: it can't be written; :class:`FileExistsError` where there is one already.
+    :raises OSError: the file cannot be written. An existing file raises :class:`FileExistsError`.
     """
     descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
@@ -120,7 +122,7 @@ def write_new(target: Path, content: str, mode: int = 0o600) -> None:
             os.fsync(file.fileno())
         sync_folder(str(target.resolve().parent))
     except BaseException:
-        # Half a file would be in the way of the next attempt.
+        # A partial file would block the next attempt.
         with suppress(OSError):
             target.unlink()
         raise
@@ -129,7 +131,7 @@ def write_new(target: Path, content: str, mode: int = 0o600) -> None:
 @click.group()
 @config_option
 def config() -> None:
-    """Check the configuration, show it, or write a first one."""
+    """Validate, show or create the configuration."""
 
 
 config.add_command(init)
@@ -139,9 +141,10 @@ config.add_command(init)
 @config_option
 def validate() -> None:
     """
-    Check the configuration.
+    Validate the configuration.
 
-    Says that it is valid and shows the effective settings, secrets masked; or lists every problem, exit status 2.
+    If it is valid, print the effective settings with secrets masked. Otherwise list every problem and exit with
+    status 2.
     """
     loaded = loaded_configuration(config_path())
     click.echo("Configuration is valid")
@@ -151,12 +154,10 @@ def validate() -> None:
 @config.command()
 @config_option
 def show() -> None:
-    """
-    Print the effective configuration as YAML, each value with where it came from, secrets masked.
-    """
+    """Print the effective configuration as YAML, with the source of each value and with secrets masked."""
     loaded = loaded_configuration(config_path())
     sources = dict(loaded.sources)
     if loaded.config.server.workers == AUTO:
         count = workers_of(loaded.config, usable_cores())
-        sources["server.workers"] = f"{sources.get('server.workers', DEFAULT)}; {count} here"
+        sources["server.workers"] = f"{sources.get('server.workers', DEFAULT)}; {count} on this machine"
     click.echo(shown(loaded.config, sources), nl=False)

@@ -1,4 +1,4 @@
-"""``callfs erasure``: looks through files in shards, and orders their repair."""
+"""``callfs erasure``: scans erasure-coded files and queues their repair."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PAGE = 200
 @click.group()
 @config_option
 def erasure() -> None:
-    """Files in shards (erasure.enabled)."""
+    """Check and repair erasure-coded files (erasure.enabled)."""
 
 
 @erasure.command("status")
@@ -26,10 +26,12 @@ def erasure() -> None:
 @url_option
 def status_command(url: str | None) -> None:
     """
-    Ask all nodes for their shards, and show how many files lack some, and which files are lost.
+    Check the shards on all nodes and report degraded and lost files.
 
-    Exit status: 0 all files are whole, 1 shards are missing, nodes with shards don't answer, or failure, 2 wrong
-    usage or configuration.
+    Prints the number of files with missing shards and the path of each lost file.
+
+    Exit status: 0 if all files are intact, 1 on failure or if shards are missing or nodes with shards do not
+    respond, 2 on a usage or configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
     failing_with_status("erasure status", lambda: _look(DaemonClient(config, url), queue=False))
@@ -40,13 +42,13 @@ def status_command(url: str | None) -> None:
 @url_option
 def repair_command(url: str | None) -> None:
     """
-    Do the same, and have missing shards made anew.
+    Check the shards on all nodes and queue missing ones for rebuilding.
 
-    The daemons notice lost shards by themselves; this is for those who don't want to wait. 'callfs replication
-    status' shows what is still to be made. What can't be made anew is shown, and left as it is.
+    The daemons detect lost shards automatically; use this command to start the repair immediately. 'callfs
+    replication status' shows the pending rebuilds. Files that cannot be rebuilt are listed and left unchanged.
 
-    Exit status: 0 all that lacks shards is being repaired, 1 files are lost or failure, 2 wrong usage or
-    configuration.
+    Exit status: 0 if all degraded files are being repaired, 1 on failure or if files are lost, 2 on a usage or
+    configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
     failing_with_status("erasure repair", lambda: _look(DaemonClient(config, url), queue=True))
@@ -57,7 +59,7 @@ def _look(client: DaemonClient, queue: bool) -> None:
     lost: list[str] = []
     after: str | None = ""
     total = client.get("/v1/internal/replication/files")["files"]
-    with shown("Looking through files", total, time.monotonic) as progress:
+    with shown("Scanning files", total, time.monotonic) as progress:
         while after is not None:
             page = client.post("/v1/internal/erasure/scan", {"after": after, "limit": PAGE, "queue": queue})
             coded += page["coded"]
@@ -66,12 +68,12 @@ def _look(client: DaemonClient, queue: bool) -> None:
             queued += page["queued"]
             lost += page["lost"]
             after = page["after"]
-            progress.step(page["files"], f"{damaged} lack shards")
-    ordered = f", {queued} repairs ordered now" if queue else ""
-    click.echo(f"{coded} files in shards, {damaged} of them lack some{ordered}.")
+            progress.step(page["files"], f"{damaged} with missing shards")
+    ordered = f", {queued} repairs queued" if queue else ""
+    click.echo(f"{coded} erasure-coded files, {damaged} with missing shards{ordered}.")
     if away:
-        click.echo(f"{away} others have shards on nodes that don't answer.")
+        click.echo(f"{away} other files have shards on nodes that are not responding.")
     for path in lost:
-        click.echo(f"lost: {path}: restore it from a backup, or remove it")
+        click.echo(f"lost: {path}: restore it from a backup or remove it")
     if lost or ((damaged or away) and not queue):
         sys.exit(FAILURE_STATUS)

@@ -1,4 +1,4 @@
-"""``callfs fsck``: checks that names and bytes agree, once disk and bucket are known to be the store's."""
+"""``callfs fsck``: verifies that the disk and bucket belong to the store, then checks metadata against content."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ _THREADS = 4
 _LOST = (FindingKind.MISSING_BLOB, FindingKind.WRONG_SIZE, FindingKind.WRONG_CHECKSUM)
 _REMOVED = {
     Removed.FILE: "removed {path}",
-    Removed.COPY: "kept {path}: it has another copy, and forgets the lost one",
-    Removed.SHARD: "kept {path}: it has enough other shards, from which the daemons make the lost one anew",
+    Removed.COPY: "kept {path}: dropped the lost copy; another copy exists",
+    Removed.SHARD: "kept {path}: enough shards remain for the daemons to rebuild the lost one",
 }
 
 
@@ -61,12 +61,12 @@ class Options:
     backend: str | None
 
     def wants(self, backend: str) -> bool:
-        """Whether what a backend has is to be looked at."""
+        """Return whether the given backend is to be checked."""
         return self.backend in (None, backend)
 
     @property
     def changes(self) -> bool:
-        """Whether anything is to be written, so that the daemon must be stopped."""
+        """Whether the run writes anything, which requires the daemon to be stopped."""
         return self.repair or self.remove_lost or self.adopt_root
 
 
@@ -97,10 +97,11 @@ class Places:
 
 def chosen_places(reactor: Any, pool: ThreadPool, config: Config, options: Options) -> Places:
     """
-    Find the disk and the bucket that the options ask for.
+    Return the disk and the bucket that the options select.
 
-    :raises RootUnusable: there is no local disk, and nothing else either, or one is needed.
-    :raises S3Unusable: there is no bucket, which was asked for.
+    :raises RootUnusable: the node has no local disk, and either an option requires one or there is no bucket to
+        check.
+    :raises S3Unusable: the bucket was selected, but none is configured.
     """
     root_path = config.backend.localfs_root_path
     disk = bucket = None
@@ -110,25 +111,25 @@ def chosen_places(reactor: Any, pool: ThreadPool, config: Config, options: Optio
     if options.wants(S3_BACKEND):
         bucket = shared_bucket(config, reactor, pool, Metrics(), wall_clock)
     if options.backend == S3_BACKEND and bucket is None:
-        raise S3Unusable("backend.s3_bucket_name is empty: this node has no bucket to look at")
+        raise S3Unusable("backend.s3_bucket_name is empty, so this node has no bucket to check")
     if disk is None and (bucket is None or options.repair or options.adopt_root):
         if root_path is not None:
             raise RootUnusable(
-                "--repair and --adopt-root are about the local disk: they don't go with --backend s3"
+                "--repair and --adopt-root apply to the local disk and cannot be combined with --backend s3"
             )
         raise RootUnusable(
-            "backend.localfs_root_path is empty: there is no local disk to look at here, so run this on a node "
-            "that has one"
+            "backend.localfs_root_path is empty, so this node has no local disk to check; run the command on a "
+            "node that has one"
         )
     return Places(disk, bucket)
 
 
 async def check_disk(store: IMetadataStore, root: RootFolder, config: Config, options: Options) -> None:
     """
-    Make sure that the root folder is the one that the store knows, and that its disk is mounted.
+    Verify that the data directory is the one registered in the store and that its disk is mounted.
 
-    :raises RootUnusable: this folder isn't the one that the store knows, and can't be or isn't to be adopted.
-    :raises callfs.cli.adoption.NodeAlive: it was to be adopted, while the node runs with another one.
+    :raises RootUnusable: the directory is not the registered one, and adoption is impossible or was not requested.
+    :raises callfs.cli.adoption.NodeAlive: adoption was requested while the node is running with another directory.
     """
     instance_id = config.instance_discovery.instance_id
     registered = {instance.id: instance.root_id for instance in await store.instances()}
@@ -151,65 +152,68 @@ async def check_disk(store: IMetadataStore, root: RootFolder, config: Config, op
 
 async def check_bucket(store: IMetadataStore, bucket: SharedBucket) -> None:
     """
-    Make sure that the bucket is this store's.
+    Verify that the bucket belongs to this store.
 
-    :raises S3Unusable: the bucket isn't this store's, or can't be read.
-    :raises callfs.errors.PeerUnavailable: S3 doesn't answer.
+    :raises S3Unusable: the bucket belongs to another store or cannot be read.
+    :raises callfs.errors.PeerUnavailable: S3 does not respond.
     """
     try:
         await bucket.bucket.confirm(store.store_id, store.was_empty)
         bucket.gate.open_gate()
     except PeerUnavailable as error:
-        raise PeerUnavailable(f"{error.message} (--backend localfs looks at the local disk alone)") from error
+        raise PeerUnavailable(f"{error.message} (use --backend localfs to check only the local disk)") from error
 
 
 @dataclass
 class Tally:
     """
-    The findings of all parts.
+    The findings of all phases of the check.
 
-    :ivar blobs_judged: how many blobs of the local disk were looked at.
+    :ivar blobs_checked: the number of blobs checked on the local disk.
     """
 
     findings: list[Finding] = field(default_factory=list)
     blobs_judged: int = 0
 
     def of(self, *kinds: FindingKind) -> list[Finding]:
-        """Return the findings of these kinds."""
+        """Return the findings of the given kinds."""
         return [finding for finding in self.findings if finding.kind in kinds]
 
 
 @click.command()
 @config_option
 @click.option(
-    "--deep", is_flag=True, help="Read every blob and verify its SHA-256; takes as long as reading it all."
+    "--deep",
+    is_flag=True,
+    help="Read every blob and verify its SHA-256. This takes as long as reading all content.",
 )
 @click.option(
     "--repair",
     is_flag=True,
-    help="Move blobs that nothing names aside (deleted a week later), and put back those that have a name again.",
+    help="Quarantine orphaned blobs (they are deleted after a week) and restore quarantined blobs that are "
+    "referenced again.",
 )
 @click.option(
-    "--remove-lost", is_flag=True, help="Remove files whose bytes are lost or damaged. There is no way back."
+    "--remove-lost", is_flag=True, help="Remove files whose content is lost or damaged. This cannot be undone."
 )
 @click.option(
     "--adopt-root",
     is_flag=True,
-    help="Make an empty root folder this node's own, after its disk was lost and replaced.",
+    help="Adopt an empty data directory for this node after its disk was lost and replaced.",
 )
 @click.option(
-    "--force", is_flag=True, help="Repair although so much looks unnamed that the database is to be doubted."
+    "--force", is_flag=True, help="Repair even if so many blobs appear orphaned that the database may be wrong."
 )
 @click.option(
     "--backend",
     type=click.Choice([LOCAL_BACKEND, S3_BACKEND]),
-    help="Look at what this backend has alone; by default at all that the node has.",
+    help="Check only this backend. Defaults to all backends of the node.",
 )
 @click.option(
     "--rebuild-metadata",
     is_flag=True,
-    help="Fill an empty metadata store with the names that are written beside the blobs on this disk: when there "
-    "is no backup. A file is where it was when it was written.",
+    help="Rebuild an empty metadata store from the labels stored with the blobs on this disk. Use this if there "
+    "is no backup. Each file gets the path that it had when it was written.",
 )
 def fsck(
     deep: bool,
@@ -221,15 +225,17 @@ def fsck(
     rebuild_metadata: bool,
 ) -> None:
     """
-    Check that names and bytes fit together.
+    Check that metadata and content are consistent.
 
-    Reports, by path, files whose blob is missing, has another size, or with --deep another content; blobs that
-    nothing names; and what is wrong in the database itself. Without options that change something it works beside
-    a running daemon; uploads under way, queued garbage, and blobs younger than an hour are no findings. What is on
-    other nodes' disks isn't looked at. A bucket, where one is configured, is only ever read: what nothing names
-    there the daemons find and remove themselves.
+    Reports, by path, files whose blob is missing, has the wrong size or (with --deep) has the wrong checksum. Also
+    reports orphaned blobs and inconsistencies in the database itself.
 
-    Exit status: 0 nothing was found (or all of it repaired), 1 findings or failure, 2 wrong usage or configuration.
+    The check can run while the daemon is running, unless an option modifies data. It ignores uploads in progress,
+    blobs queued for deletion, and blobs less than an hour old. Other nodes' disks are not checked. A configured
+    bucket is only read; the daemons find and delete its orphaned blobs automatically.
+
+    Exit status: 0 if no problems were found or all were repaired, 1 on failure or if problems remain, 2 on a usage
+    or configuration error.
     """
     options = Options(deep, repair, remove_lost, adopt_root, force, backend)
     loaded = loaded_configuration(config_path())
@@ -244,7 +250,7 @@ def fsck(
 
 
 async def _ending(run: Coroutine[Deferred[Any], Any, bool]) -> None:
-    """Turn the outcome into the exit status."""
+    """Run the check and exit with the status that reflects its outcome."""
     try:
         clean = await run
     except (StartupError, TooManyUnnamed, CallFSError) as error:
@@ -282,10 +288,10 @@ async def _run(reactor: Any, config: Config, options: Options) -> bool:
 
 async def check_all(store: IMetadataStore, places: Places, config: Config, options: Options) -> bool:
     """
-    Look at everything that the options ask for, and print what is found.
+    Run all checks that the options select and print the findings.
 
-    :param store: is open.
-    :return: whether nothing is left that is wrong.
+    :param store: the metadata store, already open.
+    :return: whether no problems remain.
     """
 
     def check(backends: dict[str, IBlobBackend]) -> ConsistencyCheck:
@@ -306,17 +312,17 @@ async def check_all(store: IMetadataStore, places: Places, config: Config, optio
     for finding in tally.findings:
         click.echo(_line(finding))
     if any(finding.backend == LOCAL_BACKEND for finding in tally.of(*_LOST)) and not options.remove_lost:
-        click.echo("Lost and damaged bytes that a backup has come back with 'callfs restore --deep DIR'.", err=True)
+        click.echo("To recover lost or damaged content from a backup, run 'callfs restore --deep DIR'.", err=True)
     left = len(tally.findings) - await _mend(store, places, check(backends), tally, options)
     found = len(tally.findings)
-    click.echo(f"{count_text(found, 'finding')}, {left} left." if found else "Clean: nothing was found.")
+    click.echo(f"{count_text(found, 'finding')}, {left} unresolved." if found else "Clean: no problems found.")
     return left == 0
 
 
 async def _mend(
     store: IMetadataStore, places: Places, check: ConsistencyCheck, tally: Tally, options: Options
 ) -> int:
-    """Do what was asked for about the findings; how many of them it has settled. A bucket isn't written to."""
+    """Apply the requested repairs and return the number of findings resolved. The bucket is never modified."""
     mended = 0
     own = {} if places.disk is None else {LOCAL_BACKEND: places.disk.blobs}
     repair = Repair(metadata=store, backends=own, now=wall_clock, metrics=Metrics())
@@ -324,14 +330,14 @@ async def _mend(
         mended += await _put_back(repair, tally)
         mended += await _set_aside(repair, tally, options.force)
         if any(f.backend == S3_BACKEND for f in tally.of(FindingKind.UNNAMED_BLOB, FindingKind.SET_ASIDE_BLOB)):
-            click.echo("What is unnamed or set aside in S3 is left to the daemons, which see to it by themselves.")
+            click.echo("Orphaned and quarantined blobs in S3 were skipped; the daemons handle them automatically.")
     if options.remove_lost:
         mended += await _remove_lost(repair, check, tally)
     return mended
 
 
 async def _consume(label: str, report: Report, tally: Tally) -> int:
-    """Collect the findings of one part while a progress bar shows how far it is; how many it checked."""
+    """Collect the findings of one phase while showing a progress bar. Return the number of items checked."""
     checked = 0
     hidden = not sys.stderr.isatty()
     with click.progressbar(length=1, label=label, file=sys.stderr, show_pos=True, hidden=hidden) as bar:
@@ -349,7 +355,7 @@ async def _consume(label: str, report: Report, tally: Tally) -> int:
 async def _put_back(repair: Repair, tally: Tally) -> int:
     put_back = set(await repair.put_back())
     if put_back:
-        click.echo(f"{len(put_back)} blobs that have a name put back.")
+        click.echo(f"Restored {len(put_back)} referenced blobs from quarantine.")
     return sum(finding.blob_id in put_back for finding in tally.of(FindingKind.SET_ASIDE_BLOB))
 
 
@@ -357,21 +363,22 @@ async def _set_aside(repair: Repair, tally: Tally, force: bool) -> int:
     unnamed = [finding for finding in tally.of(FindingKind.UNNAMED_BLOB) if finding.backend == LOCAL_BACKEND]
     aside = await repair.set_aside(unnamed, tally.blobs_judged, force)
     if aside:
-        click.echo(f"{len(aside)} blobs moved aside; they are deleted in seven days.")
+        click.echo(f"Quarantined {len(aside)} blobs; they will be deleted in seven days.")
     return len(aside)
 
 
 async def _remove_lost(repair: Repair, check: ConsistencyCheck, tally: Tally) -> int:
-    """Remove files whose bytes are lost still; how many findings that has settled."""
+    """Remove the files whose content is still lost. Return the number of findings resolved."""
     settled = 0
     for finding in tally.of(*_LOST):
-        # The check may have taken hours, and a server that was restarted meanwhile may have said anything.
+        # Check again. The scan may have taken hours, and a server that restarted during it may have given wrong
+        # results.
         current = await check.look_again(finding)
         if current is not None and current.kind not in _LOST:
             click.echo(f"kept {finding.path}: {current.detail}")
             continue
         if current is None:
-            click.echo(f"kept {finding.path}: nothing is wrong with it any more")
+            click.echo(f"kept {finding.path}: the problem no longer exists")
         else:
             try:
                 removed = await repair.remove_file(current)

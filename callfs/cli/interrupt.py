@@ -1,8 +1,8 @@
 """
-Ends a command on SIGINT or SIGTERM, whatever it is doing.
+Terminates a command on SIGINT or SIGTERM, whatever it is doing.
 
-A thread waits for the signals: the main thread may be in the midst of a long query, and the threads of a pool don't
-end before their work does. The locks that the process holds go with it, and its transactions are rolled back.
+A dedicated thread waits for the signals, because the main thread may be in a long query and pool threads do not
+exit until their work is done. When the process exits, its locks are released and its transactions are rolled back.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _SHOW_CURSOR = "\x1b[?25h"
 _clean_ups: list[Callable[[], None]] = []
 _ending = threading.Lock()
-"""Held from a signal to the end of the process, which then is for the clean-ups alone."""
+"""Held from the arrival of a signal until the process exits, so that no block completes while cleanups run."""
 
 
 def end_on_signals(command: str) -> None:
     """
-    From now on SIGINT and SIGTERM end the process with the status that a shell gives them.
+    Make SIGINT and SIGTERM terminate the process with the conventional shell status, 128 plus the signal number.
 
-    :param command: what the message on standard error calls it.
+    :param command: the command name for the message on standard error.
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     threading.Thread(target=_wait, args=(command,), name="callfs-signals", daemon=True).start()
@@ -33,12 +33,12 @@ def end_on_signals(command: str) -> None:
 
 @contextmanager
 def cleaned_up(clean_up: Callable[[], None]) -> Iterator[None]:
-    """Call ``clean_up``, on another thread, when a signal ends the process within the block."""
+    """Call ``cleanup`` on another thread if a signal terminates the process during the block."""
     _clean_ups.append(clean_up)
     try:
         yield
     finally:
-        # A command that went on now could report success for what is being cleaned up.
+        # Block here after a signal. Otherwise the command could report success for work that is being cleaned up.
         with _ending:
             _clean_ups.remove(clean_up)
 
@@ -52,5 +52,5 @@ def _wait(command: str) -> None:
     with suppress(OSError):
         cursor = _SHOW_CURSOR if sys.stderr.isatty() else ""
         os.write(2, f"{cursor}\ncallfs {command}: interrupted\n".encode())
-    # Not sys.exit: the interpreter would wait for the threads that are at work.
+    # Avoid sys.exit, which would wait for busy threads.
     os._exit(128 + number)

@@ -40,23 +40,23 @@ _THREADS = 2
 
 def copy_position(data_dir: Path, node_id: str) -> str:
     """
-    Say how far this node's own copy of replicated metadata goes: it may lack the newest changes.
+    Describe the log position of this node's copy of the replicated metadata, which may lack recent changes.
 
-    :param data_dir: ``raft.data_dir``.
-    :raises StoreUnusable: there is no copy, or it is that of a node that was never part of a cluster.
+    :param data_dir: the value of ``raft.data_dir``.
+    :raises StoreUnusable: there is no copy, or the node has never been a member of a cluster.
     """
     path = current_state(data_dir)
     if path is None:
-        raise StoreUnusable(f"there is no copy of the metadata in {data_dir}: start the daemon once")
+        raise StoreUnusable(f"there is no copy of the metadata in {data_dir}; start the daemon once")
     found = _recorded(path)
     if not found.membership.members:
         raise StoreUnusable(
-            f"node {node_id} has nothing of a metadata cluster in {data_dir}: export on a node that "
-            "'callfs cluster status' shows as a member"
+            f"node {node_id} has no cluster metadata in {data_dir}; export on a node that 'callfs cluster status' "
+            "lists as a member"
         )
     return (
-        f"This is node {node_id}'s own copy, up to entry {found.index} of the metadata cluster's log. What the "
-        "cluster has beyond that isn't in it: 'callfs cluster status' shows how far the leader has applied."
+        f"Using node {node_id}'s local copy of the metadata, up to entry {found.index} of the cluster's log. "
+        "Later changes are not included; 'callfs cluster status' shows the leader's applied index."
     )
 
 
@@ -69,25 +69,25 @@ def _recorded(path: Path) -> SnapshotMeta:
         finally:
             connection.close()
     except (sqlite3.Error, StateUnusable) as error:
-        raise StoreUnusable(f"the copy of the metadata {path} can't be read: {error}") from error
+        raise StoreUnusable(f"cannot read the metadata copy {path}: {error}") from error
 
 
 Job = Callable[[IMetadataStore, Any, ThreadPool], Coroutine[Deferred[Any], Any, None]]
-"""What a command does with the store; told the reactor and a pool of threads as well."""
+"""The body of a command. It receives the store, the reactor and a thread pool."""
 
 
 class CommandFailed(Exception):
-    """A command failed; the message says why and what to do."""
+    """A command failed. The message gives the cause and the remedy."""
 
 
 @click.group()
 @config_option
 def metadata() -> None:
     """
-    Move the metadata to another store, or find the file of a blob.
+    Migrate the metadata to another store, or find the file that owns a blob.
 
-    Names, attributes, links and queues go from any kind of store (SQLite, PostgreSQL, Redis, Raft) to any other;
-    the bytes of the files stay where they are.
+    Paths, attributes, links and queues can be migrated between any two store types (SQLite, PostgreSQL, Redis,
+    Raft). File content stays where it is.
     """
 
 
@@ -96,14 +96,16 @@ def metadata() -> None:
 @click.argument("file", metavar="[FILE|-]", default=STANDARD, type=click.Path(dir_okay=False, allow_dash=True))
 def export_command(file: str) -> None:
     """
-    Write everything that the configured store holds to FILE, or to standard output.
+    Export the configured metadata store to FILE or to standard output.
 
-    Each line is a JSON object; the last one has a checksum of all others. A FILE that is there already is never
-    overwritten. Stop all daemons first: what is changed after the export isn't in it. With Raft each node has a
-    copy of its own, and that of this node is exported: run it beside the leader's daemon, when nothing is written
-    any more, and stop the daemons then.
+    Each line is a JSON object, and the last line holds a checksum of the others. An existing FILE is never
+    overwritten.
 
-    Exit status: 0 all is written, 1 failure, 2 wrong usage or configuration.
+    Stop all daemons first, because later changes are not included in the export. With Raft, each node has its own
+    copy and this node's copy is exported: stop all writes, run the export on the leader while its daemon is
+    running, and then stop the daemons.
+
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -120,25 +122,26 @@ def export_command(file: str) -> None:
 
 @metadata.command("import")
 @config_option
-@click.option("--again", is_flag=True, help="Clear away an import that wasn't finished, and begin it again.")
+@click.option("--again", is_flag=True, help="Discard an unfinished import and start over.")
 @click.argument(
     "file", metavar="[FILE|-]", default=STANDARD, type=click.Path(exists=True, dir_okay=False, allow_dash=True)
 )
 def import_command(file: str, again: bool) -> None:
     """
-    Fill the configured store, which must be empty, from FILE or from standard input.
+    Import FILE or standard input into the configured store, which must be empty.
 
-    Everything is read back and compared before the store may be used; until then no daemon opens it. It takes over
-    the identity of the store that was exported, so that the root folders of its nodes fit.
+    All records are read back and verified, and no daemon opens the store until that is done. The store takes on the
+    identity of the exported store, so the nodes' data directories still match it.
 
-    Exit status: 0 all is there, 1 failure, 2 wrong usage or configuration.
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         with opened(file) as stream:
             takes_all = store.keeps_contents and store.keeps_shards
             if file == STANDARD and not takes_all:
-                # Whether there is something that the store can't take has to be known before anything is begun.
+                # Spool the input, because records that the store cannot hold must be detected before the import
+                # starts.
                 stream = await deferToThreadPool(reactor, pool, kept, stream)
             is_known = file != STANDARD or not takes_all
             whole = await deferToThreadPool(reactor, pool, checked, stream) if is_known else None
@@ -154,20 +157,23 @@ def import_command(file: str, again: bool) -> None:
 @click.argument("blob_id", metavar="BLOB")
 def find_command(blob_id: str) -> None:
     """
-    Print the path of the file that has the blob BLOB, as events in the log name it (blob_id).
+    Print the path of the file that owns the blob BLOB.
 
-    The daemon may run meanwhile.
+    BLOB is the blob_id of a log event. The command can run while the daemon is running.
 
-    Exit status: 0 the path is printed, 1 no file has the blob, or failure, 2 wrong usage or configuration.
+    Exit status: 0 if the path was printed, 1 on failure or if no file owns the blob, 2 on a usage or configuration
+    error.
     """
     if not is_blob_id(blob_id):
-        raise click.BadParameter(f"{blob_id!r} isn't the id of a blob", param_hint="BLOB")
+        raise click.BadParameter(f"{blob_id!r} is not a valid blob ID", param_hint="BLOB")
 
     async def job(store: IMetadataStore, _reactor: Any, _pool: ThreadPool) -> None:
         await store.open()
         inode = await store.get_by_blob(blob_id)
         if inode is None:
-            raise CommandFailed(f"no file has the blob {blob_id}: it was replaced or removed, or never had a name")
+            raise CommandFailed(
+                f"no file references the blob {blob_id}; it was replaced or removed, or was never referenced"
+            )
         click.echo(inode.path)
 
     run_with_store("metadata find", job, read_only=True)
@@ -183,13 +189,13 @@ async def bring_in(
     advice: str = "callfs metadata import --again",
 ) -> Counts:
     """
-    Import what ``batches`` gives.
+    Import the records from ``batches``.
 
-    :param whole: what is known of it where it was read before.
-    :param again: clear away what an import has left that wasn't finished.
-    :param advice: the command that goes on after a failure.
+    :param prescanned: the reader that validated the whole export in advance, if there was one.
+    :param again: whether to discard the remains of an unfinished import.
+    :param retry_command: the command to suggest after a failure.
     """
-    # The first batch comes before anything is begun: what is no export leaves the store untouched.
+    # Read the first batch before starting, so that input that is not an export leaves the store untouched.
     records = await deferToThreadPool(reactor, pool, batches.next)
     reading = batches.reading
     moving = Import(store, now=wall_clock, token_bytes=secrets.token_bytes)
@@ -208,18 +214,18 @@ async def bring_in(
         await moving.finish(reading.header.store_id)
     except (CallFSError, StoreUnusable, ExportUnreadable, ImportMismatch) as error:
         raise CommandFailed(
-            f"{error}. The import isn't finished, and no daemon will use this store. "
-            f"When the cause is mended, run '{advice}'"
+            f"{error}. The import is incomplete, and no daemon will use this store. Fix the cause, then run "
+            f"'{advice}'"
         ) from error
     return reading.tally.counts
 
 
 def run_with_store(command: str, job: Job, read_only: bool) -> None:
     """
-    Do a command's job with the store of the configuration, which isn't open yet; then end with its status.
+    Run a command's job with the configured store, then exit with its status. The job must open the store.
 
-    :param command: as the user types it, without ``callfs``.
-    :param read_only: the daemon may run meanwhile, and nothing is changed.
+    :param command: the command as the user types it, without ``callfs``.
+    :param read_only: whether the job changes nothing, so that the daemon may keep running.
     """
     config: Config = loaded_configuration(config_path()).config
     end_on_signals(command)
@@ -245,11 +251,11 @@ async def _ending(command: str, reactor: Any, config: Config, job: Job, read_onl
 
 def _explained(error: Exception) -> str:
     if isinstance(error, FileExistsError):
-        return f"{error.filename} is there already and stays as it is"
+        return f"{error.filename} already exists and was left unchanged"
     if isinstance(error, OSError):
         return os_error_text(error)
     if isinstance(error, ExportUnreadable):
-        return f"this can't be imported: {error}"
+        return f"cannot import this file: {error}"
     return str(error)
 
 
@@ -261,7 +267,6 @@ def _progress(label: str, total: int | None) -> Any:
 
 def _described(counts: Counts) -> str:
     return (
-        f"{counts.inodes} files and directories, {counts.links} links, {counts.garbage} entries of the garbage "
-        f"queue, {counts.condemned} condemned blobs, {counts.instances} nodes, {counts.replications} copies to be "
-        "made"
+        f"{counts.inodes} files and directories, {counts.links} links, {counts.garbage} garbage queue entries, "
+        f"{counts.condemned} condemned blobs, {counts.instances} nodes, {counts.replications} pending replicas"
     )

@@ -1,4 +1,4 @@
-"""Reads and writes exported metadata in a file, or on standard input or output."""
+"""Reads and writes metadata exports, in a file or on standard input or output."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from callfs.metadata.export_reader import MAX_LINE_BYTES, ExportReader
 from callfs.runtime.durable_files import sync_folder
 
 STANDARD = "-"
-"""The name of standard input or output."""
+"""The file name that stands for standard input or output."""
 
 
 @contextmanager
 def written(name: str) -> Iterator[BinaryIO]:
     """
-    Make a new file, readable by its owner alone; synced after the block, removed when the block fails.
+    Create a file that only its owner can read. It is synced after the block, or removed if the block fails.
 
-    :raises OSError: as it says; ``FileExistsError`` for one that is there already.
+    :raises OSError: the file cannot be written. An existing file raises ``FileExistsError``.
     """
     if name == STANDARD:
         with _written_to_output() as stream:
@@ -50,7 +50,7 @@ def _written_to_output() -> Iterator[BinaryIO]:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
     except OSError:
-        # The reader has gone: what is still in the buffer must not fail a second time when the interpreter ends.
+        # The reader is gone. Redirect the buffered data so that the flush at interpreter exit does not fail again.
         nowhere = os.open(os.devnull, os.O_WRONLY)
         os.dup2(nowhere, sys.stdout.fileno())
         os.close(nowhere)
@@ -60,9 +60,9 @@ def _written_to_output() -> Iterator[BinaryIO]:
 @contextmanager
 def opened(name: str) -> Iterator[BinaryIO]:
     """
-    Open the file to read.
+    Open the file for reading.
 
-    :raises OSError: as it says.
+    :raises OSError: the file cannot be opened.
     """
     if name == STANDARD:
         yield sys.stdin.buffer
@@ -73,10 +73,10 @@ def opened(name: str) -> Iterator[BinaryIO]:
 
 class Batches:
     """
-    The records of an export in batches.
+    The records of an export, in batches.
 
-    :param stream: at its beginning.
-    :ivar reading: what was read so far; it has the header once the first batch is there.
+    :param stream: the export, positioned at its start.
+    :ivar reader: the state of the parse so far. Its header is available after the first batch.
     """
 
     def __init__(self, stream: BinaryIO) -> None:
@@ -86,9 +86,9 @@ class Batches:
 
     def next(self) -> Sequence[Record]:
         """
-        Read the next batch; an empty one at the end, which was checked then. Blocks.
+        Read the next batch. An empty batch means that the export has ended and was verified. This call blocks.
 
-        :raises callfs.metadata.export_reader.ExportUnreadable: as it says.
+        :raises callfs.metadata.export_reader.ExportUnreadable: the export is invalid.
         """
         return next(self._portions, ())
 
@@ -102,11 +102,11 @@ class Batches:
 
 def checked(stream: BinaryIO) -> ExportReader:
     """
-    Read a whole export before anything is done with it, and go back to its beginning. Blocks.
+    Validate a whole export before it is used, then rewind the stream. This call blocks.
 
-    :return: what is known of it.
-    :raises callfs.metadata.export_reader.ExportUnreadable: as it says.
-    :raises OSError: it can't be read.
+    :return: the reader, which holds the export's header and totals.
+    :raises callfs.metadata.export_reader.ExportUnreadable: the export is invalid.
+    :raises OSError: the stream cannot be read.
     """
     batches = Batches(stream)
     while batches.next():
@@ -117,9 +117,9 @@ def checked(stream: BinaryIO) -> ExportReader:
 
 def kept(stream: BinaryIO) -> BinaryIO:
     """
-    Copy what can be read only once to a file without a name, which goes with the process. Blocks.
+    Copy a non-seekable stream to an anonymous temporary file, which is deleted on exit. This call blocks.
 
-    :raises OSError: there is no room for it.
+    :raises OSError: there is not enough free space.
     """
     file = tempfile.TemporaryFile()  # noqa: SIM115 -- the caller reads it
     shutil.copyfileobj(stream, file)

@@ -1,4 +1,4 @@
-"""``callfs node``: lists nodes, and takes them away."""
+"""``callfs node``: lists, drains and removes nodes."""
 
 from __future__ import annotations
 
@@ -16,18 +16,20 @@ from callfs.cli.output import shown, size_text, table
 from callfs.config.schema import Config
 
 BATCH = 16
-"""Copies in one request. Small, because progress shows after each, and what breaks off is done again."""
+"""
+The number of copies per request. It is small because progress is shown per batch and a failed batch is repeated.
+"""
 
 BATCH_SECONDS = 6 * 3600.0
 CLOSING_SECONDS = 1.0
-"""A node whose draining begins may take new files for so long still."""
+"""How long a node may still accept new files after its drain starts."""
 MOST_PASSES = 25
 _S3 = "s3"
 
 
 @dataclass
 class Tally:
-    """The copies that were moved off a node, and those that couldn't be."""
+    """The copies that were moved off a node, and those that could not be moved."""
 
     moved: int = 0
     bytes: int = 0
@@ -46,21 +48,22 @@ class _Pass:
 @click.group()
 @config_option
 def node() -> None:
-    """List the nodes, or take one away without losing what its disk holds."""
+    """List nodes, or remove a node without losing the data on its disk."""
 
 
 @node.command("list")
 @config_option
 @url_option
-@click.option("--usage", is_flag=True, help="Also count what each local disk holds, which takes a while.")
-@click.option("--json", "as_json", is_flag=True, help="For programs.")
+@click.option("--usage", is_flag=True, help="Also show the usage of each local disk. This can take a while.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_command(url: str | None, usage: bool, as_json: bool) -> None:
     """
-    List the nodes that share this metadata store: their URLs for each other, and when each was last seen.
+    List the nodes that share this metadata store.
 
-    A node that runs is seen every 15 seconds. Behind one that gets no new files stands "draining".
+    Shows the URL at which the other nodes reach each node, and when it was last seen. A running node sends a
+    heartbeat every 15 seconds. A node that receives no new files is marked "draining".
 
-    Exit status: 0 success, 1 failure, 2 wrong usage or configuration.
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
 
@@ -95,19 +98,21 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
     "--to",
     "target",
     metavar="INSTANCE|s3",
-    help="Where everything goes; by default to all other nodes in equal parts.",
+    help="Destination for all data. By default it is spread evenly over all other nodes.",
 )
-@click.option("--forget", is_flag=True, help="Afterwards forget the node, which has been stopped for good.")
+@click.option("--forget", is_flag=True, help="Forget the node afterwards. It must already be permanently stopped.")
 def drain_command(url: str | None, instance: str, target: str | None, forget: bool) -> None:
     """
-    Relocate everything that the local disk of node ID holds, first copies and second ones.
+    Move all data, including replicas, off the local disk of node ID.
 
-    Files stay readable and writable all the time. From the beginning on nothing new goes to the node as long as
-    another one can take it, until it is forgotten, or "callfs node undrain" opens it again. When the command is
-    interrupted, the same one goes on where it was. A node that is down can be drained of what has a copy elsewhere.
+    Files remain readable and writable throughout. Once the drain starts, the node receives no new data as long as
+    another node can take it. This lasts until the node is forgotten or you run "callfs node undrain".
 
-    Exit status: 0 the node holds nothing, 1 something is still there (it is listed) or failure, 2 wrong usage or
-    configuration.
+    If the command is interrupted, run it again to resume. A node that is down can be drained of all data that has a
+    copy elsewhere.
+
+    Exit status: 0 if the node is empty, 1 on failure or if data remains (it is listed), 2 on a usage or
+    configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
 
@@ -119,13 +124,16 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
         except DaemonFailure as failure:
             if not tally.moved:
                 raise
-            raise DaemonFailure(f"{failure}. Relocated {_copies(tally.moved)}; drain again to go on") from failure
-        click.echo(f"Relocated {_copies(tally.moved)}, {size_text(tally.bytes)} of it copied.")
+            raise DaemonFailure(
+                f"{failure}. Relocated {_copies(tally.moved)}; run the drain again to resume"
+            ) from failure
+        click.echo(f"Relocated {_copies(tally.moved)}; {size_text(tally.bytes)} copied.")
         if tally.failed:
             for path, reason in tally.failed:
                 click.echo(f"{path}: {reason}")
             raise DaemonFailure(
-                f"still on {instance}: {_copies(len(tally.failed))}. Mend what is said above, and drain again"
+                f"still on {instance}: {_copies(len(tally.failed))}. Fix the problems listed above and run the "
+                "drain again"
             )
         click.echo(f"Nothing is left on {instance}.")
         if forget:
@@ -140,15 +148,19 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
 @click.argument("instance", metavar="ID")
 def undrain_command(url: str | None, instance: str) -> None:
     """
-    Let node ID get new files again, which its draining has ended. What was moved away stays where it is.
+    Let a drained node ID receive new files again.
 
-    Exit status: 0 success, 1 failure, 2 wrong usage or configuration.
+    Data that was already moved stays where it is.
+
+    Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
 
     def job() -> None:
         answer = DaemonClient(config, url).post("/v1/internal/nodes/undrain", {"instance_id": instance})
-        click.echo(f"{instance} gets new files{' again' if answer['was_draining'] else ', as before'}.")
+        click.echo(
+            f"{instance} accepts new files{' again' if answer['was_draining'] else '; it was not draining'}."
+        )
 
     failing_with_status("node undrain", job)
 
@@ -157,15 +169,18 @@ def undrain_command(url: str | None, instance: str) -> None:
 @config_option
 @url_option
 @click.argument("instance", metavar="ID")
-@click.option("--force", is_flag=True, help="Also when it gave a sign of life a moment ago, but is stopped by now.")
+@click.option(
+    "--force", is_flag=True, help="Forget the node even if it sent a heartbeat recently. It must be stopped."
+)
 def forget_command(url: str | None, instance: str, force: bool) -> None:
     """
-    Forget node ID, which was drained and stopped for good; ask another node.
+    Forget node ID after it has been drained and permanently stopped.
 
-    It is refused as long as files have copies on it, and for a minute after its last sign of life: a node that runs
-    would make itself known again.
+    Send the command to another node. It is rejected while files still have copies on the node, and for a minute
+    after the node's last heartbeat, because a running node would register itself again.
 
-    Exit status: 0 it is forgotten, 1 refusal or failure, 2 wrong usage or configuration.
+    Exit status: 0 if the node was forgotten, 1 if the request was rejected or failed, 2 on a usage or configuration
+    error.
     """
     config: Config = loaded_configuration(config_path()).config
     failing_with_status("node forget", lambda: _forget(DaemonClient(config, url), instance, force))
@@ -182,14 +197,14 @@ def _place(target: str | None) -> dict[str, Any]:
 
 
 def _drain(client: DaemonClient, instance: str, place: dict[str, Any], tally: Tally) -> None:
-    """Repeat the pass, because files may come to the node meanwhile, until it finds nothing or moves nothing."""
+    """Repeat passes until one finds nothing or moves nothing, because files may reach the node in the meantime."""
     for _ in range(MOST_PASSES):
         held = client.get(f"/v1/internal/nodes/{quote(instance, safe='')}/copies")["copies"]
         found = _one_pass(client, {"instance_id": instance, "limit": BATCH, **place}, held, tally)
         tally.failed = found.failed
         if not found.moved and (found.failed or not found.skipped):
             return
-    raise DaemonFailure(f"{instance} still gets new files: see to it that no client sends it any")
+    raise DaemonFailure(f"{instance} is still receiving new files; make sure that no client sends files to it")
 
 
 def _one_pass(client: DaemonClient, asking: dict[str, Any], held: int, tally: Tally) -> _Pass:
@@ -206,7 +221,7 @@ def _one_pass(client: DaemonClient, asking: dict[str, Any], held: int, tally: Ta
             tally.bytes += batch["bytes"]
             after = batch["after"]
             if batch.get("closing"):
-                # Once more from the beginning, when nothing can come any more behind this pass.
+                # Wait until no new file can arrive behind the cursor, then restart from the beginning.
                 time.sleep(CLOSING_SECONDS)
                 after, found.skipped, found.failed = "", 0, ()
             progress.step(
@@ -218,4 +233,6 @@ def _one_pass(client: DaemonClient, asking: dict[str, Any], held: int, tally: Ta
 
 def _forget(client: DaemonClient, instance: str, force: bool = False) -> None:
     answer = client.post("/v1/internal/nodes/forget", {"instance_id": instance, "force": force})
-    click.echo(f"{instance} is forgotten. Blobs that were still to be deleted on its disk: {answer['garbage']}.")
+    click.echo(
+        f"Forgot node {instance}. Blobs that were still queued for deletion on its disk: {answer['garbage']}."
+    )

@@ -1,4 +1,4 @@
-"""Gives commands the option ``-c/--config``, and loads the configuration that it names."""
+"""The ``-c/--config`` option, and loading of the configuration that it names."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ import click
 F = TypeVar("F", bound=Callable[..., Any] | click.Command)
 
 USAGE_STATUS = 2
-"""The exit status for wrong usage or configuration."""
+"""The exit status for a usage or configuration error."""
 
 
 def _remember(ctx: click.Context, _parameter: click.Parameter, value: str | None) -> None:
-    # A context hands its object down to those of the commands inside it, which are parsed later: so the option
-    # counts before and after a command's name, and the last one wins.
+    # A context passes its object to the contexts of its subcommands, which are parsed later. The option therefore
+    # works before or after a command's name, and the last occurrence wins.
     if value is not None:
         ctx.obj = Path(value)
 
 
 def config_option(function: F) -> F:
-    """Give a command the option ``-c/--config``; :func:`config_path` has its value."""
+    """Add the ``-c/--config`` option to a command. :func:`config_path` returns its value."""
     return click.option(
         "-c",
         "--config",
         metavar="PATH",
         expose_value=False,
         callback=_remember,
-        help="The configuration file, YAML or JSON by its ending.",
+        help="Configuration file, YAML or JSON according to its extension.",
     )(function)
 
 
@@ -45,10 +45,10 @@ def loaded_configuration(path: Path | None, *, warn: bool = True) -> Any:
     """
     Load the configuration for a command.
 
-    Ends the command with status 2, after listing the problems, when it can't be used.
+    If the configuration is invalid, list the problems and exit with status 2.
 
-    :param path: as :func:`config_path` has it.
-    :param warn: tell its warnings on standard error; the daemon has them in its log.
+    :param path: the value of :func:`config_path`.
+    :param warn: whether to print warnings on standard error. The daemon logs them instead.
     :return: a :class:`callfs.config.loader.Loaded`.
     """
     from callfs.config.loader import load

@@ -1,4 +1,4 @@
-"""Prints tables, sizes, and the progress of long commands: a bar on a terminal, else a line every few seconds."""
+"""Formatting of tables, sizes and progress. Progress is a bar on a terminal, and otherwise a periodic line."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from typing import Any
 import click
 
 LINE_SECONDS = 5.0
-"""How often progress is written where no terminal shows a bar."""
+"""The interval between progress lines when the output is not a terminal."""
 
 _UNITS = ("KiB", "MiB", "GiB", "TiB")
 
 
 def table(heads: Sequence[str], rows: Sequence[Sequence[str]], right: Collection[int] = ()) -> list[str]:
     """
-    Align rows in columns, a line each; a cell can't break out of its line.
+    Align rows in columns, one line per row. Unprintable characters are replaced, so a cell cannot break its line.
 
-    :param right: the columns, from 0, that are flush right.
+    :param right: the zero-based indexes of the right-aligned columns.
     """
     cells = [[_plain(cell) for cell in row] for row in (heads, *rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
@@ -33,7 +33,7 @@ def table(heads: Sequence[str], rows: Sequence[Sequence[str]], right: Collection
 
 
 def size_text(size: int) -> str:
-    """Write a number of bytes for people, like ``3.2 GiB``."""
+    """Format a byte count in human-readable form, such as ``3.2 GiB``."""
     for power, unit in reversed(tuple(enumerate(_UNITS, start=1))):
         if size >= 1024**power:
             return f"{size / 1024**power:.1f} {unit}"
@@ -41,12 +41,12 @@ def size_text(size: int) -> str:
 
 
 def count_text(count: int, one: str, several: str = "") -> str:
-    """Write a number of things, like ``1 file`` or ``2 files``."""
+    """Format a count with its noun, such as ``1 file`` or ``2 files``."""
     return f"{count} {one if count == 1 else several or f'{one}s'}"
 
 
 def os_error_text(error: OSError) -> str:
-    """Say what a file or the command's own output refuses."""
+    """Format an error on a file or on the command's own output."""
     return f"{error.filename or 'the output'}: {error.strerror}"
 
 
@@ -56,11 +56,11 @@ def _plain(text: str) -> str:
 
 class Progress:
     """
-    Shows on standard error how many steps of a known total are done.
+    A progress display on standard error for a known number of steps.
 
-    :param bar: click's; hidden without a terminal.
-    :param lines: write lines instead.
-    :param seconds: a clock that never jumps.
+    :param bar: a click progress bar, which is hidden if there is no terminal.
+    :param lines: whether to print lines instead of updating the bar.
+    :param seconds: a monotonic clock.
     """
 
     def __init__(self, bar: Any, label: str, total: int, lines: bool, seconds: Callable[[], float]) -> None:
@@ -74,9 +74,9 @@ class Progress:
 
     def step(self, count: int, detail: str = "") -> None:
         """
-        Count steps that are done.
+        Record completed steps.
 
-        :param detail: what else there is to say of how it goes.
+        :param detail: additional status text for the progress line.
         """
         self._done += count
         if not self._lines:
@@ -90,9 +90,9 @@ class Progress:
 @contextmanager
 def shown(label: str, total: int, seconds: Callable[[], float]) -> Iterator[Progress]:
     """
-    Show progress during a block.
+    Show progress for the duration of a block.
 
-    :param total: how many steps are expected; there may be more or fewer.
+    :param total: the expected number of steps. The actual number may differ.
     """
     lines = not sys.stderr.isatty()
     with click.progressbar(length=max(total, 1), label=label, file=sys.stderr, show_pos=True, hidden=lines) as bar:

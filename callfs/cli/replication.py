@@ -1,4 +1,4 @@
-"""``callfs replication``: shows the queue of second copies, and orders missing ones."""
+"""``callfs replication``: shows the replication queue and queues missing replicas."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ PAGE = 1000
 @click.group()
 @config_option
 def replication() -> None:
-    """The second copies of files (ha.replication_enabled)."""
+    """Manage file replicas (ha.replication_enabled)."""
 
 
 @replication.command("status")
 @config_option
 @url_option
-@click.option("--json", "as_json", is_flag=True, help="For programs.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status_command(url: str | None, as_json: bool) -> None:
     """
-    Show what waits in the replication queue, by the node that has to make the copies.
+    Show the replication queue, grouped by the node that creates the replicas.
 
-    Exit status: 0 nothing has failed of late, 1 some copies could not be made so far (they are tried again) or
-    failure, 2 wrong usage or configuration.
+    Exit status: 0 if no replication has failed recently, 1 on failure or if some replicas could not be created yet
+    (they will be retried), 2 on a usage or configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
 
@@ -49,24 +49,24 @@ def status_command(url: str | None, as_json: bool) -> None:
 @replication.command("queue-missing")
 @config_option
 @url_option
-@click.option("--dry-run", is_flag=True, help="Only count the files without a second copy.")
+@click.option("--dry-run", is_flag=True, help="Only count the files that have no replica.")
 def queue_command(url: str | None, dry_run: bool) -> None:
     """
-    Look through all files, and have the second copies made that are missing.
+    Scan all files and queue the creation of missing replicas.
 
-    For files that are older than the setting, and after a disk was lost. Copies that wait already are tried at
-    once. The daemons make them in the background; 'callfs replication status' shows how far they are. When it is
-    interrupted, run it again.
+    Use this command for files written before replication was enabled, and after the loss of a disk. Replicas that
+    are already queued are retried immediately. The daemons create the replicas in the background; 'callfs
+    replication status' shows their progress. If the command is interrupted, run it again.
 
-    Exit status: 0 all files were looked through, 1 with --dry-run also when a copy is missing, or failure, 2 wrong
-    usage or configuration.
+    Exit status: 0 if all files were scanned, 1 on failure or if --dry-run finds a missing replica, 2 on a usage or
+    configuration error.
     """
     config: Config = loaded_configuration(config_path()).config
 
     def job() -> None:
         client = DaemonClient(config, url)
         files, lacking, queued = _scan(client, queue=not dry_run)
-        click.echo(f"{files} files, {lacking} without their second copy, {queued} of these queued now.")
+        click.echo(f"{files} files, {lacking} without a replica, {queued} newly queued.")
         if dry_run and lacking:
             sys.exit(FAILURE_STATUS)
 
@@ -77,7 +77,7 @@ def _scan(client: DaemonClient, queue: bool) -> tuple[int, int, int]:
     files = lacking = queued = 0
     after: str | None = ""
     total = client.get("/v1/internal/replication/files")["files"]
-    with shown("Looking through files", total, time.monotonic) as progress:
+    with shown("Scanning files", total, time.monotonic) as progress:
         while after is not None:
             asking = {"after": after, "limit": PAGE, "queue": queue}
             page = client.post("/v1/internal/replication/scan", asking)
@@ -85,21 +85,25 @@ def _scan(client: DaemonClient, queue: bool) -> tuple[int, int, int]:
             lacking += page["lacking"]
             queued += page["queued"]
             after = page["after"]
-            progress.step(page["files"], f"{lacking} without their second copy")
+            progress.step(page["files"], f"{lacking} without a replica")
     return files, lacking, queued
 
 
 def _lines(status: Any) -> list[str]:
     where = status["replica_backend"]
-    head = f"Second copies go to {where}." if where else "This node's configuration asks for no second copies."
+    head = (
+        f"Replicas are stored in {where}." if where else "Replication is not enabled in this node's configuration."
+    )
     rows = [
         (each["instance_id"], str(each["waiting"]), str(each["failing"]), each["oldest_queued_at"])
         for each in status["backlog"]
     ]
     if not rows:
-        return [head, "Nothing waits."]
+        return [head, "The queue is empty."]
     lines = [head, *table(("NODE", "WAITING", "FAILING", "OLDEST"), rows, right=(1, 2))]
     for each in status.get("failures", ()):
         reason = each["reason"] or f"see the log of {each['instance_id']} (event replica_failed)"
-        lines.append(f"{each['path']}: {reason}; tried {each['attempts']} times, again at {each['next_try_at']}")
+        lines.append(
+            f"{each['path']}: {reason}; tried {each['attempts']} times, next attempt at {each['next_try_at']}"
+        )
     return lines

@@ -27,9 +27,10 @@ def server() -> None:
     """
     Run the daemon in the foreground until SIGTERM or SIGINT.
 
-    The log goes to standard output. SIGHUP rereads keys, limits, log level and format.
+    The log goes to standard output. SIGHUP reloads the keys, the limits, and the log level and format.
 
-    Exit status: 0 after a graceful stop, 1 when it could not start or had to stop, 2 for a bad configuration.
+    Exit status: 0 after a graceful shutdown, 1 if the daemon could not start or had to stop, 2 on a configuration
+    error.
     """
     sys.exit(run_server(config_path()))
 
@@ -38,11 +39,11 @@ def run_server(
     path: Path | None, failpoint: Failpoint = no_failpoint, begins: Callable[[], object] = lambda: None
 ) -> int:
     """
-    Run a node until it is told to stop.
+    Run a node until it is signaled to stop.
 
-    :param path: the configuration file; ``None`` looks in the usual places.
-    :param failpoint: called at named steps of a write; tests end the process there.
-    :param begins: called when the node begins to start; before, this process must have no thread.
+    :param path: the configuration file, or ``None`` to search the default locations.
+    :param failpoint: called at named steps of a write. Tests use it to kill the process there.
+    :param on_start: called when the node begins to start. The process must not create threads before that.
     :return: the exit status.
     """
     loaded = loaded_configuration(path, warn=False)

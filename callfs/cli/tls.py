@@ -1,4 +1,4 @@
-"""``callfs tls``: makes a certificate for trials."""
+"""``callfs tls``: creates a certificate for testing."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ _LONGEST_COMMON_NAME = 64
 
 def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
     """
-    Make a certificate that is its own authority, and its key, both as PEM.
+    Create a self-signed certificate and its key, both in PEM format.
 
-    :param names: host names and IP addresses that it is for.
-    :param days: how long it is valid.
+    :param names: the host names and IP addresses that the certificate covers.
+    :param days: the validity period.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0][:_LONGEST_COMMON_NAME])])
@@ -40,7 +40,7 @@ def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
         .issuer_name(subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        # Clocks differ a little.
+        # Allow for clock skew.
         .not_valid_before(now - datetime.timedelta(hours=1))
         .not_valid_after(now + datetime.timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName([_general_name(name) for name in names]), critical=False)
@@ -63,7 +63,9 @@ def _general_name(name: str) -> x509.GeneralName:
 
 
 def _share_with_daemon(key_file: Path) -> None:
-    """Let those read a key that root made who may read the configuration beside it: the daemon is one of them."""
+    """
+    If running as root, give the key the owner and mode of the adjacent configuration, so the daemon can read it.
+    """
     beside = key_file.with_name("config.yaml")
     if os.geteuid() == 0 and beside.exists():
         like = beside.stat()
@@ -74,7 +76,7 @@ def _share_with_daemon(key_file: Path) -> None:
 @click.group()
 @config_option
 def tls() -> None:
-    """Make a certificate for trials."""
+    """Create a certificate for testing."""
 
 
 @tls.command("self-signed")
@@ -83,27 +85,30 @@ def tls() -> None:
     "--directory",
     type=click.Path(file_okay=False, path_type=Path),
     default=Path(),
-    help="Where server.crt and server.key are written; created if missing. By default the working directory.",
+    help="Directory for server.crt and server.key, created if missing. Defaults to the working directory.",
 )
 @click.option(
     "--name",
     "names",
     multiple=True,
-    help="A host name or an IP address that clients use; may be repeated. By default those of this machine.",
+    help="Host name or IP address that clients use. Can be repeated. Defaults to this machine's host name and "
+    "loopback addresses.",
 )
-@click.option("--days", type=click.IntRange(1, 3650), default=365, show_default=True, help="How long it is valid.")
+@click.option(
+    "--days", type=click.IntRange(1, 3650), default=365, show_default=True, help="Validity period in days."
+)
 def self_signed(directory: Path, names: tuple[str, ...], days: int) -> None:
     """
-    Make a certificate that no authority has signed, and its key.
+    Create a self-signed certificate and its key.
 
-    Clients have to be told to trust it, for instance with curl --cacert server.crt. Files that are there already
+    Clients must be configured to trust the certificate, for example with curl --cacert server.crt. Existing files
     are never overwritten.
     """
     chosen = names or tuple(dict.fromkeys((socket.gethostname(), *_NAMES_OF_THIS_MACHINE)))
     try:
         certificate, key = self_signed_pair(chosen, days)
     except ValueError as error:
-        raise click.UsageError(f"--name has to be a host name or an IP address: {error}") from error
+        raise click.UsageError(f"--name must be a host name or an IP address: {error}") from error
     cert_file, key_file = (directory / name for name in ("server.crt", "server.key"))
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -113,10 +118,10 @@ def self_signed(directory: Path, names: tuple[str, ...], days: int) -> None:
         _share_with_daemon(key_file)
         write_new(cert_file, certificate, 0o644)
     except FileExistsError as error:
-        click.echo(f"{error.filename} is there already and stays as it is.", err=True)
+        click.echo(f"{error.filename} already exists and was left unchanged.", err=True)
         sys.exit(1)
     except OSError as error:
         click.echo(f"{error.filename or directory}: {error.strerror}", err=True)
         sys.exit(1)
-    click.echo(f"Wrote a certificate for {', '.join(chosen)}. In the configuration:\n")
+    click.echo(f"Wrote a certificate for {', '.join(chosen)}. Add this to the configuration:\n")
     click.echo(f"server:\n  cert_file: {cert_file.resolve()}\n  key_file: {key_file.resolve()}")
