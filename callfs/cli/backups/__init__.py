@@ -1,10 +1,10 @@
 """
 ``callfs backup`` and ``callfs restore``.
 
-- ``backup``: makes a backup while the daemon serves
-- ``restore``: brings one back
-- ``rebuild``: makes names anew when there is no backup
-- ``generation``: what one backup is on the disk
-- ``stray_log``: puts away what a lost SQLite database has left behind
-- ``blob_tree``: blobs as hard links, or as copies
+- ``backup``: creates a backup while the daemon is running
+- ``restore``: restores a backup
+- ``rebuild``: rebuilds the metadata when there is no backup
+- ``generation``: the on-disk layout of one backup
+- ``stale_wal``: moves aside the write-ahead log of a lost SQLite database
+- ``blob_tree``: a directory of hard-linked or copied blobs
 """

@@ -1,4 +1,4 @@
-"""``callfs backup``: the names and the bytes of one node, as they were at one instant, while its daemon serves."""
+"""``callfs backup``: a point-in-time backup of one node's metadata and content, taken while its daemon runs."""
 
 from __future__ import annotations
 
@@ -45,24 +45,26 @@ from callfs.model import S3Placement
 from callfs.runtime.file_owner import give_owner
 
 _EARLY = "early"
-"""Bytes that were gathered before it was known which of them have a name."""
+"""The directory for blobs that are collected before the metadata export shows which ones are referenced."""
 _BOOT = "boot"
-"""Says since when the machine has been up."""
+"""The file that records the boot ID, so that a later run can detect a reboot."""
 _LOCK = f"{UNFINISHED}.lock"
-"""Locked as long as a backup is being made. It is beside the folder, which SMB doesn't rename with a file open."""
+"""The lock file for a backup in progress. It is outside the directory, which SMB cannot rename with a file open."""
 _ATTEMPTS = 5
 
 
 class Making:
     """
-    Makes one backup: :meth:`gather`, then the names, then :meth:`collect` and :meth:`finish`. Its methods block.
+    The builder of one backup. Its methods block.
 
-    :param folder: where all backups are.
-    :param root: the root folder; ``None`` on a node without a local disk.
-    :param instance_id: this node.
-    :ivar lost: the paths of files whose bytes aren't on the disk.
-    :ivar rescued: how many of these blobs earlier backups have, and so this one, too.
-    :ivar in_s3: how many files have all their bytes in S3.
+    Call :meth:`prefetch`, export the metadata, and then call :meth:`collect` and :meth:`finish`.
+
+    :param directory: the directory that contains all backups.
+    :param root: the data directory, or ``None`` on a node without a local disk.
+    :param instance_id: this node's ID.
+    :ivar lost: the paths of files whose content is missing from the disk.
+    :ivar rescued: the number of those blobs that were taken from earlier backups instead.
+    :ivar in_s3: the number of files whose content is stored only in S3.
     """
 
     def __init__(self, folder: Path, root: Path | None, instance_id: str) -> None:
@@ -80,9 +82,9 @@ class Making:
 
     def gather(self) -> None:
         """
-        Take the blobs that are there now: most will have a name, and the second look is quick then.
+        Link or copy the blobs that exist now. Most will be referenced, which makes the second pass fast.
 
-        :raises BackupUnderWay: another process makes a backup in this folder.
+        :raises BackupInProgress: another process is creating a backup in this directory.
         """
         self._take_turn()
         self._begin()
@@ -94,7 +96,7 @@ class Making:
             self._early.take(blob_id, [tree.path(blob_id) for tree in (*before, there)])
 
     def close(self) -> None:
-        """Let others make backups in the folder."""
+        """Release the lock on the backup directory."""
         if self._lock is not None:
             (self._folder / _LOCK).unlink(missing_ok=True)
             os.close(self._lock)
@@ -102,7 +104,7 @@ class Making:
 
     @cached_property
     def _earlier(self) -> list[BlobTree]:
-        """The blobs of this node's earlier backups, the newest first."""
+        """The blob trees of this node's earlier backups, newest first."""
         return [BlobTree(each / BLOBS) for each in reversed(generations(self._folder, self._instance_id))]
 
     def _take_turn(self) -> None:
@@ -113,15 +115,13 @@ class Making:
         lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         if not _locked(lock, path):
             os.close(lock)
-            raise BackupUnderWay(
-                f"another backup is being made in {self._folder}: begin this one when that has ended"
-            )
+            raise BackupUnderWay(f"another backup is in progress in {self._folder}; try again when it has finished")
         self._lock = lock
         give_owner(path, self._folder)
 
     def _begin(self) -> None:
         _remove_links(self.unfinished)
-        # Copies that a killed backup has left are whole, unless the machine went down before they were on the disk.
+        # Copies left by a killed backup are complete, unless the machine went down before they reached the disk.
         boot = Path("/proc/sys/kernel/random/boot_id").read_text()
         marker = self.unfinished / _BOOT
         if not marker.exists() or marker.read_text() != boot:
@@ -137,9 +137,9 @@ class Making:
 
     def collect(self, held: Path | None) -> None:
         """
-        Give each blob that a file has its place in the backup.
+        Add every blob that the exported metadata references to the backup.
 
-        :param held: where blobs are that were deleted since the names were written.
+        :param held: the directory that retains the blobs deleted since the metadata export.
         """
         with opened(str(self.names)) as stream:
             batches = Batches(stream)
@@ -158,16 +158,16 @@ class Making:
             sources += [] if held is None else [held / each.id]
             if not self._blobs.take(each.id, sources, each.size):
                 self.lost.append(record.inode.path)
-                # The backups that have it go one day, and it would go with them.
+                # Carry the blob forward. Otherwise it would be lost when the earlier backups are pruned.
                 earlier = [tree.path(each.id) for tree in self._earlier]
                 self.rescued += self._blobs.take(each.id, earlier, each.size)
 
     def finish(self, store_id: str, identity: Identity | None, at: int) -> Path:
         """
-        Make the backup durable, and give it its name.
+        Make the backup durable and rename it to its final name.
 
-        :param at: when it was begun.
-        :return: where it is.
+        :param at: the time at which the backup started.
+        :return: the path of the backup.
         """
         shutil.rmtree(self._early.folder, ignore_errors=True)
         about = About(instance_id=self._instance_id, store_id=store_id, at=at)
@@ -191,13 +191,13 @@ class Making:
 
 
 def _locked(descriptor: int, path: Path) -> bool:
-    """Lock an open file; whether no other process has done so, or has just taken it away."""
+    """Lock an open file. Return false if another process holds the lock or has just removed the file."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
     except OSError:
-        # Some network file systems have no locks.
+        # Some network file systems do not support locks.
         return True
     with suppress(FileNotFoundError):
         return os.path.samestat(os.fstat(descriptor), path.stat())
@@ -205,7 +205,7 @@ def _locked(descriptor: int, path: Path) -> bool:
 
 
 def _remove_links(path: Path) -> None:
-    """Remove the symbolic links in a tree: a backup makes none, and would write and delete where they lead."""
+    """Remove all symbolic links from a tree. A backup creates none, and would write and delete through them."""
     if path.is_symlink():
         path.unlink()
     elif path.is_dir():
@@ -214,10 +214,10 @@ def _remove_links(path: Path) -> None:
 
 
 def drop_old(folder: Path, keep: int, instance_id: str) -> int:
-    """Remove all backups of a node but the newest ``keep``; how many went."""
+    """Remove all but the newest ``keep`` backups of a node. Return the number removed."""
     old = generations(folder, instance_id)[:-keep]
     for generation in old:
-        # Half of one must not be taken for a whole.
+        # Rename first, so that a partly deleted backup is not mistaken for a complete one.
         going = generation.with_name(f"{generation.name}.going")
         generation.rename(going)
     for going in folder.glob("*.going"):
@@ -227,18 +227,22 @@ def drop_old(folder: Path, keep: int, instance_id: str) -> int:
 
 @click.command()
 @config_option
-@click.option("--keep", type=click.IntRange(min=1), default=7, show_default=True, help="How many backups stay.")
+@click.option("--keep", type=click.IntRange(min=1), default=7, show_default=True, help="Number of backups to keep.")
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 def backup(folder: Path, keep: int) -> None:
     """
-    Back this node up into a new folder in DIR, while its daemon serves.
+    Back up this node to a new directory in DIR while the daemon is running.
 
-    Each backup is whole by itself: all names, and the bytes on this node's disk. What the backup before has already
-    is linked, not copied; so are the files of the root folder when DIR is on the same disk, which helps against
-    mistakes, and not against the loss of the disk. What is in S3 stays there. Each node with a disk needs a backup
-    of its own. Run it as the daemon's user.
+    Each backup is self-contained: it has all metadata and the content on this node's disk. Content that the
+    previous backup already has is hard-linked instead of copied. If DIR is on the same disk as the data directory,
+    the content is hard-linked from there too; such a backup protects against mistakes, but not against the loss of
+    the disk.
 
-    Exit status: 0 all is saved, 1 failure, or files whose bytes are lost, 2 wrong usage or configuration.
+    Content in S3 is not backed up. Each node with a disk needs its own backup. Run the command as the daemon's
+    user.
+
+    Exit status: 0 on success, 1 on failure or if the content of some files is lost, 2 on a usage or configuration
+    error.
     """
     config: Config = loaded_configuration(config_path(), warn=False).config
 
@@ -251,7 +255,8 @@ def backup(folder: Path, keep: int) -> None:
         identity = None if root is None else RootFolder(root, secrets.token_bytes).identity()
         if root is not None and identity is None:
             raise CommandFailed(
-                f"{root} isn't the root folder of a node that has run: is its disk mounted? Nothing was backed up"
+                f"{root} is not an initialized data directory; check that its disk is mounted. Nothing was backed "
+                "up"
             )
         await store.open(expected_id=None if identity is None else identity.store_id)
         instance_id = config.instance_discovery.instance_id
@@ -265,24 +270,24 @@ def backup(folder: Path, keep: int) -> None:
             raise CommandFailed(str(error)) from error
         done = await in_thread(making.finish, store.store_id, identity, at)
         dropped = await in_thread(drop_old, folder, keep, instance_id)
-        click.echo(f"Backed up to {done}." + (f" {dropped} older removed." if dropped else ""))
+        click.echo(f"Backed up to {done}." + (f" Removed {dropped} older backup(s)." if dropped else ""))
         if making.in_s3:
-            click.echo(f"{making.in_s3} files have their bytes in S3 alone, and those aren't in it.")
+            click.echo(f"{making.in_s3} files are stored only in S3; their content is not in the backup.")
         if making.lost:
             rescued = (
-                f". Earlier backups have the bytes of {making.rescued}, and so has this one: "
-                "'callfs restore' brings them back"
+                f". The content of {making.rescued} of them was carried over from earlier backups, and 'callfs "
+                "restore' recovers it"
             )
             raise CommandFailed(
-                f"the bytes of {len(making.lost)} files aren't on the disk, {making.lost[0]} among them: "
-                f"'callfs fsck' lists them{rescued if making.rescued else ''}. All else is saved"
+                f"the content of {len(making.lost)} files, including {making.lost[0]}, is missing from the disk; "
+                f"'callfs fsck' lists them{rescued if making.rescued else ''}. Everything else was backed up"
             )
 
     run_with_store("backup", job, read_only=True)
 
 
 async def _write_names(store: IMetadataStore, making: Making) -> None:
-    """Write all names; a store that can't keep a view of an instant is asked again when something was changed."""
+    """Export the metadata. Retry if the store cannot provide a consistent snapshot and was modified meanwhile."""
     for attempt in range(1, _ATTEMPTS + 1):
         making.names.unlink(missing_ok=True)
         try:

@@ -1,4 +1,4 @@
-"""Fills a tree of blobs, ``<2>/<id>`` as in a root folder, with hard links where possible, else with copies."""
+"""A tree of blobs, laid out as ``<2>/<id>`` like a data directory and filled with hard links or else copies."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _COPY_ENDING = ".copy"
 
 class BlobTree:
     """
-    A folder with blobs. Its methods block.
+    A directory of blobs. Its methods block.
 
-    :param folder: made when the first blob comes.
+    :param directory: the top of the tree. It is created when the first blob is added.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -28,18 +28,18 @@ class BlobTree:
         self._made: set[str] = set()
 
     def path(self, blob_id: str) -> Path:
-        """Where a blob is, or would be."""
+        """Return the path of a blob, whether or not it exists."""
         return self.folder / blob_id[-2:] / blob_id
 
     def ids(self) -> Iterator[str]:
-        """The ids of all blobs that are there, one folder after the other."""
+        """Yield the IDs of all blobs in the tree, one subdirectory at a time."""
         with suppress(FileNotFoundError):
             for shard in sorted(os.listdir(self.folder)):
                 with suppress(FileNotFoundError, NotADirectoryError):
                     yield from filter(is_blob_id, os.listdir(self.folder / shard))
 
     def has(self, blob_id: str, size: int) -> bool:
-        """Whether a blob is there and has this size."""
+        """Return whether a blob exists and has the given size."""
         try:
             return os.lstat(self.path(blob_id)).st_size == size
         except FileNotFoundError:
@@ -47,11 +47,11 @@ class BlobTree:
 
     def take(self, blob_id: str, sources: Iterable[Path], size: int | None = None) -> bool:
         """
-        Take a blob over from the first of the files that is there, unless it is here already.
+        Add a blob from the first source that exists, unless the tree already has it.
 
-        :param size: that it has to have; one of another size is replaced when there is a right one.
-        :return: whether the blob is there now.
-        :raises OSError: as the disk says.
+        :param size: the required size. A blob of a different size is replaced if a source has the right size.
+        :return: whether the tree now has the blob.
+        :raises OSError: a disk operation failed.
         """
         target = self.path(blob_id)
         if target.exists() if size is None else self.has(blob_id, size):
@@ -65,7 +65,7 @@ class BlobTree:
         return any(_taken(source, target, size) for source in sources)
 
     def mend(self, blob_id: str, source: Path, sha256: bytes) -> None:
-        """Replace a blob that has other content than it should by a file, if that has it."""
+        """Replace a blob that has the wrong checksum with ``source``, if ``source`` has the right one."""
         if not _has_content(self.path(blob_id), sha256) and _has_content(source, sha256):
             _copy(source, self.path(blob_id))
 
@@ -75,7 +75,7 @@ def _has_content(path: Path, sha256: bytes) -> bool:
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").digest() == sha256
     except OSError:
-        # What can't be read is as good as lost.
+        # Treat an unreadable blob as lost.
         return False
 
 
@@ -88,7 +88,8 @@ def _taken(source: Path, target: Path, size: int | None) -> bool:
         except FileNotFoundError:
             raise
         except OSError:
-            # Another disk, one that knows no hard links, another user's file, or a blob of the wrong size.
+            # The source is on another disk or owned by another user, the file system has no hard links, or the
+            # target exists with the wrong size.
             _copy(source, target)
     except FileNotFoundError:
         return False
@@ -96,9 +97,9 @@ def _taken(source: Path, target: Path, size: int | None) -> bool:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """A copy that was cut off never has the blob's name."""
+    """Copy a blob under a temporary name, so that an interrupted copy never has the blob's name."""
     unfinished = target.with_name(target.name + _COPY_ENDING)
-    # What has this name may be a link, which the copy would follow.
+    # An existing entry with this name could be a link, which the copy would follow.
     unfinished.unlink(missing_ok=True)
     shutil.copy2(source, unfinished, follow_symlinks=False)
     if os.geteuid() == 0:
@@ -109,9 +110,9 @@ def _copy(source: Path, target: Path) -> None:
 
 def sync_disk(folder: Path) -> None:
     """
-    Bring all that was written to the disk of a folder to stable storage.
+    Flush the whole file system that contains a directory to stable storage.
 
-    :raises OSError: something couldn't be written.
+    :raises OSError: some data could not be written.
     """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

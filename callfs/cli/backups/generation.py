@@ -1,15 +1,15 @@
 """
-What one backup is on the disk: a folder that has all of a node, and needs no other.
+The on-disk layout of one backup: a self-contained directory with all of a node's data.
 
 ::
 
     2026-12-22T231500Z/
-        backup.json       which node it is of
-        identity.json     the mark of its root folder
-        metadata.jsonl    the names, as "callfs metadata export" writes them
-        blobs/<2>/<id>    the bytes; hard links to those of the backup before, where they are the same
+        backup.json       identifies the node
+        identity.json     the identity of its data directory
+        metadata.jsonl    the metadata, in the format of "callfs metadata export"
+        blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
 
-While it is being made the folder is called ``unfinished``.
+While the backup is in progress, the directory is named ``unfinished``.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ _VERSION = 1
 
 
 class NoBackup(Exception):
-    """There is no backup, or none that can be used; the message says why."""
+    """No usable backup exists. The message gives the reason."""
 
 
 class About(msgspec.Struct, frozen=True, kw_only=True):
     """
-    What a backup says of itself.
+    The manifest of a backup.
 
-    :param instance_id: the node whose files it has.
+    :param instance_id: the node that was backed up.
     :param store_id: the identity of its metadata store.
-    :param at: when it was begun, an instant.
+    :param at: the timestamp at which the backup started.
     """
 
     instance_id: str
@@ -56,9 +56,9 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
 
 def generations(folder: Path, instance_id: str | None = None) -> list[Path]:
     """
-    The finished backups in a folder, the oldest first.
+    Return the completed backups in a directory, oldest first.
 
-    :param instance_id: the node whose backups are wanted; ``None``: those of all.
+    :param instance_id: the node whose backups to return, or ``None`` for all nodes.
     """
     try:
         names = os.listdir(folder)
@@ -77,27 +77,27 @@ def _is_of(generation: Path, instance_id: str) -> bool:
 
 def chosen(folder: Path, instance_id: str) -> Path:
     """
-    Find the backup that is meant: the folder itself, or the newest in it.
+    Return the backup to restore: the directory itself if it is a backup, or else the newest one in it.
 
-    :param instance_id: the node to bring back; where it has no backup, that of another one is found.
-    :raises NoBackup: there is none, or one that may be the newest can't be read.
+    :param instance_id: the node to restore. If it has no backup, another node's backup is returned.
+    :raises NoBackup: there is no backup, or one that may be the newest cannot be read.
     """
     if (folder / ABOUT).is_file():
         return folder
     found = generations(folder)
     if not found:
-        raise NoBackup(f"there is no finished backup in {folder}")
+        raise NoBackup(f"there is no completed backup in {folder}")
     for generation in reversed(found):
         try:
             if about(generation).instance_id == instance_id:
                 return generation
         except NoBackup as error:
-            raise NoBackup(f"{error}. To restore an older backup instead, name its folder") from error
+            raise NoBackup(f"{error}. To restore an older backup instead, specify its directory") from error
     return found[-1]
 
 
 def blobs_of(record: Record, instance_id: str) -> Iterator[BlobRef]:
-    """The blobs of a file that are on the disk of a node."""
+    """Yield the blobs of a file that are stored on the given node's disk."""
     if isinstance(record, InodeRecord) and record.inode.blob is not None:
         for each in record.inode.blob.stored():
             if each.placement == LocalPlacement(instance_id):
@@ -106,27 +106,27 @@ def blobs_of(record: Record, instance_id: str) -> Iterator[BlobRef]:
 
 def about(generation: Path) -> About:
     """
-    Read what a backup says of itself.
+    Read the manifest of a backup.
 
-    :raises NoBackup: it can't be understood.
+    :raises NoBackup: the manifest is unreadable or invalid.
     """
     try:
         found = msgspec.json.decode((generation / ABOUT).read_bytes(), type=About)
     except PermissionError as error:
-        whose = "belongs to another user: as root, give it to the daemon's with 'chown -R'"
+        whose = "belongs to another user; as root, transfer it to the daemon's user with 'chown -R'"
         raise NoBackup(f"{generation} {whose}") from error
     except (OSError, msgspec.DecodeError) as error:
-        raise NoBackup(f"{generation} is no backup: {error}") from error
+        raise NoBackup(f"{generation} is not a backup: {error}") from error
     if found.version != _VERSION:
-        raise NoBackup(f"{generation} was made by a newer CallFS: update this one")
+        raise NoBackup(f"{generation} was created by a newer version of CallFS; upgrade this installation")
     return found
 
 
 def marked_as(generation: Path) -> Identity:
     """
-    Read the mark of the root folder that was backed up.
+    Read the identity of the data directory that was backed up.
 
-    :raises NoBackup: it can't be read.
+    :raises NoBackup: the identity cannot be read.
     """
     try:
         return parse_identity((generation / IDENTITY).read_bytes())

@@ -1,7 +1,7 @@
 """
-``callfs fsck --rebuild-metadata``: gives the blobs on this node's disk the names that are written beside them.
+``callfs fsck --rebuild-metadata``: rebuilds the metadata from the labels stored with this node's blobs.
 
-It is for the day on which the metadata and all backups of it are gone.
+It is the last resort after the metadata and all its backups have been lost.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from callfs.model import (
 from callfs.paths import ancestors, canonical, name, parent
 
 _RECOVERED = "/recovered"
-"""The folder for blobs of which no name is known."""
+"""The directory for blobs whose path is unknown."""
 _DIGEST_BYTES = 32
 _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 _TABLES = """
@@ -57,21 +57,21 @@ CREATE TABLE directories (path TEXT PRIMARY KEY, owner TEXT) WITHOUT ROWID;
 
 class Names:
     """
-    The tree that the labels of all blobs make. Its methods block.
+    The file tree reconstructed from the labels of all blobs. Its methods block.
 
-    :param root: the root folder.
-    :ivar unknown: how many blobs have no name of their own.
+    :param root: the data directory.
+    :ivar unknown: the number of blobs whose original path is unknown or cannot be used.
     """
 
     def __init__(self, root: Path) -> None:
         self.unknown = 0
         self._blobs = BlobTree(root / "blobs")
-        # Without a name it is a temporary file of SQLite's own: in memory while it is small, gone with the process.
+        # An empty name gives a temporary SQLite database, held in memory while small and deleted on exit.
         self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
         self._database.executescript(_TABLES)
 
     def gather(self) -> int:
-        """Read all labels; how many files there are."""
+        """Read all labels and return the number of files."""
         self._database.execute("BEGIN")
         for blob_id in self._blobs.ids():
             label = read_label(str(self._blobs.path(blob_id)))
@@ -79,7 +79,7 @@ class Names:
             if label is None or path is None:
                 path, label = self._recovered(blob_id), Label("", "", b"")
             self._add(path, blob_id, label)
-        # What is a folder for some can't be a file.
+        # A path that is a directory for other files cannot also be a file.
         both = self._database.execute("SELECT path, blob FROM files WHERE path IN (SELECT path FROM directories)")
         for path, blob_id in both.fetchall():
             self._database.execute("UPDATE files SET path = ? WHERE path = ?", (self._recovered(blob_id), path))
@@ -88,7 +88,9 @@ class Names:
         return count
 
     def _digest(self, blob_id: str, known: bytes) -> bytes:
-        """The digest that a blob should have, of which its label has all, the beginning, or nothing."""
+        """
+        Return the expected digest of a blob, given the full digest, a prefix of it, or nothing from its label.
+        """
         if len(known) == _DIGEST_BYTES:
             return known
         try:
@@ -96,17 +98,18 @@ class Names:
                 found = hashlib.file_digest(file, "sha256").digest()
         except OSError as error:
             click.echo(
-                f"The blob {blob_id} can't be read ({error.strerror}): its file counts as damaged.", err=True
+                f"Cannot read the blob {blob_id} ({error.strerror}); its file is treated as damaged.", err=True
             )
             found = bytes(_DIGEST_BYTES)
-        # With the label's beginning damaged bytes don't match it, and fsck --deep says so.
+        # Keep the label's prefix, so that damaged content does not match and fsck --deep reports it.
         return known + found[len(known) :]
 
     def _add(self, path: str, blob_id: str, label: Label) -> None:
         """
-        Of several blobs for one path the newest has it, whose id is the last.
+        Add a blob at a path. If several blobs have the same path, the newest one (with the highest ID) gets it.
 
-        The others are kept without a name: one may be of a file that was renamed before the next one was written.
+        The others are kept in ``/recovered``, since one may belong to a file that was renamed before the next was
+        written.
         """
         found = os.lstat(self._blobs.path(blob_id))
         owner = label.user if _USER.fullmatch(label.user) else ROOT_USER
@@ -122,7 +125,7 @@ class Names:
         )
 
     def _recovered(self, blob_id: str) -> str:
-        """The path of a blob that gets no name of its own."""
+        """Return the fallback path for a blob whose original path cannot be used."""
         self.unknown += 1
         path = f"{_RECOVERED}/{blob_id}"
         self._add_directories(path, ROOT_USER)
@@ -133,7 +136,7 @@ class Names:
         self._database.executemany("INSERT OR IGNORE INTO directories VALUES (?, ?)", folders)
 
     def records(self, instance_id: str, now: int) -> Iterator[InodeRecord]:
-        """The root, directories and files, each after the directory that it is in."""
+        """Yield the records of the root, the directories and the files, with parents before their children."""
         yield InodeRecord(inode=ROOT_INODE)
         rows = self._database.execute(
             "SELECT path, owner, NULL, 0, NULL, ? FROM directories "
@@ -160,7 +163,7 @@ class Names:
 
 
 def _usable(path: str) -> str | None:
-    """A path that a file can have; what is given out in :data:`_RECOVERED` is taken by the blob of that id."""
+    """Return the path if a file can have it, or ``None``. Blob IDs in :data:`_RECOVERED` are reserved."""
     is_given_out = path == _RECOVERED or (parent(path) == _RECOVERED and is_blob_id(name(path)))
     try:
         return path if path != "/" and canonical(path) == path and not is_given_out else None
@@ -173,16 +176,16 @@ def _inode_id(path: str) -> str:
 
 
 def _hashed(text: str) -> str:
-    """32 hex digits that are the same each time: no table of the folders has to be in memory."""
+    """Return 32 deterministic hex digits, so that no table of directory IDs has to be kept in memory."""
     return hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
 def rebuild(config: Config) -> None:
     """
-    Fill the empty metadata store of a node with names for the blobs on its disk; ends the process.
+    Fill a node's empty metadata store with entries for the blobs on its disk, then exit.
 
-    Links, modes, content types and renames since the last writing aren't beside the blobs, nor is what other nodes
-    have, nor how files in shards are put together.
+    Labels do not record links, modes, content types, renames since the last write, data on other nodes, or the
+    layout of erasure-coded files, so none of these are recovered.
     """
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -193,7 +196,7 @@ def rebuild(config: Config) -> None:
         root = None if path is None else RootFolder(path, secrets.token_bytes)
         identity = None if root is None else root.identity()
         if path is None or root is None or identity is None:
-            raise CommandFailed("there is no root folder with files: see backend.localfs_root_path")
+            raise CommandFailed("there is no data directory with files; check backend.localfs_root_path")
         root.lock()
         try:
             put_stray_log_away(config)
@@ -202,10 +205,10 @@ def rebuild(config: Config) -> None:
             await store.open(importing=True)
             await _fill(store, names, config, root, identity.root_id)
         except Conflict as error:
-            raise CommandFailed("the metadata store isn't empty: nothing was changed") from error
+            raise CommandFailed("the metadata store is not empty; nothing was changed") from error
         finally:
             root.unlock()
-        click.echo(f"{count} files have names again." + _without_name(names.unknown))
+        click.echo(f"Rebuilt the metadata of {count} files." + _without_name(names.unknown))
 
     run_with_store("fsck --rebuild-metadata", job, read_only=False)
 
@@ -214,8 +217,8 @@ def _without_name(count: int) -> str:
     if not count:
         return ""
     return (
-        f" {count} of them have new ones, in {_RECOVERED}: their own aren't known. Files in shards don't come back "
-        "whole: each of their shards is a file there."
+        f" {count} of them are in {_RECOVERED} because their original paths are unknown. Erasure-coded files are "
+        "not reassembled; each shard is a separate file there."
     )
 
 
@@ -232,8 +235,8 @@ async def _fill(store: IMetadataStore, names: Names, config: Config, root: RootF
         tally.add(portion)
         await moving.add(portion)
     await moving.check(tally, lambda _count: None)
-    # What the other nodes and the bucket hold has no name here. To a store that they don't know they refuse
-    # themselves; under the old identity their files would be taken for garbage.
+    # Use a new store ID. Blobs on other nodes and in the bucket are unreferenced here, so under the old ID they
+    # would be collected as garbage. Under an unknown ID, those nodes and the bucket reject the store instead.
     store_id = new_store_id(secrets.token_bytes)
     root.adopt(store_id, root_id)
     await moving.finish(store_id)

@@ -1,4 +1,4 @@
-"""``callfs restore``: brings a backup back, into an empty node or into one whose disk was lost."""
+"""``callfs restore``: restores a backup to an empty node or to a node whose disk was lost."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ from callfs.model import BlobRef
 from callfs.runtime.durable_files import replace_durably
 
 _MARKER = "restoring"
-"""In a root folder that a restore was begun into: the identity of the backup's root folder."""
+"""The file that marks an unfinished restore. It holds the identity of the data directory that was backed up."""
 _PAGE = 1000
 _JUST_LOOK = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
 
 class Target:
     """
-    The root folder that a backup is brought back into. Its methods block.
+    The data directory that a backup is restored to. Its methods block.
 
-    :param path: of the root folder.
-    :param identity: that it had when it was backed up, and is to have again.
+    :param path: the path of the data directory.
+    :param identity: the identity that the directory had at backup time and will have again.
     """
 
     def __init__(self, path: Path, identity: Identity) -> None:
@@ -53,10 +53,10 @@ class Target:
 
     def begin(self) -> None:
         """
-        Lock the folder, and mark it as unfinished.
+        Lock the directory and mark the restore as unfinished.
 
-        :raises CommandFailed: there are files of something else in it.
-        :raises callfs.errors.StartupError: it is in use, or can't be used.
+        :raises CommandFailed: the directory contains unrelated files.
+        :raises callfs.errors.StartupError: the directory is in use or unusable.
         """
         self.root.lock()
         found = self.root.identity()
@@ -65,20 +65,20 @@ class Target:
         begun = self._marker.exists() and self._marker.read_bytes() == format_identity(self._identity)
         if found is not None or (self.root.has_blobs() and not begun):
             raise CommandFailed(
-                f"there are other files in {self._path} already: move them away, or set backend.localfs_root_path "
-                "to an empty folder. Nothing was changed"
+                f"{self._path} already contains other files; move them away or set backend.localfs_root_path to "
+                "an empty directory. Nothing was changed"
             )
         replace_durably(self._marker, format_identity(self._identity))
 
     def abandon(self) -> None:
-        """Leave the folder as it was found: nothing has come into it yet."""
+        """Remove the marker, leaving the directory as it was found. No blobs have been restored yet."""
         self._marker.unlink(missing_ok=True)
 
     def take(self, blobs: Iterable[BlobRef], source: BlobTree, deep: bool) -> None:
         """
-        Bring blobs back, unless they are there; what isn't whole in the backup is left out.
+        Restore the blobs that are missing, skipping those that are incomplete in the backup.
 
-        :param deep: read them, and replace those that are damaged.
+        :param deep: whether to also read existing blobs and replace damaged ones.
         """
         for blob in blobs:
             self._blobs.take(blob.id, [source.path(blob.id)], blob.size)
@@ -86,7 +86,7 @@ class Target:
                 self._blobs.mend(blob.id, source.path(blob.id), blob.sha256)
 
     def finish(self) -> None:
-        """Make all durable, and then give the folder its identity: only now a daemon uses it."""
+        """Make the data durable, then write the directory's identity. A daemon does not use it until then."""
         sync_disk(self._path)
         replace_durably(self._path / "identity.json", format_identity(self._identity))
         self._marker.unlink(missing_ok=True)
@@ -94,18 +94,21 @@ class Target:
 
 @click.command()
 @config_option
-@click.option("--deep", is_flag=True, help="Read what is there already, too, and replace what is damaged.")
+@click.option("--deep", is_flag=True, help="Also verify existing content and replace it if it is damaged.")
 @click.argument("folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def restore(folder: Path, deep: bool) -> None:
     """
-    Bring this node back from a backup: the newest in DIR, or DIR itself if it is one.
+    Restore this node from the backup DIR, or from the newest backup in DIR.
 
-    The daemon must be stopped. An empty metadata store, of any kind, gets the names of the backup, and an empty
-    root folder the bytes. Where the store still has its names, or another node has restored them, they stay, and
-    the bytes that they need come back. Anything else is refused, and stays as it is. A restore that was interrupted
-    goes on when it is called again. Run it as the daemon's user.
+    Stop the daemon first, and run the command as the daemon's user. The metadata is restored into an empty store of
+    any type, and the content into an empty data directory.
 
-    Exit status: 0 all is there, 1 failure, or findings of the check at its end, 2 wrong usage or configuration.
+    If the store still has its metadata, or another node has already restored it, that metadata is kept and the
+    content that it references is restored. In any other case the command fails without changing anything. If a
+    restore is interrupted, run it again to resume.
+
+    Exit status: 0 on success, 1 on failure or if the final check finds problems, 2 on a usage or configuration
+    error.
     """
     config: Config = loaded_configuration(config_path(), warn=False).config
 
@@ -128,13 +131,13 @@ def restore(folder: Path, deep: bool) -> None:
             put_stray_log_away(config)
             await store.open(importing=True)
             if store.store_id == described.store_id:
-                click.echo("The metadata store has its names, and keeps them.")
+                click.echo("The metadata store already has its metadata, which is kept.")
             else:
                 with opened(names) as stream:
                     advice = f"callfs restore {folder}"
                     await bring_in(store, Batches(stream), reactor, pool, whole, again=True, advice=advice)
             if target is None:
-                click.echo(f"Restored the names of {generation}.")
+                click.echo(f"Restored the metadata from {generation}.")
                 return
             source = BlobTree(generation / BLOBS)
             with opened(names) as stream:
@@ -147,12 +150,13 @@ def restore(folder: Path, deep: bool) -> None:
             if not await check_all(
                 store, _places(config, target, reactor, pool), config, replace(_JUST_LOOK, deep=deep)
             ):
-                raise CommandFailed("the check at the end has found what is listed above")
+                raise CommandFailed("the final check found the problems listed above")
         except Conflict as error:
             if target is not None:
                 target.abandon()
             raise CommandFailed(
-                "the metadata store has names of something else: give this node an empty one. Nothing was changed"
+                "the metadata store contains unrelated metadata; configure an empty store for this node. Nothing "
+                "was changed"
             ) from error
         finally:
             if target is not None:
@@ -162,26 +166,27 @@ def restore(folder: Path, deep: bool) -> None:
 
 
 def _blobs(batches: Batches, instance_id: str) -> Iterator[BlobRef]:
-    """All blobs that a node's disk had at the time of the backup. Blocks."""
+    """Yield all blobs that were on a node's disk at backup time. This call blocks."""
     while records := batches.next():
         for record in records:
             yield from blobs_of(record, instance_id)
 
 
 def _target(config: Config, generation: Path, described: About) -> Target | None:
-    """The root folder to fill; ``None`` for a node without one."""
+    """Return the data directory to restore to, or ``None`` for a node without one."""
     instance_id = config.instance_discovery.instance_id
     if described.instance_id != instance_id:
         raise NoBackup(
-            f"{generation} is a backup of the node {described.instance_id}, but this one is called {instance_id}: "
-            f"set instance_discovery.instance_id to {described.instance_id}, or name the backup of this node"
+            f"{generation} is a backup of node {described.instance_id}, but this node is {instance_id}; set "
+            f"instance_discovery.instance_id to {described.instance_id}, or specify a backup of this node"
         )
     root = config.backend.localfs_root_path
     if not (generation / BLOBS).exists() and not (generation / "identity.json").exists():
         return None
     if root is None:
         raise NoBackup(
-            f"{generation} has files, but backend.localfs_root_path is empty: there is no place for them"
+            f"{generation} contains files, but backend.localfs_root_path is empty, so there is no data directory "
+            "to restore them to"
         )
     return Target(root, marked_as(generation))
 

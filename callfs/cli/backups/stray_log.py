@@ -1,4 +1,4 @@
-"""Puts away what an SQLite database that is gone has left behind."""
+"""Cleans up the files left behind by a missing SQLite database."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from callfs.config.schema import Config
 
 def put_stray_log_away(config: Config) -> None:
     """
-    Give the write-ahead log of a database that isn't there another name: it would be mixed into the new one.
+    Rename the write-ahead log of a missing database, so that it is not applied to the new one.
 
-    It stays, because it has the last changes of a database that was only moved without it.
+    The log is kept, because it holds the latest changes if the database was merely moved without it.
     """
     database = config.metadata_path
     if config.metadata_store.type != "sqlite" or database is None or database.exists():
@@ -23,4 +23,6 @@ def put_stray_log_away(config: Config) -> None:
     if log.exists() and log.stat().st_size:
         away = log.with_name(f"{log.name}.{time.time_ns()}")
         log.rename(away)
-        click.echo(f"{log} was left by a database that has gone. It is called {away.name} now.", err=True)
+        click.echo(
+            f"{log} was left behind by a database that no longer exists. It was renamed to {away.name}.", err=True
+        )
