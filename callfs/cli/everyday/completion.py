@@ -1,4 +1,4 @@
-"""``callfs completion``: what a shell needs to complete commands and options."""
+"""``callfs completion``: prints the shell completion script for commands and options."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def completion(ctx: click.Context, shell: str) -> None:
     """
     Print the completion script for SHELL.
 
-    For bash, in ~/.bashrc: eval "$(callfs completion bash)"
+    For bash, add this to ~/.bashrc: eval "$(callfs completion bash)"
     """
     kind = get_completion_class(shell)
     assert kind is not None

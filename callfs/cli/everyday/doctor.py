@@ -1,4 +1,4 @@
-"""``callfs doctor``: looks for what is wrong around a node, and says what to do about it."""
+"""``callfs doctor``: diagnoses problems with a node and its environment, and suggests fixes."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ _SILENT_SECONDS = 60
 @dataclass(frozen=True)
 class Finding:
     """
-    The result of one look.
+    The result of one check.
 
-    :param about: what was looked at.
-    :param problem: what is wrong, and what to do; empty if all is well.
+    :param subject: the thing that was checked.
+    :param problem: the problem and its remedy, or an empty string if the check passed.
     """
 
     about: str
@@ -57,13 +57,13 @@ class Finding:
 @config_option
 def doctor() -> None:
     """
-    Look at the configuration and at all that it names, and say what to do about what is wrong.
+    Check the configuration and everything that it refers to, and suggest fixes.
 
-    Looks at folders, free space, certificates, the limit of open files, the metadata store, S3, the daemon here,
-    and the other nodes with their clocks. It changes nothing, and the daemon may run meanwhile. Run it as the
-    daemon's user, whose rights are what counts.
+    Checks directories, free space, certificates, the open file limit, the metadata store, S3, the local daemon, and
+    the other nodes and their clocks. The command changes nothing and can run while the daemon is running. Run it as
+    the daemon's user, so that it checks that user's permissions.
 
-    Exit status: 0 all is well, 1 findings, 2 wrong usage or configuration.
+    Exit status: 0 if all checks pass, 1 if problems were found, 2 on a usage or configuration error.
     """
     loaded = loaded_configuration(config_path(), warn=False)
     config: Config = loaded.config
@@ -105,22 +105,26 @@ def doctor() -> None:
 
 
 def folders(config: Config) -> Iterator[Finding]:
-    """Look at the places of the data on this machine: rights, and free space."""
+    """Check the permissions and free space of the data directories on this machine."""
     for place in dict.fromkeys(path if path.is_dir() else path.parent for path in config.data_paths()):
-        about = f"folder {place}"
+        about = f"directory {place}"
         if not place.is_dir():
-            yield Finding(about, "it isn't there. Is its disk mounted? A new node makes the last folder itself")
+            yield Finding(
+                about,
+                "it does not exist; check that its disk is mounted. A new node creates the last path component "
+                "itself",
+            )
         elif not os.access(place, os.R_OK | os.W_OK | os.X_OK):
-            yield Finding(about, "this user can't write to it: it has to belong to the user of the daemon")
+            yield Finding(about, "the current user cannot write to it; it must be owned by the daemon's user")
         else:
             free = shutil.disk_usage(place).free
             needed = config.server.min_free_bytes
-            full = f"{size_text(free)} are free, and uploads are refused below {size_text(needed)}: make room"
+            full = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}; free up space"
             yield Finding(about, full if free < needed * 2 else "")
 
 
 def certificates(config: Config) -> Iterator[Finding]:
-    """Look at the dates of the certificates in the configuration."""
+    """Check the expiry dates of the configured certificates."""
     for key in ("server.cert_file", "raft.tls_cert_file", "raft.tls_ca_file", "backend.internal_proxy_ca_file"):
         section, _, name = key.partition(".")
         path: Path | None = getattr(getattr(config, section), name)
@@ -129,15 +133,15 @@ def certificates(config: Config) -> Iterator[Finding]:
         try:
             ends = min(each.not_valid_after_utc for each in x509.load_pem_x509_certificates(path.read_bytes()))
         except (OSError, ValueError) as error:
-            yield Finding(key, f"{path} can't be read: {error}")
+            yield Finding(key, f"cannot read {path}: {error}")
             continue
         left = ends - datetime.now(UTC)
-        soon = f"it ends on {ends.date()}: install a new one, then systemctl reload callfs"
+        soon = f"it expires on {ends.date()}; install a new certificate, then run systemctl reload callfs"
         yield Finding(key, soon if left.days < _SOON_DAYS else "")
 
 
 def open_files(config: Config) -> Finding:
-    """Look at how many files the daemon may have open; if it doesn't run, how many it would here."""
+    """Check the daemon's open file limit, or this process's limit if the daemon is not running."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     pid = running_pid(config)
     if pid is not None:
@@ -145,32 +149,35 @@ def open_files(config: Config) -> Finding:
             limit = resource.prlimit(pid, resource.RLIMIT_NOFILE)[1]
         except OSError:
             return Finding("open files")
-    few = f"the daemon may have {limit} open, connections included: set LimitNOFILE=65536 in its unit"
+    few = f"the daemon's limit is {limit}, including connections; set LimitNOFILE=65536 in its systemd unit"
     return Finding("open files", few if 0 <= limit < _FEWEST_FILES else "")
 
 
 def reached(config: Config, nodes: list[Instance]) -> Iterator[Finding]:
-    """Ask the daemon here and all other nodes, and compare their clocks with the one here."""
+    """Contact the local daemon and all other nodes, and compare their clocks with the local clock."""
     if running_pid(config) is None and config.backend.localfs_root_path is not None:
-        yield Finding("daemon", "it doesn't run here: systemctl start callfs, and see journalctl -u callfs")
+        yield Finding(
+            "daemon", "not running on this machine; run systemctl start callfs and check journalctl -u callfs"
+        )
     for node in nodes:
         about = f"node {node.id} at {node.api_endpoint}"
         silent_seconds = wall_clock() // 1_000_000 - node.last_seen_at // 1_000_000
         if silent_seconds > _SILENT_SECONDS:
             yield Finding(
                 about,
-                f"last seen {silent_seconds} s ago. Start it; if it is gone for good: callfs node drain {node.id}",
+                f"last seen {silent_seconds} s ago. Start it or, if it is permanently gone, run callfs node drain "
+                f"{node.id}",
             )
             continue
         try:
-            # Other nodes have to be able to verify its certificate; where there are none, its own word is enough.
+            # Other nodes must be able to verify the certificate. A single node may trust its own.
             client = DaemonClient(config, node.api_endpoint, _PATIENCE_SECONDS, own_certificate=len(nodes) == 1)
             client.get("/v1/internal/nodes")
         except DaemonFailure as failure:
             yield Finding(about, str(failure))
             continue
         skew_seconds = abs(parsedate_to_datetime(client.date).timestamp() - time.time()) if client.date else 0.0
-        wrong = f"its clock and the one here are {skew_seconds:.0f} s apart: let chrony set both"
+        wrong = f"its clock differs from the local clock by {skew_seconds:.0f} s; synchronize both with chrony"
         yield Finding(about, wrong if skew_seconds > _MOST_SKEW_SECONDS else "")
 
 
@@ -180,7 +187,7 @@ def _found(about: str, warnings: Sequence[str]) -> list[Finding]:
 
 @contextmanager
 def _warnings() -> Iterator[list[str]]:
-    """Collect what the parts of a node would write into its log as warnings while they are opened."""
+    """Collect the warnings that a node's components log while they are being opened."""
     collector = _Collector()
     globalLogPublisher.addObserver(collector)
     try:

@@ -1,4 +1,4 @@
-"""Finds the daemon that runs on this machine with a configuration, by the lock on its root folder."""
+"""Finds the local daemon of a configuration through the lock on its data directory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from callfs.config.schema import Config
 
 
 def running_pid(config: Config) -> int | None:
-    """The process that has locked the root folder; ``None`` where none has."""
+    """Return the ID of the process that holds the data directory's lock, or ``None`` if it is not locked."""
     root = config.backend.localfs_root_path
     if root is None:
         return None
@@ -26,14 +26,14 @@ def running_pid(config: Config) -> int | None:
 
 
 def reread(config: Config) -> str:
-    """Have the daemon reread its configuration; what to tell the user of that."""
+    """Signal the daemon to reload its configuration. Return a message for the user."""
     if config.backend.localfs_root_path is None:
-        return "A daemon that runs here goes on with the old one until it is told: systemctl reload callfs"
+        return "If a daemon is running here, it keeps the old configuration until you run systemctl reload callfs"
     pid = running_pid(config)
     if pid is None:
-        return "No daemon runs here with this configuration; it counts from the next start."
+        return "No daemon is running here with this configuration. The change takes effect at the next start."
     try:
         os.kill(pid, signal.SIGHUP)
     except OSError as error:
-        return f"The daemon (process {pid}) can't be told: {error.strerror}. Reload it: systemctl reload callfs"
-    return f"The daemon (process {pid}) rereads its configuration."
+        return f"Cannot signal the daemon (process {pid}): {error.strerror}. Reload it with systemctl reload callfs"
+    return f"The daemon (process {pid}) is reloading its configuration."

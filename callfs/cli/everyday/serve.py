@@ -1,4 +1,4 @@
-"""``callfs serve``: a node out of nothing but a folder."""
+"""``callfs serve``: starts a node in a directory, with no prior setup."""
 
 from __future__ import annotations
 
@@ -24,18 +24,21 @@ _PATIENCE_SECONDS = 30
 
 
 @click.command()
-@click.option("--listen", metavar="ADDRESS", help="Where to listen this time, such as :8080 for every address.")
+@click.option("--listen", metavar="ADDRESS", help="Listen address for this run, such as :8080 for all interfaces.")
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 def serve(folder: Path, listen: str | None) -> None:
     """
-    Serve from the folder DIR, which has the configuration and the data; what is missing is made.
+    Start a server that keeps its configuration and data in DIR.
 
-    When the node is ready, a curl command is printed that works.
+    The directory and the configuration are created if they are missing. Once the node is ready, a working curl
+    command is printed.
 
-    Exit status: as callfs server.
+    Exit status: the same as for callfs server.
     """
     if config_path() is not None:
-        raise click.UsageError("the configuration is config.yaml in DIR: give -c to `callfs server` instead")
+        raise click.UsageError(
+            "`callfs serve` always uses config.yaml in DIR; to use -c, run `callfs server` instead"
+        )
     path = folder / "config.yaml"
     if listen is not None:
         os.environ["CALLFS_SERVER__LISTEN_ADDR"] = listen
@@ -52,15 +55,18 @@ def serve(folder: Path, listen: str | None) -> None:
     config: Config = loaded_configuration(path, warn=False).config
     if _is_taken(config.server.listen_addr):
         click.echo(
-            f"callfs serve: something listens on {config.server.listen_addr} already: stop it, or say where else "
-            f"with --listen, for instance `callfs serve --listen 127.0.0.1:8444 {shlex.quote(str(folder))}`",
+            f"callfs serve: {config.server.listen_addr} is already in use; stop the other process or choose "
+            "another address with --listen, for example `callfs serve --listen 127.0.0.1:8444 "
+            f"{shlex.quote(str(folder))}`",
             err=True,
         )
         sys.exit(1)
     if config.metrics.listen_addr and _is_taken(config.metrics.listen_addr):
-        # Prometheus itself and a second node have this port, too, and a trial doesn't need it.
+        # Prometheus or a second node may be using this port, and a quick test does not need it.
         click.echo(
-            f"{config.metrics.listen_addr} is taken: the metrics are only at /metrics, with the key.", err=True
+            f"{config.metrics.listen_addr} is already in use; metrics are available only at /metrics, with an API "
+            "key.",
+            err=True,
         )
         os.environ["CALLFS_METRICS__LISTEN_ADDR"] = ""
     announcing = threading.Thread(target=_announce, args=(config,), daemon=True)
@@ -68,7 +74,7 @@ def serve(folder: Path, listen: str | None) -> None:
 
 
 def _is_taken(address: str) -> bool:
-    """Whether another program listens there; what else may be wrong with the address, the start says."""
+    """Return whether another program is listening on the address. Startup reports any other problem with it."""
     where = parse_host_port(address)
     if where is None:
         return False
@@ -83,19 +89,21 @@ def _is_taken(address: str) -> bool:
 
 
 def _announce(config: Config) -> None:
-    """Print the command as soon as it works: another daemon at this address wouldn't know the key."""
+    """Print the example command once it succeeds. Another daemon at this address would reject the key."""
     key = next(iter(config.auth.keys_by_user().values()))[0].reveal()
     url = f"{config.external_url}/v1/directories/"
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {key}"})  # noqa: S310 - our own address
-    # A proxy of the environment would get the key, and can't reach this machine's own address.
+    # Ignore proxies configured in the environment. They would see the key and cannot reach a local address.
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     deadline = time.monotonic() + _PATIENCE_SECONDS
     while time.monotonic() < deadline:
         try:
             with opener.open(request, timeout=1):
-                click.echo(f"\nCallFS runs. Try:\n\n    curl -H 'Authorization: Bearer {key}' {url}\n", err=True)
+                click.echo(
+                    f"\nCallFS is running. Try:\n\n    curl -H 'Authorization: Bearer {key}' {url}\n", err=True
+                )
                 if config.server.page:
-                    click.echo(f"In a browser: {config.external_url}/, with the key {key}\n", err=True)
+                    click.echo(f"Web UI: {config.external_url}/ (sign in with the key {key})\n", err=True)
                 return
         except OSError:
             time.sleep(0.1)

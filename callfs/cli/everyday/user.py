@@ -1,4 +1,4 @@
-"""``callfs user``: who may use the API, and with which keys; in the configuration file."""
+"""``callfs user``: manages the users and API keys in the configuration file."""
 
 from __future__ import annotations
 
@@ -29,49 +29,49 @@ FAILURE_STATUS = 1
 
 
 class Refused(Exception):
-    """The change can't be made; the message says why."""
+    """The change cannot be made. The message gives the reason."""
 
 
 class UserFile:
     """
     The users in a configuration file.
 
-    :param loaded: the configuration.
-    :raises Refused: it comes from no file.
+    :param loaded: the loaded configuration.
+    :raises UserChangeError: the configuration does not come from a file.
     """
 
     def __init__(self, loaded: Loaded) -> None:
         if loaded.path is None:
-            raise Refused("there is no configuration file, only the environment: change the users there")
+            raise Refused("the configuration comes only from environment variables; change the users there")
         self._loaded = loaded
         self._path = loaded.path.resolve()
-        # Until the process ends: of two changes at once the second would undo the first.
+        # Hold the lock until the process exits. Otherwise one of two concurrent changes would undo the other.
         self._lock = _locked(self._path)
         auth = read_file(self._path).tree.get("auth") or {}
         for name in ("api_key_users", "admins"):
             if is_file_reference(elsewhere := auth.get(name)):
-                raise Refused(f"auth.{name} is in the file {elsewhere['file']}: change it there")
+                raise Refused(f"auth.{name} is stored in the file {elsewhere['file']}; change it there")
         self.keys: dict[str, Any] = dict(auth.get("api_key_users") or {})
         self.admins: list[str] = [str(name) for name in auth.get("admins") or []]
         self._admins_before = tuple(self.admins)
 
     def known(self, name: str) -> str:
         """
-        A user who is there.
+        Return the name of an existing user.
 
-        :raises Refused: there is none of this name.
+        :raises UserChangeError: the user does not exist.
         """
         if name not in self.keys:
-            raise Refused(f"there is no user {name} in {self._path}: 'callfs user list' shows all")
+            raise Refused(f"there is no user {name} in {self._path}; 'callfs user list' shows all users")
         return name
 
     def write(self, name: str, key: str | None) -> None:
         """
-        Write the file anew, if it is valid then, and have a running daemon read it.
+        Rewrite the file if the result is valid, and make a running daemon reload it.
 
-        :param name: the user who is changed.
-        :param key: that has to work then; ``None``: none of this user.
-        :raises Refused: it isn't valid, has no such effect, or can't be written.
+        :param name: the user being changed.
+        :param key: the key that must work afterwards, or ``None`` if the user must have no key.
+        :raises UserChangeError: the result is invalid, does not have the intended effect, or cannot be written.
         """
         text, is_json = read_text(self._path), self._path.suffix.lower() == ".json"
         try:
@@ -80,9 +80,9 @@ class UserFile:
                 text = with_value(text, is_json, "auth", "admins", self.admins)
             self._replace(text, name, key)
         except CannotEdit as error:
-            raise Refused(f"{error}: edit {self._path}") from error
+            raise Refused(f"{error}; edit {self._path} manually") from error
         except ConfigurationError as error:
-            # Without the place, which is in the file that was only tried.
+            # Omit the source location, which refers to the temporary file.
             reasons = "; ".join(str(replace(problem, source="")) for problem in error.problems)
             raise Refused(f"nothing was changed: {reasons}") from error
         except OSError as error:
@@ -90,7 +90,7 @@ class UserFile:
         click.echo(reread(self._loaded.config), err=True)
 
     def _replace(self, text: str, name: str, key: str | None) -> None:
-        """The new file has the owner and the rights of the old one, and is tried before it takes its place."""
+        """Validate the new text in a temporary file, then replace the old file, keeping its owner and mode."""
         before = self._path.stat()
         new = self._path.with_name(f".new-{secrets.token_hex(4)}{self._path.suffix}")
         descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -109,17 +109,17 @@ class UserFile:
                 sync_folder(str(self._path.parent))
                 return
             where = tried.sources.get(f"auth.api_key_users.{name}", tried.sources["auth.api_key_users"])
-            raise Refused(f"nothing was changed: the {where} counts more than {self._path}. Change it there")
+            raise Refused(f"nothing was changed: the {where} overrides {self._path}. Make the change there")
         finally:
             with suppress(FileNotFoundError):
                 new.unlink()
 
 
 def _locked(path: Path) -> int:
-    """Lock a file that others may replace while this waits."""
+    """Lock a file, allowing for another process replacing it while this one waits."""
     while True:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        # Some network file systems have no locks.
+        # Some network file systems do not support locks.
         with suppress(OSError):
             fcntl.flock(descriptor, fcntl.LOCK_EX)
         if os.path.samestat(os.fstat(descriptor), path.stat()):
@@ -143,22 +143,23 @@ def _change(command: str, name: str, change: Callable[[UserFile], str | None]) -
 @config_option
 def user() -> None:
     """
-    Add and remove users, and change their keys, in the configuration file.
+    Manage users and their API keys in the configuration file.
 
-    A daemon that runs here with it rereads it at once. On several nodes do the same on each, or copy the file.
+    A local daemon that uses this file reloads it immediately. In a cluster, repeat the change on each node or copy
+    the file.
     """
 
 
 @user.command()
 @config_option
-@click.option("--admin", is_flag=True, help="May do everything with every file.")
+@click.option("--admin", is_flag=True, help="Make the user an administrator, with full access to all files.")
 @click.argument("name")
 def add(name: str, admin: bool) -> None:
-    """Add the user NAME, and print the new key."""
+    """Add the user NAME and print the new API key."""
 
     def change(users: UserFile) -> str:
         if name in users.keys:
-            raise Refused(f"{name} is there already: 'callfs user rotate {name}' makes a new key")
+            raise Refused(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
         users.keys[name] = key = new_key()
         if admin:
             users.admins.append(name)
@@ -169,19 +170,19 @@ def add(name: str, admin: bool) -> None:
 
 @user.command()
 @config_option
-@click.option("--now", is_flag=True, help="The keys from before end at once.")
+@click.option("--now", is_flag=True, help="Revoke the previous keys immediately.")
 @click.argument("name")
 def rotate(name: str, now: bool) -> None:
     """
-    Print a new key for the user NAME.
+    Generate and print a new API key for the user NAME.
 
-    The last key goes on working beside it until the next rotation, so that programs can change over.
+    The previous key remains valid until the next rotation, so that clients have time to switch.
     """
 
     def change(users: UserFile) -> str:
         before = users.keys[users.known(name)]
         if isinstance(before, Mapping):
-            raise Refused(f"the key of {name} is in the file {before.get('file')}: change it there")
+            raise Refused(f"the key of {name} is stored in the file {before.get('file')}; change it there")
         last = before if isinstance(before, str) else before[0]
         key = new_key()
         users.keys[name] = key if now else [key, last]
@@ -194,7 +195,7 @@ def rotate(name: str, now: bool) -> None:
 @config_option
 @click.argument("name")
 def remove(name: str) -> None:
-    """Remove the user NAME; the files stay, and are still NAME's."""
+    """Remove the user NAME. The user's files are kept and remain owned by NAME."""
 
     def change(users: UserFile) -> None:
         del users.keys[users.known(name)]
@@ -206,7 +207,7 @@ def remove(name: str) -> None:
 @user.command("list")
 @config_option
 def list_command() -> None:
-    """List the users, wherever they are configured; never their keys."""
+    """List the users from all configuration sources, without their keys."""
     auth = loaded_configuration(config_path(), warn=False).config.auth
     rows = [
         (name, str(len(keys)), "yes" if name in auth.admins else "") for name, keys in auth.keys_by_user().items()

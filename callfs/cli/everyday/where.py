@@ -1,4 +1,4 @@
-"""``callfs where``: which nodes have the bytes of a file, and which file a blob is."""
+"""``callfs where``: shows which nodes store a file's content, and which file owns a blob."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from callfs.paths import canonical
 @click.argument("name", metavar="PATH|BLOB")
 def where(name: str) -> None:
     """
-    Show where the bytes of the file PATH are, or of the file that has the blob BLOB.
+    Show where the file PATH is stored, or the file that owns the blob BLOB.
 
-    Events in the log name blobs (blob_id). The daemon may run meanwhile.
+    BLOB is the blob_id of a log event. The command can run while the daemon is running.
 
-    Exit status: 0 it is shown, 1 there is no such file, or failure, 2 wrong usage or configuration.
+    Exit status: 0 on success, 1 on failure or if the file does not exist, 2 on a usage or configuration error.
     """
 
     async def job(store: IMetadataStore, _reactor: Any, _pool: ThreadPool) -> None:
         await store.open()
         inode = await _inode(store, name)
         if inode.blob is None:
-            raise CommandFailed(f"{inode.path} is a directory: only files have bytes")
+            raise CommandFailed(f"{inode.path} is a directory; only files have content")
         urls = {instance.id: instance.api_endpoint for instance in await store.instances()}
-        click.echo(f"{inode.path}: {size_text(inode.blob.size)}, of {inode.owner}")
+        click.echo(f"{inode.path}: {size_text(inode.blob.size)}, owned by {inode.owner}")
         rows = [(copy.id, *_place(copy, urls)) for copy in inode.blob.stored() or inode.blob.copies()]
         click.echo("\n".join(table(("BLOB", "BACKEND", "NODE", "URL"), rows)))
 
@@ -44,10 +44,13 @@ def where(name: str) -> None:
 
 async def _inode(store: IMetadataStore, name: str) -> Inode:
     if is_blob_id(name):
-        inode, missing = await store.get_by_blob(name), f"no file has the blob {name}: it was replaced or removed"
+        inode, missing = (
+            await store.get_by_blob(name),
+            f"no file references the blob {name}; it was replaced or removed",
+        )
     else:
         path = canonical(name)
-        inode, missing = await store.get(path), f"there is no {path}"
+        inode, missing = await store.get(path), f"{path} does not exist"
     if inode is None:
         raise CommandFailed(missing)
     return inode
