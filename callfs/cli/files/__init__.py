@@ -1,23 +1,23 @@
 """
-The commands for files: on any CallFS server, from any machine.
+The file commands, which work with any CallFS server from any machine.
 
-They use :mod:`callfs.client` and import nothing of the server, so that they start fast.
+They use :mod:`callfs.client` and import no server code, so that they start quickly.
 
-===============  ===============================================================
-``login.py``     ``callfs login``
-``look.py``      ``callfs ls``, ``tree`` and ``cat``
-``change.py``    ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
-``share.py``     ``callfs share``
-``transfer.py``  ``callfs get``, ``put`` and ``sync``
-``servers.py``   Keeps addresses and keys, by name
-``places.py``    Reads ``NAME:PATH``, with ``*`` and ``?``
-``trees.py``     Walks local folders and a server's directories alike
-``sync.py``      Makes one tree like another one
-``crew.py``      Does several transfers at once
-``meter.py``     Shows how far they are
-``outcome.py``   Errors as messages and exit statuses
-``common.py``    Options, and how entries are printed
-===============  ===============================================================
+====================  ===============================================================
+``login.py``          ``callfs login``
+``browse.py``         ``callfs ls``, ``tree`` and ``cat``
+``change.py``         ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
+``share.py``          ``callfs share``
+``transfer.py``       ``callfs get``, ``put`` and ``sync``
+``servers.py``        Stores server URLs and API keys by name
+``remote_paths.py``   Parses ``NAME:PATH`` and expands ``*`` and ``?``
+``trees.py``          Walks local and remote directory trees in the same order
+``sync.py``           Synchronizes one tree with another
+``transfer_pool.py``  Runs transfers concurrently
+``progress.py``       Shows the progress of transfers
+``failures.py``       Maps errors to messages and exit statuses
+``common.py``         Shared options and output formatting
+====================  ===============================================================
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from __future__ import annotations
 _HERE = "callfs.cli.files"
 
 COMMANDS = {
-    "login": (f"{_HERE}.login", "login", "Remember a server and the key for it."),
+    "login": (f"{_HERE}.login", "login", "Save a server's URL and API key."),
     "ls": (f"{_HERE}.look", "ls", "List directories."),
-    "tree": (f"{_HERE}.look", "tree", "Show a directory with all that is in it."),
+    "tree": (f"{_HERE}.look", "tree", "Show a directory as a tree."),
     "cat": (f"{_HERE}.look", "cat", "Write files to standard output."),
-    "get": (f"{_HERE}.transfer", "get", "Fetch files and directories."),
-    "put": (f"{_HERE}.transfer", "put", "Store files and folders."),
-    "sync": (f"{_HERE}.transfer", "sync", "Make a directory like a local folder, or the other way round."),
-    "cp": (f"{_HERE}.change", "cp", "Copy on the server."),
-    "mv": (f"{_HERE}.change", "mv", "Move or rename."),
-    "rm": (f"{_HERE}.change", "rm", "Delete."),
-    "mkdir": (f"{_HERE}.change", "mkdir", "Make directories."),
-    "share": (f"{_HERE}.share", "share", "Make links that work without a key, and take them back."),
+    "get": (f"{_HERE}.transfer", "get", "Download files and directories."),
+    "put": (f"{_HERE}.transfer", "put", "Upload files and directories."),
+    "sync": (f"{_HERE}.transfer", "sync", "Synchronize a local and a remote directory."),
+    "cp": (f"{_HERE}.change", "cp", "Copy remote files and directories."),
+    "mv": (f"{_HERE}.change", "mv", "Move or rename files and directories."),
+    "rm": (f"{_HERE}.change", "rm", "Delete files and directories."),
+    "mkdir": (f"{_HERE}.change", "mkdir", "Create directories."),
+    "share": (f"{_HERE}.share", "share", "Create, list and revoke share links."),
 }
-"""Every command: its module, its name there, and its line in the help text."""
+"""The file commands. Each maps to its module, its attribute name in that module, and its summary in the help."""

@@ -1,4 +1,4 @@
-"""``callfs cp``, ``mv``, ``rm`` and ``mkdir``: change what a server has, without moving bytes."""
+"""``callfs cp``, ``mv``, ``rm`` and ``mkdir``: modify files on a server without involving local files."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ from callfs.client import ApiError, Client, FileNotFound
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE...")
 @click.argument("target", metavar="[NAME:]TARGET")
-@click.option("-r", "-R", "--recursive", is_flag=True, help="Directories with all that is in them.")
-@click.option("-f", "--force", is_flag=True, help="Replace files that are there.")
+@click.option("-r", "-R", "--recursive", is_flag=True, help="Copy directories recursively.")
+@click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
 def cp(sources: tuple[str, ...], target: str, recursive: bool, force: bool) -> None:
     """
     Copy files on a server, or from one server to another.
 
-    Into TARGET if that is a directory, or ends with '/'; else TARGET is the new name.
+    If TARGET is a directory or ends with '/', the sources are copied into it. Otherwise TARGET is the new name.
     """
     with reported("cp") as failures:
         servers = Servers()
         for source, destination in _pairs(servers, sources, parse(target)):
             entry = servers.client(source).stat(source.path)
             if entry.is_directory and not recursive:
-                raise UsageFailure(f"{entry.path} is a directory: -r copies it")
+                raise UsageFailure(f"{entry.path} is a directory; use -r to copy it")
             if not entry.is_directory:
                 _copy(servers, source, destination, force)
                 continue
             if _is_inside(servers, destination, source):
-                raise UsageFailure(f"{entry.path} can't be copied into itself")
+                raise UsageFailure(f"cannot copy {entry.path} into itself")
             servers.client(destination).mkdir(destination.path)
             for each in server_items(servers.client(source), normpath(entry.path).rstrip("/"), failures.add):
                 there = Place(destination.server, destination.below(each.path))
@@ -46,7 +46,7 @@ def cp(sources: tuple[str, ...], target: str, recursive: bool, force: bool) -> N
 
 
 def _is_inside(servers: Servers, place: Place, directory: Place) -> bool:
-    """Whether a place is a directory, or in it: what is copied there would be found and copied again and again."""
+    """Return whether a path is the directory or lies inside it. Copying there would recurse endlessly."""
     if servers.client(place).url != servers.client(directory).url:
         return False
     return f"{normpath(place.path)}/".startswith(f"{normpath(directory.path).rstrip('/')}/")
@@ -64,12 +64,13 @@ def _copy(servers: Servers, source: Place, target: Place, force: bool) -> None:
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE...")
 @click.argument("target", metavar="[NAME:]TARGET")
-@click.option("-f", "--force", is_flag=True, help="Replace files that are there.")
+@click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
 def mv(sources: tuple[str, ...], target: str, force: bool) -> None:
     """
-    Move or rename files and directories on a server, however much is in them, in one step.
+    Move or rename files and directories on a server.
 
-    Into TARGET if that is a directory, or ends with '/'; else TARGET is the new name.
+    Each move is atomic, regardless of the size of the directory. If TARGET is a directory or ends with '/', the
+    sources are moved into it. Otherwise TARGET is the new name.
     """
     with reported("mv"):
         servers = Servers()
@@ -78,18 +79,18 @@ def mv(sources: tuple[str, ...], target: str, force: bool) -> None:
 
 
 def _pairs(servers: Servers, sources: tuple[str, ...], target: Place) -> list[tuple[Place, Place]]:
-    """Each source with its new path."""
+    """Pair each source with its destination path."""
     found = list(dict.fromkeys(place for text in sources for place in servers.matching(parse(text))))
     if target.path.endswith("/") or is_directory(servers.client(target), target.path):
         check_names(each.name for each in found)
         return [(each, Place(target.server, target.below(each.name))) for each in found]
     if len(found) > 1:
-        raise UsageFailure(f"{target.path} isn't a directory: several things can't all get this name")
+        raise UsageFailure(f"{target.path} is not a directory; multiple sources require a directory as the target")
     return [(each, target) for each in found]
 
 
 def is_directory(client: Client, path: str) -> bool:
-    """Whether a directory is there."""
+    """Return whether the path is an existing directory."""
     try:
         return client.stat(path).is_directory
     except FileNotFound:
@@ -98,23 +99,24 @@ def is_directory(client: Client, path: str) -> bool:
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
-@click.option("-r", "-R", "--recursive", is_flag=True, help="Directories with all that is in them.")
-@click.option("-f", "--force", is_flag=True, help="What isn't there is no error.")
+@click.option("-r", "-R", "--recursive", is_flag=True, help="Delete directories and their contents.")
+@click.option("-f", "--force", is_flag=True, help="Ignore paths that do not exist.")
 def rm(paths: tuple[str, ...], recursive: bool, force: bool) -> None:
-    """Delete files and empty directories on a server. '*' and '?' stand for names."""
+    """Delete files and empty directories on a server. Paths can contain the wildcards '*' and '?'."""
     with reported("rm") as failures:
         servers = Servers()
         for text in paths:
             with _told(failures, force):
                 for place in list(servers.matching(parse(text))):
-                    # One that is full, or that another client has removed meanwhile, doesn't keep the others.
+                    # Continue with the rest if a directory is not empty or another client has already removed the
+                    # path.
                     with _told(failures, force):
                         servers.client(place).remove(place.path, recursive=recursive)
 
 
 @contextmanager
 def _told(failures: Failures, force: bool) -> Iterator[None]:
-    """Go on when something isn't there or can't be removed, and tell it unless that is no error."""
+    """Report an API error and continue. With ``force``, a missing path is not reported."""
     try:
         yield
     except ApiError as error:
@@ -125,7 +127,7 @@ def _told(failures: Failures, force: bool) -> Iterator[None]:
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 def mkdir(paths: tuple[str, ...]) -> None:
-    """Make directories on a server, and those above them; one that is there is no error."""
+    """Create directories on a server, including missing parents. An existing directory is not an error."""
     with reported("mkdir"):
         servers = Servers()
         for text in paths:

@@ -1,4 +1,4 @@
-"""What the commands for files share: options, and how entries are printed."""
+"""Options and output formatting shared by the file commands."""
 
 from __future__ import annotations
 
@@ -15,24 +15,29 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def json_option(function: F) -> F:
-    """Give a command the option ``--json``."""
-    return click.option("--json", "as_json", is_flag=True, help="For programs: one JSON object a line.")(function)
+    """Add the ``--json`` option to a command."""
+    return click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")(function)
 
 
 def jobs_option(function: F) -> F:
-    """Give a command the option ``--jobs``."""
+    """Add the ``--jobs`` option to a command."""
     return click.option(
-        "-j", "--jobs", type=click.IntRange(1, 64), default=4, show_default=True, help="Files at once."
+        "-j",
+        "--jobs",
+        type=click.IntRange(1, 64),
+        default=4,
+        show_default=True,
+        help="Number of files to transfer in parallel.",
     )(function)
 
 
 def print_json(**fields: Any) -> None:
-    """Print an object in a line; of a local name that isn't UTF-8 the odd bytes as JSON escapes them."""
+    """Print a JSON object on one line. Bytes of a local name that are not valid UTF-8 become JSON escapes."""
     click.echo(json.dumps(fields, ensure_ascii=False).encode("utf-8", "backslashreplace"))
 
 
 def print_entry(entry: Entry) -> None:
-    """Print an entry as the API has it."""
+    """Print an entry as JSON, in the API's format."""
     print_json(
         name=entry.name,
         path=entry.path,
@@ -49,10 +54,10 @@ def print_entry(entry: Entry) -> None:
 
 
 def local_time(when: datetime) -> str:
-    """Write a time for people, in their zone."""
+    """Format a time in the local time zone."""
     return when.astimezone().strftime("%Y-%m-%d %H:%M")
 
 
 def printable(text: str) -> str:
-    """Write a name so that it can't do anything to a terminal."""
+    """Replace unprintable characters, so that a name cannot send control sequences to the terminal."""
     return "".join(sign if sign.isprintable() else "?" for sign in text)

@@ -1,4 +1,4 @@
-"""Does the transfers of a command, several at once."""
+"""Runs a command's transfers concurrently."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from callfs.client import AuthenticationFailed, ConnectionFailed, InsufficientSt
 from callfs.client.bodies import Progress
 
 MOST_WAITING = 2000
-"""So many transfers are known before they begin: enough for the bar, and few in memory."""
+"""The maximum number of queued transfers: enough for a useful progress bar, but few enough to bound memory."""
 
 
 class Crew:
     """
-    Threads that carry out transfers; what goes wrong with one is told, and the others go on.
+    A pool of threads that run transfers. A failed transfer is reported, and the others continue.
 
-    After an error that all others would meet, too, such as a server that is gone, the rest is left undone.
+    After an error that would affect every transfer, such as an unreachable server, the remaining ones are skipped.
 
-    :param jobs: how many at once.
+    :param jobs: the number of concurrent transfers.
     """
 
     def __init__(self, jobs: int, failures: Failures) -> None:
@@ -48,27 +48,27 @@ class Crew:
 
     def do(self, about: str, size: int, transfer: Callable[[Progress], object]) -> None:
         """
-        Have a transfer done; waits while too many others do.
+        Queue a transfer. This call blocks while the queue is full.
 
-        :param about: what a message calls it.
-        :param size: how many bytes it is going to move.
+        :param label: the name of the transfer in error messages.
+        :param size: the number of bytes to be transferred.
         """
         self._room.acquire()
         self.meter.expect(size)
         self._pool.submit(self._carry_out, about, transfer)
 
     def wait(self) -> None:
-        """Wait until all are done; there can't be more afterwards."""
+        """Wait for all transfers to finish. No more can be submitted afterwards."""
         self.meter.complete = True
         self._pool.shutdown()
 
     def failed(self, error: Exception, about: str = "") -> None:
-        """Tell an error."""
+        """Report an error."""
         self.meter.above(lambda: self.failures.add(error, about))
 
     def left_out(self, path: str) -> None:
-        """Tell that something isn't copied."""
-        text = f"{path} is left out: links to folders, devices and pipes aren't copied"
+        """Report that a path was skipped."""
+        text = f"skipped {path}: symlinks to directories, devices and pipes are not copied"
         self.meter.above(lambda: self.failures.note(text))
 
     def _carry_out(self, about: str, transfer: Callable[[Progress], object]) -> None:
@@ -76,7 +76,8 @@ class Crew:
             if not self._over.is_set():
                 transfer(self.meter.moved)
         except Exception as error:
-            # A fault of ours counts, too: a command that deletes goes by whether anything failed.
+            # Record unexpected exceptions too, because a command that deletes files first checks that nothing
+            # failed.
             if not self._over.is_set():
                 if _ends_all(error):
                     self._over.set()

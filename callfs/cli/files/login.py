@@ -1,4 +1,4 @@
-"""``callfs login``: keeps the addresses and keys of servers."""
+"""``callfs login``: saves the URLs and API keys of servers."""
 
 from __future__ import annotations
 
@@ -15,15 +15,19 @@ from callfs.cli.files.outcome import STATUS_HELP, UsageFailure, reported
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("url", required=False)
-@click.option("-n", "--name", default=servers.UNNAMED, help="What to call the server, for paths like NAME:/docs.")
-@click.option("--ca-file", type=click.Path(exists=True, dir_okay=False), help="Certificates to trust, for TLS.")
-@click.option("--forget", is_flag=True, help="Forget the server of this name, and its key.")
+@click.option(
+    "-n", "--name", default=servers.UNNAMED, help="Name for the server, used in paths such as NAME:/docs."
+)
+@click.option(
+    "--ca-file", type=click.Path(exists=True, dir_okay=False), help="Additional CA certificates to trust for TLS."
+)
+@click.option("--forget", is_flag=True, help="Remove the named server and its key.")
 @json_option
 def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json: bool) -> None:
     """
-    Remember a server and the API key for it; without URL show which ones are known.
+    Save a server's URL and API key. Without URL, list the saved servers.
 
-    The key is asked for, or read from standard input. It is kept in ~/.config/callfs/servers.json, which only
+    The key is prompted for, or read from standard input. It is stored in ~/.config/callfs/servers.json, which only
     you can read.
     """
     with reported("login"):
@@ -31,7 +35,7 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
         known = servers.load(path)
         if forget:
             if known.pop(name, None) is None:
-                raise UsageFailure(f"no server is called {name}")
+                raise UsageFailure(f"unknown server {name}")
             servers.save(path, known)
         elif url is None:
             for each, server in sorted(known.items()):
@@ -42,15 +46,16 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
         else:
             if servers.NAME.fullmatch(name) is None:
                 raise UsageFailure(
-                    "a name has letters, digits, '.', '-' and '_', and begins with a letter or digit"
+                    "a server name may contain only letters, digits, '.', '-' and '_', and must start with a "
+                    "letter or digit"
                 )
             trusted = None if ca_file is None else str(Path(ca_file).resolve())
             server = servers.Server(url.rstrip("/"), _key(), trusted)
             with server.client() as client:
                 client.stat("/")
-            # Others may have been told while this one waited for its key.
+            # Reload the file, since other servers may have been saved while this command waited for the key.
             servers.save(path, {**servers.load(path), name: server})
-            click.echo(f"{server.url} is known as {name}.", err=True)
+            click.echo(f"Saved {server.url} as {name}.", err=True)
 
 
 def _key() -> str:

@@ -1,4 +1,4 @@
-"""``callfs ls``, ``callfs tree`` and ``callfs cat``: look at what a server has."""
+"""``callfs ls``, ``callfs tree`` and ``callfs cat``: list and read files on a server."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _MIDDLE, _LAST, _LINE, _SPACE = "├── ", "└── ", "│   ", "    "
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, metavar="[[NAME:]PATH]...")
-@click.option("-l", "--long", "as_long", is_flag=True, help="With size, time, owner and mode.")
-@click.option("-r", "-R", "--recursive", is_flag=True, help="Everything below, too.")
+@click.option("-l", "--long", "as_long", is_flag=True, help="Show mode, owner, size and modification time.")
+@click.option("-r", "-R", "--recursive", is_flag=True, help="List subdirectories recursively.")
 @json_option
 def ls(paths: tuple[str, ...], as_long: bool, recursive: bool, as_json: bool) -> None:
-    """List directories on a server; the root without PATH. '*' and '?' stand for names."""
+    """List directories on a server. PATH defaults to the root and can contain the wildcards '*' and '?'."""
 
     def show(entry: Entry, path: str) -> None:
         if as_json:
@@ -55,9 +55,9 @@ def ls(paths: tuple[str, ...], as_long: bool, recursive: bool, as_json: bool) ->
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("path", default="/", metavar="[[NAME:]PATH]")
-@click.option("-d", "--depth", type=click.IntRange(1), help="How many levels.")
+@click.option("-d", "--depth", type=click.IntRange(1), help="Maximum depth to show.")
 def tree(path: str, depth: int | None) -> None:
-    """Show a directory on a server with all that is in it, as a tree."""
+    """Show a directory on a server and its contents as a tree."""
     with reported("tree"):
         servers = Servers()
         place = parse(path)
@@ -68,7 +68,7 @@ def tree(path: str, depth: int | None) -> None:
 
 
 def _branch(servers: Servers, place: Place, indent: str, depth: int | None) -> tuple[int, int, int]:
-    """Print what is in a directory; how many directories and files that is, and their bytes."""
+    """Print the contents of a directory. Return the number of directories, the number of files, and their size."""
     entries = sorted(servers.client(place).list(place.path), key=lambda entry: entry.name)
     folders = files = size = 0
     for entry in entries:
@@ -90,7 +90,7 @@ def _branch(servers: Servers, place: Place, indent: str, depth: int | None) -> t
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 def cat(paths: tuple[str, ...]) -> None:
-    """Write files on a server to standard output, one after the other."""
+    """Concatenate files on a server and write them to standard output."""
     with reported("cat"):
         servers = Servers()
         for text in paths:

@@ -1,4 +1,4 @@
-"""Shows on a terminal how far transfers are: a bar, bytes, speed, time left, and files."""
+"""The terminal progress line for transfers: a bar, bytes, speed, time remaining and file count."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _BAR = 20
 
 class Meter:
     """
-    Counts the bytes and files of several transfers at once; prints nothing where no terminal is.
+    A counter of the bytes and files of concurrent transfers. It prints nothing without a terminal.
 
-    :param shown: whether to show anything.
-    :param seconds: a clock that never jumps.
+    :param visible: whether to show the progress line. By default it is shown if standard error is a terminal.
+    :param seconds: a monotonic clock.
     """
 
     def __init__(self, shown: bool | None = None, seconds: Callable[[], float] = time.monotonic) -> None:
@@ -34,7 +34,7 @@ class Meter:
         self._marks = [(seconds(), 0)]
         self.bytes_done = self.bytes_known = self.files_done = self.files_known = 0
         self.complete = False
-        """Whether all files are known."""
+        """Whether all files have been discovered, so that the totals are final."""
 
     def __enter__(self) -> Self:
         if self._shown:
@@ -51,7 +51,7 @@ class Meter:
             self._write("")
 
     def expect(self, size: int) -> None:
-        """Know of one more file."""
+        """Add a file of the given size to the totals."""
         with self._lock:
             self.files_known += 1
             self.bytes_known += size
@@ -62,19 +62,19 @@ class Meter:
             self.bytes_done += count
 
     def finished(self) -> None:
-        """Count a file that is done, or given up."""
+        """Count a file that has completed or failed."""
         with self._lock:
             self.files_done += 1
 
     def above(self, write: Callable[[], object]) -> None:
-        """Let something else be printed without the line getting into it."""
+        """Clear the progress line and call ``write``, so that its output does not mix with the line."""
         with self._lock:
             if self._thread is not None:
                 self._write("")
             write()
 
     def line(self) -> str:
-        """The line as it is now."""
+        """Return the current progress line."""
         now = self._seconds()
         self._marks = [mark for mark in self._marks if now - mark[0] <= SPEED_SECONDS] or self._marks[-1:]
         since, before = self._marks[0]

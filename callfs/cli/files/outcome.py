@@ -1,4 +1,4 @@
-"""Tells what went wrong, and ends a command with a status that says of what kind it was."""
+"""Reports errors, and maps each kind of error to an exit status."""
 
 from __future__ import annotations
 
@@ -39,12 +39,14 @@ _STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (OutcomeUnknown, 7),
 )
 
-STATUS_HELP = """Exit status: 0 good, 1 failure, 2 wrong usage, 3 not there, 4 not permitted, 5 in the way or
-    changed meanwhile, 6 the server is away, 7 it may or may not have happened."""
+STATUS_HELP = (
+    "Exit status: 0 success, 1 failure, 2 usage error, 3 not found, 4 access denied, 5 conflict or concurrent "
+    "change, 6 server unavailable, 7 outcome unknown (the change may or may not have happened)."
+)
 
 
 class UsageFailure(Exception):
-    """The command can't be carried out as it was given; the message says what to do."""
+    """The command cannot be run as given. The message says what to do."""
 
 
 def status_of(error: Exception) -> int:
@@ -55,25 +57,25 @@ def status_of(error: Exception) -> int:
 
 
 def text_of(error: Exception) -> str:
-    """Say what is wrong, in one line."""
+    """Format an error as one line."""
     if isinstance(error, AuthenticationFailed):
-        return f"{error}: give the key anew with 'callfs login URL'"
+        return f"{error}; enter the key again with 'callfs login URL'"
     if isinstance(error, ConnectionFailed) and isinstance(error.__cause__, ssl.SSLCertVerificationError):
-        return f"{error}. For an authority of your own give its file: 'callfs login --ca-file FILE URL'"
+        return f"{error}. To trust a private CA, run 'callfs login --ca-file FILE URL'"
     if isinstance(error, ApiError) and error.status == 500 and error.request_id:
         return f"{error} ({error.request_id})"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     if isinstance(error, CallFSError | OSError | EOFError | ValueError | UsageFailure):
         return str(error)
-    return f"unforeseen {error!r}"
+    return f"unexpected error: {error!r}"
 
 
 class Failures:
     """
-    Counts what went wrong in a command that goes on with the rest.
+    The errors of a command that continues after a failure.
 
-    :param command: as the user types it, without ``callfs``.
+    :param command: the command as the user types it, without ``callfs``.
     """
 
     def __init__(self, command: str) -> None:
@@ -81,12 +83,12 @@ class Failures:
         self._statuses: set[int] = set()
 
     def add(self, error: Exception, about: str = "") -> None:
-        """Tell an error, and remember its status."""
+        """Print an error and record its exit status."""
         self.note(f"{about}: {text_of(error)}" if about else text_of(error))
         self._statuses.add(status_of(error))
 
     def note(self, text: str) -> None:
-        """Tell something in a line; names of files in it can't do anything to a terminal."""
+        """Print a one-line message, with control characters in file names replaced."""
         click.echo(f"callfs {self._command}: {printable(text)}", err=True)
 
     def __bool__(self) -> bool:
@@ -94,7 +96,7 @@ class Failures:
 
     @property
     def status(self) -> int:
-        """The exit status: that of all errors if it is the same, else 1."""
+        """The exit status: that of the errors if they all have the same one, or else 1."""
         if len(self._statuses) > 1:
             return FAILURE
         return next(iter(self._statuses), 0)
@@ -103,15 +105,15 @@ class Failures:
 @contextmanager
 def reported(command: str) -> Iterator[Failures]:
     """
-    Do a command's work; at its end, and after an error that ends it, leave with the right status.
+    Run a command's work, report any error that aborts it, and exit with the matching status if anything failed.
 
-    :param command: as the user types it, without ``callfs``.
+    :param command: the command as the user types it, without ``callfs``.
     """
     failures = Failures(command)
     try:
         yield failures
     except BrokenPipeError:
-        # Not ours to tell: whoever read this has had enough.
+        # The reader closed the pipe. This is not an error to report here.
         raise
     except (CallFSError, OSError, EOFError, ValueError, UsageFailure) as error:
         failures.add(error)

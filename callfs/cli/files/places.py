@@ -1,4 +1,4 @@
-"""Reads what users write for paths on a server: ``[NAME:]PATH``, with ``*`` and ``?`` for names that are there."""
+"""Parses remote paths of the form ``[NAME:]PATH`` and expands the wildcards ``*`` and ``?``."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ class Place:
     """
     A path on a server.
 
-    :param server: its name; empty for the usual one.
-    :param path: begins with a slash, and ends with one where the user said "directory".
+    :param server: the server's name, or an empty string for the default server.
+    :param path: an absolute path. It ends with a slash if the user wrote one to indicate a directory.
     """
 
     server: str
@@ -27,16 +27,16 @@ class Place:
 
     @cached_property
     def name(self) -> str:
-        """The last part of the path."""
+        """The last segment of the path."""
         return self.path.rstrip("/").rpartition("/")[2]
 
     def below(self, relative: str) -> str:
-        """The path of something inside."""
+        """Return the path of a descendant."""
         return f"{self.path.rstrip('/')}/{relative}"
 
 
 def parse(text: str) -> Place:
-    """Read ``[NAME:]PATH``; what begins with a slash has no name before it."""
+    """Parse ``[NAME:]PATH``. Text that starts with a slash has no server name."""
     name, colon, path = text.partition(":")
     if not colon or (name and servers.NAME.fullmatch(name) is None):
         name, path = "", text
@@ -44,37 +44,38 @@ def parse(text: str) -> Place:
 
 
 def says_server(text: str) -> bool:
-    """Whether a text means a place on a server, and not a local file: it has ``NAME:`` or ``:`` in front."""
+    """Return whether an argument is a remote path, that is, whether it starts with ``NAME:`` or ``:``."""
     name, colon, _ = text.partition(":")
     return bool(colon) and (not name or servers.NAME.fullmatch(name) is not None)
 
 
 def check_names(names: Iterable[str]) -> None:
     """
-    Make sure that things which come into one directory don't replace each other.
+    Check that sources going into the same directory would not overwrite each other.
 
-    :raises UsageFailure: two have the same name.
+    :raises UsageFailure: two sources have the same name.
     """
     seen: set[str] = set()
     for name in names:
         if name in seen:
             raise UsageFailure(
-                f"several are called {name}, and one alone would stay: give each a folder of its own"
+                f"multiple sources are named {name} and would overwrite each other; give each its own target "
+                "directory"
             )
         seen.add(name)
 
 
 class Servers:
-    """The clients that a command needs, one for each server."""
+    """The clients that a command uses, one per server."""
 
     def __init__(self) -> None:
         self._clients: dict[str, Client] = {}
 
     def client(self, place: Place) -> Client:
         """
-        Return the client for a place.
+        Return the client for a remote path.
 
-        :raises UsageFailure: the server isn't known.
+        :raises UsageFailure: the server is unknown.
         """
         if place.server not in self._clients:
             self._clients[place.server] = servers.chosen(place.server, os.environ).client()
@@ -82,21 +83,21 @@ class Servers:
 
     def the_client(self, *places: Place) -> Client:
         """
-        Return the client for places that have to be on one server.
+        Return the client for remote paths that must be on the same server.
 
-        :raises UsageFailure: they aren't.
+        :raises UsageFailure: the paths are on different servers.
         """
         if len({place.server for place in places}) > 1:
-            raise UsageFailure("both have to be on one server")
+            raise UsageFailure("source and target must be on the same server")
         return self.client(places[0])
 
     def matching(self, place: Place) -> Iterator[Place]:
         """
-        Find what a path with ``*`` and ``?`` stands for; one without them stands for itself.
+        Yield the paths that match a pattern with ``*`` and ``?``. A path without wildcards yields itself.
 
-        A name that has such a sign itself, and is there as it is written, is meant itself.
+        If an entry's name is literally the pattern, only that entry matches.
 
-        :raises FileNotFound: there is nothing like it.
+        :raises FileNotFound: nothing matches.
         """
         if not _is_pattern(place.path):
             yield place
@@ -107,7 +108,7 @@ class Servers:
             found = True
             yield Place(place.server, path + ("/" if place.path.endswith("/") else ""))
         if not found:
-            raise FileNotFound(f"nothing is like {place.path}", code=FileNotFound.code)
+            raise FileNotFound(f"no match for {place.path}", code=FileNotFound.code)
 
 
 def _is_pattern(text: str) -> bool:

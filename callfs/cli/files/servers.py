@@ -1,8 +1,7 @@
 """
-Keeps the addresses and keys of servers, by name: ``~/.config/callfs/servers.json``, readable by its owner alone.
+Stores server URLs and API keys by name in ``~/.config/callfs/servers.json``, which only its owner can read.
 
-The environment variables ``CALLFS_CLIENT_URL`` and ``CALLFS_CLIENT_KEY`` stand for a server without a name,
-for scripts.
+For scripts, the environment variables ``CALLFS_CLIENT_URL`` and ``CALLFS_CLIENT_KEY`` define the default server.
 """
 
 from __future__ import annotations
@@ -25,9 +24,9 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 @dataclass(frozen=True)
 class Server:
     """
-    Where a server is, and the key for it.
+    A server's URL and API key.
 
-    :param ca_file: the certificates that are trusted besides those of the system.
+    :param ca_file: a file of certificates to trust in addition to the system's.
     """
 
     url: str
@@ -36,9 +35,9 @@ class Server:
 
     def client(self) -> Client:
         """
-        Make a client.
+        Create a client for this server.
 
-        :raises UsageFailure: the address, the key or the certificates can't be used.
+        :raises UsageFailure: the URL, the key or the CA file is invalid.
         """
         try:
             tls = None
@@ -51,32 +50,32 @@ class Server:
 
 
 def store_path(environ: Mapping[str, str]) -> Path:
-    """Return where the servers are kept."""
+    """Return the path of the file that stores the servers."""
     base = environ.get("XDG_CONFIG_HOME") or os.path.join(environ.get("HOME") or os.path.expanduser("~"), ".config")
     return Path(base) / "callfs" / "servers.json"
 
 
 def key_in(text: str) -> str:
-    """Return the key in a text that may come from a file, with the line end and the byte order mark of editors."""
+    """Return a key without the surrounding whitespace and byte order mark that an editor may have added."""
     return text.strip().removeprefix("\ufeff")
 
 
 def load(path: Path) -> dict[str, Server]:
     """
-    Read all servers; none when there is no file.
+    Read all saved servers. A missing file means that there are none.
 
-    :raises UsageFailure: it can't be read.
+    :raises UsageFailure: the file cannot be read.
     """
     try:
         return {name: Server(**fields) for name, fields in json.loads(path.read_bytes()).items()}
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError, AttributeError) as error:
-        raise UsageFailure(f"{path} can't be read: {error}. Mend it, or remove it and log in anew") from error
+        raise UsageFailure(f"cannot read {path}: {error}. Fix the file, or remove it and log in again") from error
 
 
 def save(path: Path, servers: Mapping[str, Server]) -> None:
-    """Write all servers; whatever happens, the file has the old ones or the new ones."""
+    """Write all servers, replacing the file atomically."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     text = json.dumps({name: asdict(server) for name, server in servers.items()}, indent=2)
     beside = path.with_suffix(f".{os.getpid()}")
@@ -91,10 +90,11 @@ def save(path: Path, servers: Mapping[str, Server]) -> None:
 
 def chosen(name: str, environ: Mapping[str, str]) -> Server:
     """
-    Find a server by its name.
+    Find a server by name.
 
-    :param name: empty for the one of the environment, else the one without a name, else the only one.
-    :raises UsageFailure: there is none.
+    :param name: the server's name. If it is empty, use the server from the environment, or else the default server,
+        or else the only saved one.
+    :raises UsageFailure: there is no such server.
     """
     url = environ.get("CALLFS_CLIENT_URL")
     if not name and url:
@@ -102,13 +102,15 @@ def chosen(name: str, environ: Mapping[str, str]) -> Server:
         return Server(url, key, environ.get("CALLFS_CLIENT_CA_FILE") or None)
     servers = load(store_path(environ))
     if not servers:
-        raise UsageFailure("no server is known yet: tell one with 'callfs login URL'")
+        raise UsageFailure("no server is configured; add one with 'callfs login URL'")
     found = servers.get(name or UNNAMED)
     if found is None and not name and len(servers) == 1:
         found = next(iter(servers.values()))
     if found is None:
         known = ", ".join(sorted(servers))
         raise UsageFailure(
-            f"no server is called {name}; known are {known}" if name else f"say which server: {known}"
+            f"unknown server {name}; saved servers: {known}"
+            if name
+            else f"specify a server as NAME:PATH; saved servers: {known}"
         )
     return found

@@ -1,4 +1,4 @@
-"""``callfs share``: makes links for files and directories, lists them, and takes them back."""
+"""``callfs share``: creates, lists and revokes links to files and directories."""
 
 from __future__ import annotations
 
@@ -18,21 +18,34 @@ _UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def _seconds(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
-    """Read a time like ``90s``, ``10m``, ``2h`` or ``1d``."""
+    """Parse a duration such as ``90s``, ``10m``, ``2h`` or ``1d`` into seconds."""
     match = re.fullmatch(r"(\d+)([smhd]?)", text)
     if match is None:
-        raise click.BadParameter(f"{text} isn't a time like 90s, 10m, 2h or 1d")
+        raise click.BadParameter(f"{text} is not a duration such as 90s, 10m, 2h or 1d")
     return int(match[1]) * _UNITS[match[2]]
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
-@click.option("--for", "seconds", callback=_seconds, default="1d", show_default=True, help="How long it is good.")
-@click.option("--uses", type=click.IntRange(1, 10_000), help="How often it works; once, or for --upload always.")
-@click.option("--password", "has_password", is_flag=True, help="Ask for a password, or read it from a pipe.")
-@click.option("--upload", is_flag=True, help="Others put files into the directory, and see nothing of it.")
-@click.option("--list", "listed", is_flag=True, help="Show the links that there are for PATH and what is in it.")
-@click.option("--end", is_flag=True, help="Take these links back.")
+@click.option(
+    "--for", "seconds", callback=_seconds, default="1d", show_default=True, help="How long the link is valid."
+)
+@click.option(
+    "--uses",
+    type=click.IntRange(1, 10_000),
+    help="Maximum number of uses. Defaults to 1, or to unlimited with --upload.",
+)
+@click.option(
+    "--password",
+    "has_password",
+    is_flag=True,
+    help="Protect the link with a password, prompted for or read from a pipe.",
+)
+@click.option(
+    "--upload", is_flag=True, help="Let others upload files to the directory without seeing its contents."
+)
+@click.option("--list", "listed", is_flag=True, help="List the links for PATH and everything below it.")
+@click.option("--end", is_flag=True, help="Revoke the links for PATH and everything below it.")
 @json_option
 def share(
     path: str,
@@ -45,9 +58,9 @@ def share(
     as_json: bool,
 ) -> None:
     """
-    Make a link that works without a key.
+    Create a share link, which works without an API key.
 
-    It downloads a file once, or with --uses several times; of a directory all that is in it, as a ZIP archive.
+    By default the link allows one download; --uses allows more. A directory is downloaded as a ZIP archive.
     """
     with reported("share"):
         place = parse(path)
@@ -57,7 +70,7 @@ def share(
             for own in client.links():
                 if own.path == (top or "/") or own.path.startswith(f"{top}/"):
                     if end:
-                        # One that was used up meanwhile doesn't keep the others.
+                        # Continue with the rest if a link has been used up in the meantime.
                         with suppress(LinkNotFound):
                             client.unshare(own.id)
                     _show(own, as_json)
@@ -68,8 +81,8 @@ def share(
             print_json(url=link.url, token=link.token, expires_at=_utc(link.expires_at))
         else:
             click.echo(link.url)
-            often = "" if upload and uses is None else "once, " if uses in (None, 1) else f"{uses} times, "
-            click.echo(f"It works {often}until {local_time(link.expires_at)}.", err=True)
+            often = "" if upload and uses is None else "for one use " if uses in (None, 1) else f"for {uses} uses "
+            click.echo(f"The link is valid {often}until {local_time(link.expires_at)}.", err=True)
 
 
 def _password() -> str:

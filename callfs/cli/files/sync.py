@@ -1,4 +1,4 @@
-"""Makes one tree like another one: a local folder like a directory on a server, or the other way round."""
+"""Synchronizes a directory on a server with a local directory, in either direction."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from callfs.client.local_files import ENDING
 from callfs.client.values import moment
 
 Report = Callable[[str, Item], object]
-"""Told of each change as it begins: ``copy``, ``time`` or ``delete``, and what is changed."""
+"""A callback for the start of each change. It receives the action (``copy`` or ``delete``) and the item."""
 
 
 class Way(ABC):
     """
-    From where to where.
+    The direction of a sync: which tree is the source and which is the target.
 
-    :param folder: the local one.
-    :param root: the directory on the server, without a slash at its end; empty for the root.
+    :param directory: the local directory.
+    :param root: the directory on the server, without a trailing slash. It is empty for the root.
     """
 
     def __init__(self, client: Client, folder: str, root: str) -> None:
@@ -39,35 +39,35 @@ class Way(ABC):
         self.root = root
 
     def inside(self, path: str) -> Self:
-        """The same way for a folder in the trees."""
+        """Return the same direction for a subdirectory of both trees."""
         return type(self)(self.client, os.path.join(self.folder, path), f"{self.root}/{path}")
 
     @abstractmethod
     def source(self, warn: Warn) -> Iterator[Item]:
-        """Walk the tree that counts."""
+        """Walk the source tree."""
 
     @abstractmethod
     def target(self, warn: Warn) -> Iterator[Item]:
-        """Walk the tree that is going to be like it; none if it isn't there."""
+        """Walk the target tree. Yield nothing if it does not exist."""
 
     @abstractmethod
     def copy(self, item: Item, progress: Progress) -> None:
-        """Copy a file, with its time."""
+        """Copy a file, preserving its modification time."""
 
     @abstractmethod
     def make_directory(self, item: Item) -> None:
-        """Make a directory in the target."""
+        """Create a directory in the target."""
 
     @abstractmethod
     def take_time(self, item: Item, theirs: Item) -> None:
-        """Give the file in the target, whose content is the same, the source's time."""
+        """Set the modification time of a target file with identical content to that of the source."""
 
     @abstractmethod
     def remove(self, item: Item) -> None:
-        """Remove a file, or a folder with all that is in it, from the target."""
+        """Remove a file or a directory tree from the target."""
 
     def same_content(self, item: Item) -> bool:
-        """Compare checksums."""
+        """Return whether the local and remote files have the same checksum."""
         found = hashlib.sha256()
         with self._local(item).open("rb", buffering=0) as file:
             buffer = memoryview(bytearray(256 * 1024))
@@ -83,7 +83,7 @@ class Way(ABC):
 
 
 class Upward(Way):
-    """From a local folder to a server."""
+    """A sync from a local directory to a server."""
 
     def source(self, warn: Warn) -> Iterator[Item]:
         return local_items(self.folder, warn)
@@ -105,7 +105,7 @@ class Upward(Way):
 
 
 class Downward(Way):
-    """From a server to a local folder."""
+    """A sync from a server to a local directory."""
 
     def source(self, warn: Warn) -> Iterator[Item]:
         return server_items(self.client, self.root, warn)
@@ -132,14 +132,14 @@ class Downward(Way):
 
 @dataclass
 class Tally:
-    """What a synchronisation has done, or would do."""
+    """The totals of what a sync has done, or would do in a dry run."""
 
     counts: Counter[str] = field(default_factory=Counter)
     bytes_copied: int = 0
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def add(self, what: str, size: int = 0) -> None:
-        """Count one more."""
+        """Count one action."""
         with self.lock:
             self.counts[what] += 1
             self.bytes_copied += size
@@ -147,14 +147,15 @@ class Tally:
 
 class Synchronisation:
     """
-    One run.
+    One sync run.
 
-    A file is taken for the same if size and time are; if only the time is another one, checksums decide, and the
-    time is put right. What is only in the target is deleted at the end, and only if nothing went wrong before.
+    Files with the same size and modification time are assumed to be identical. If only the time differs, their
+    checksums are compared, and the time is corrected if they match. Entries that exist only in the target are
+    deleted last, and only if there were no errors.
 
-    :param report: told of each change; ``None`` if nobody wants to know.
-    :param delete: delete what is only in the target, or in the way there.
-    :param dry_run: only say what would be done.
+    :param report: called for each change, or ``None`` for no reports.
+    :param delete: whether to delete target entries that are not in the source or that have a conflicting type.
+    :param dry_run: whether to only report what would be done.
     """
 
     def __init__(
@@ -173,10 +174,10 @@ class Synchronisation:
 
     def run(self) -> None:
         """
-        Compare the trees, and begin the transfers; :meth:`delete` comes after them.
+        Compare the trees and start the transfers. Call :meth:`delete` after they have finished.
 
-        :raises OSError: the local folder can't be read.
-        :raises callfs.client.CallFSError: the server's directory can't be listed.
+        :raises OSError: the local directory cannot be read.
+        :raises callfs.client.CallFSError: the remote directory cannot be listed.
         """
         way = self._way
         for mine, theirs in side_by_side(way.source(self._warn), way.target(self._warn)):
@@ -184,7 +185,7 @@ class Synchronisation:
             if self._covered and self._is_covered(mine or theirs):
                 continue
             if mine is not None and mine.left_out:
-                # What has this name in the target isn't only there.
+                # The source has this name, so the target's entries under it are not extraneous.
                 self._covered.add(mine.path)
                 self._leave_out(mine)
             elif mine is None:
@@ -208,18 +209,18 @@ class Synchronisation:
 
     def delete(self, crew: Crew) -> None:
         """
-        Delete what is only in the target, and put files and folders in the place of what was in their way.
+        Delete the entries that exist only in the target, and replace those that have a conflicting type.
 
-        :param crew: another one: the transfers of the first have to be over.
+        :param pool: a new pool. The transfers of the first pool must have finished.
         """
         self._crew = crew
         if not self._delete or not (self._only_there or self._in_the_way):
             return
         if self._crew.failures:
-            raise UsageFailure("nothing is deleted, because not all went well before")
+            raise UsageFailure("nothing was deleted because of earlier errors")
         if not self._source_items:
-            # More often a disk that isn't mounted than a wish.
-            raise UsageFailure("nothing is deleted, because the source is empty")
+            # An empty source is more likely an unmounted disk than a request to delete everything.
+            raise UsageFailure("nothing was deleted because the source is empty")
         for item in self._only_there:
             self._remove(item)
         for mine, theirs in self._in_the_way:
@@ -250,7 +251,7 @@ class Synchronisation:
             self._crew.left_out(item.path)
 
     def _is_covered(self, item: Item | None) -> bool:
-        """Whether a folder above has been decided on with all that is in it."""
+        """Return whether an ancestor directory has already been handled as a whole."""
         path = "" if item is None else item.path
         return any(path[:place] in self._covered for place, sign in enumerate(path) if sign == "/")
 
@@ -289,16 +290,16 @@ class Synchronisation:
             self._way.make_directory(item)
 
     def _replace(self, mine: Item, theirs: Item) -> None:
-        """A file stands where a folder has to be, or the other way round."""
+        """Handle a path that is a file in one tree and a directory in the other."""
         self._covered.add(mine.path)
         if self._delete:
             self._in_the_way.append((mine, theirs))
         else:
-            kind = "a folder" if theirs.is_directory else "a file"
-            self._crew.failed(FileExistsError(f"{kind} is in the way; --delete removes it"), mine.path)
+            kind = "a directory" if theirs.is_directory else "a file"
+            self._crew.failed(FileExistsError(f"the target is {kind}; use --delete to replace it"), mine.path)
 
     def _remove(self, item: Item) -> bool:
-        """Remove something from the target; whether it isn't there any more."""
+        """Remove an entry from the target. Return whether it is gone."""
         self._report("delete", item)
         try:
             if not self._dry_run:

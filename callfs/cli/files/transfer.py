@@ -1,4 +1,4 @@
-"""``callfs get``, ``callfs put`` and ``callfs sync``: files between this machine and a server."""
+"""``callfs get``, ``callfs put`` and ``callfs sync``: transfer files between this machine and a server."""
 
 from __future__ import annotations
 
@@ -31,11 +31,14 @@ PIPE = "-"
 @jobs_option
 def get(sources: tuple[str, ...], jobs: int) -> None:
     """
-    Fetch files and directories from a server.
+    Download files and directories from a server.
 
-    With several arguments the last one is the local TARGET, else it is the current folder. A folder that is there,
-    or a TARGET that ends with '/', gets the files into it; else TARGET is the new name. A folder of the same name
-    is gone on with. '-' is standard output. '*' and '?' stand for names.
+    With more than one argument, the last is the local TARGET; the default is the current directory. If TARGET is an
+    existing directory or ends with '/', the sources are placed in it. Otherwise TARGET is the new name. A TARGET of
+    '-' means standard output.
+
+    If a directory of the same name already exists, the download continues into it. SOURCE can contain the wildcards
+    '*' and '?'.
     """
     end_on_signals("get")
     with reported("get") as failures:
@@ -50,7 +53,7 @@ def get(sources: tuple[str, ...], jobs: int) -> None:
             return
         folder = to.endswith("/") or Path(to).is_dir()
         if len(places) > 1 and not folder:
-            raise UsageFailure(f"{to} isn't a folder: several things can't all get this name")
+            raise UsageFailure(f"{to} is not a directory; multiple sources require a directory as the target")
         check_names(place.name for place in places)
         if len(places) > 1:
             to = _into(to)
@@ -75,14 +78,19 @@ def _get(client: Client, place: Place, to: str, folder: bool, crew: Crew) -> Non
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, required=True, metavar="SOURCE...")
 @click.argument("target", metavar="[NAME:]TARGET")
-@click.option("-t", "--type", "content_type", help="Content type; by default what the name's ending says.")
+@click.option(
+    "-t", "--type", "content_type", help="Content type. By default it is guessed from the file extension."
+)
 @jobs_option
 def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: int) -> None:
     """
-    Store local files and folders on a server; '-' is standard input.
+    Upload local files and directories to a server.
 
-    A directory that is there, or a TARGET that ends with '/', gets the files into it; else TARGET is the new name.
-    A directory of the same name is gone on with: what is there already isn't sent again. Other files are replaced.
+    If TARGET is an existing directory or ends with '/', the sources are placed in it. Otherwise TARGET is the new
+    name. A SOURCE of '-' means standard input.
+
+    If a directory of the same name already exists, the upload continues into it and skips unchanged files. Other
+    existing files are overwritten.
     """
     end_on_signals("put")
     with reported("put") as failures:
@@ -90,9 +98,11 @@ def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: i
         client = Servers().client(place)
         folder = place.path.endswith("/") or is_directory(client, place.path)
         if len(sources) > 1 and not folder:
-            raise UsageFailure(f"{place.path} isn't a directory: several things can't all get this name")
+            raise UsageFailure(
+                f"{place.path} is not a directory; multiple sources require a directory as the target"
+            )
         if PIPE in sources and folder:
-            raise UsageFailure("what comes from standard input needs a name: give the whole path")
+            raise UsageFailure("an upload from standard input needs a file name; specify the full target path")
         names = {_located(Path(source)): source for source in sources}
         check_names(path.name for path in names)
         if len(names) > 1:
@@ -122,7 +132,7 @@ def _put(
 
 @contextmanager
 def _others_go_on(crew: Crew) -> Iterator[None]:
-    """Tell what is wrong with one of several things, without leaving the others undone."""
+    """Report an error on one source and continue with the others."""
     try:
         yield
     except (ApiError, OSError) as error:
@@ -130,17 +140,21 @@ def _others_go_on(crew: Crew) -> Iterator[None]:
 
 
 def _is_itself(target: str, name: str) -> bool:
-    """Whether a folder is put where one of its name is: that one is meant, so that a second run goes on."""
+    """
+    Return whether the target has the source directory's name. If so, they are merged, so that a rerun resumes.
+    """
     return not target.endswith("/") and target.rpartition("/")[2] == name
 
 
 def _into(folder: str) -> str:
-    """Mark a target so that each source goes into it: one that was merged with it could displace the others."""
+    """
+    Add a trailing slash so that each source goes into the target. Merging one with it could displace the others.
+    """
     return f"{folder.rstrip('/')}/"
 
 
 def _located(source: Path) -> Path:
-    """Find one path for all ways to write a source. A link keeps its name; '.' and '..' get the folder's."""
+    """Return the canonical path of a source. A symlink keeps its name; '.' and '..' resolve to the directory's."""
     if source.name in ("", ".."):
         return Path(os.path.realpath(source))
     return Path(os.path.realpath(source.parent), source.name)
@@ -157,17 +171,19 @@ def _copy_tree(way: Way, crew: Crew) -> None:
 @click.command(epilog=STATUS_HELP)
 @click.argument("source")
 @click.argument("target")
-@click.option("--delete", is_flag=True, help="Delete what is in TARGET and not in SOURCE.")
-@click.option("-n", "--dry-run", is_flag=True, help="Only show what would be done.")
+@click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
+@click.option("-n", "--dry-run", is_flag=True, help="Show what would be done without changing anything.")
 @click.option("-v", "--verbose", is_flag=True, help="Show each change.")
 @json_option
 @jobs_option
 def sync(source: str, target: str, delete: bool, dry_run: bool, verbose: bool, as_json: bool, jobs: int) -> None:
     """
-    Make the directory TARGET like SOURCE. One of them is on a server: NAME:PATH, or :PATH for the usual server.
+    Synchronize the directory TARGET with SOURCE.
 
-    Files of the same size and time are taken for the same; where only the time is another one, checksums decide.
-    Deleting comes last, and only if nothing went wrong before.
+    Exactly one of them must be on a server: NAME:PATH, or :PATH for the default server.
+
+    Files with the same size and modification time are assumed to be identical. If only the time differs, checksums
+    are compared. Deletions happen last, and only if there were no errors.
     """
     end_on_signals("sync")
     with reported("sync") as failures:
@@ -184,7 +200,7 @@ def sync(source: str, target: str, delete: bool, dry_run: bool, verbose: bool, a
 
 def _way(source: str, target: str) -> Way:
     if says_server(source) == says_server(target):
-        raise UsageFailure("one of the two is on a server, written NAME:PATH or :PATH, and the other one here")
+        raise UsageFailure("exactly one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH")
     place: Place = parse(source if says_server(source) else target)
     client, root = Servers().client(place), place.path.rstrip("/")
     return Downward(client, target, root) if says_server(source) else Upward(client, source, root)
@@ -202,9 +218,8 @@ def _summary(tally: Tally, failures: Failures, dry_run: bool) -> str:
     counts = tally.counts
     text = (
         f"{counts['copied']} {'file' if counts['copied'] == 1 else 'files'} copied "
-        f"({size_text(tally.bytes_copied)}), {counts['deleted']} deleted, "
-        f"{counts['same']} the same"
+        f"({size_text(tally.bytes_copied)}), {counts['deleted']} deleted, {counts['same']} unchanged"
     )
     if dry_run:
-        return f"Nothing was changed. It would be: {text}."
-    return f"{text}; not all went well." if failures else f"{text}."
+        return f"Dry run, nothing was changed. The result would be: {text}."
+    return f"{text}; some operations failed." if failures else f"{text}."

@@ -1,7 +1,7 @@
 """
-Walks a local folder and a directory on a server alike: every entry once, in the order of the paths' bytes.
+Walks local and remote directory trees in the same way: each entry once, in bytewise path order.
 
-Of a local folder only the names of the folders that are open are held in memory, of a server's directory one page.
+A local walk holds only the listings of the directories being visited in memory. A remote walk holds one page.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ _OTHERS_MAY_READ = 0o004
 @dataclass(frozen=True, slots=True)
 class Item:
     """
-    A file or folder of a tree.
+    A file or directory in a tree.
 
-    :param path: below the tree's root, without a slash in front.
-    :param mtime: microseconds since 1970.
-    :param etag: of a file on a server.
-    :param left_out: something is there that isn't copied, such as a link to a folder.
+    :param path: the path relative to the tree's root, without a leading slash.
+    :param mtime: the modification time in microseconds since the Unix epoch.
+    :param etag: the entity tag of a remote file.
+    :param skipped: whether the entry is of a kind that is not copied, such as a symlink to a directory.
     """
 
     path: str
@@ -40,17 +40,19 @@ class Item:
 
     @property
     def key(self) -> bytes:
-        """What the order goes by."""
+        """The sort key."""
         return _bytes(self.path)
 
 
 def local_items(root: str, warn: Warn) -> Iterator[Item]:
     """
-    Walk a local folder. Links to files count as files; links to folders, devices and the like are marked as
-    left out.
+    Walk a local directory.
 
-    :param warn: gets the error of each folder or file that can't be looked at.
-    :raises OSError: the root itself can't be read.
+    Symlinks to files are treated as files. Symlinks to directories, devices and other special files are marked as
+    skipped.
+
+    :param warn: called with the error for each directory or file that cannot be examined.
+    :raises OSError: the root itself cannot be read.
     """
     waiting: list[tuple[str, os.DirEntry[str] | None]] = _sorted(os.scandir(root), "")
     while waiting:
@@ -61,7 +63,7 @@ def local_items(root: str, warn: Warn) -> Iterator[Item]:
                 continue
             found = entry.stat()
         except OSError as error:
-            # What has gone since its name was read, or has become a file, isn't there; a link to nowhere is.
+            # Ignore an entry that vanished or became a file after it was listed, but report a dangling symlink.
             is_gone = isinstance(error, FileNotFoundError | NotADirectoryError)
             if not is_gone or (entry is not None and entry.is_symlink()):
                 warn(error)
@@ -76,7 +78,9 @@ def local_items(root: str, warn: Warn) -> Iterator[Item]:
 
 def _sorted(entries: Iterable[os.DirEntry[str]], folder: str) -> list[tuple[str, os.DirEntry[str] | None]]:
     """
-    What to look at, the last first: each entry, and, at the place of its name with a slash, the inside of a folder.
+    Return the entries to visit as a stack, in reverse order.
+
+    A directory appears twice: as an entry, and as its name plus a slash, which is where its contents sort.
     """
     found: list[tuple[str, os.DirEntry[str] | None]] = []
     for entry in entries:
@@ -95,21 +99,21 @@ def server_items(client: Client, root: str, warn: Warn | None = None) -> Iterato
     """
     Walk a directory on a server.
 
-    :param root: without a slash at its end; empty for the root.
-    :param warn: gets the error of each directory that is closed to this user: it is listed as if it were empty.
-    :raises callfs.client.CallFSError: it can't be listed.
+    :param root: the directory, without a trailing slash. It is empty for the root.
+    :param warn: called with the error for each directory that the user cannot read. Such a directory appears empty.
+    :raises callfs.client.CallFSError: the directory cannot be listed.
     """
     for entry in client.list(root, recursive=True):
         path = entry.path[len(root) + 1 :]
         if not entry.path.startswith(f"{root}/") or {"", ".", ".."} & set(path.split("/")):
-            raise ValueError(f"the server lists {entry.path}, which isn't in {root or '/'}")
+            raise ValueError(f"the server listed {entry.path}, which is outside {root or '/'}")
         if warn is not None:
             warn_of_closed(client, entry, warn)
         yield Item(path, entry.is_directory, entry.size, microseconds(entry.mtime), entry.etag)
 
 
 def warn_of_closed(client: Client, entry: Entry, warn: Warn) -> None:
-    """Find out whether a directory only looks empty in the listing of what is above it."""
+    """Warn if a directory appears empty in a recursive listing only because the user cannot read it."""
     if entry.is_directory and not entry.mode & _OTHERS_MAY_READ:
         try:
             next(client.list(entry.path), None)
@@ -118,7 +122,7 @@ def warn_of_closed(client: Client, entry: Entry, warn: Warn) -> None:
 
 
 def if_there(items: Iterator[Item]) -> Iterator[Item]:
-    """The same items; none where the root doesn't exist."""
+    """Yield the items, or nothing if the root does not exist."""
     try:
         yield from items
     except (FileNotFound, FileNotFoundError):
@@ -128,7 +132,7 @@ def if_there(items: Iterator[Item]) -> Iterator[Item]:
 def side_by_side(
     source: Iterator[Item], target: Iterator[Item]
 ) -> Iterator[tuple[Item, None] | tuple[None, Item] | tuple[Item, Item]]:
-    """Bring two trees together: each path once, with what there is of it."""
+    """Merge two sorted trees, yielding a pair for each path with ``None`` on the side that lacks it."""
     mine, theirs = next(source, None), next(target, None)
     while mine is not None or theirs is not None:
         if theirs is None or (mine is not None and mine.key < theirs.key):
