@@ -1,19 +1,19 @@
 """
-The page for browsers: plain modules and styles in ``static/``, sent as they are.
+The web UI: plain JavaScript modules and styles in ``static/``, served without a build step.
 
 ==============  ===========================================================
-``app.js``      Signs in, goes from folder to folder, carries out what is asked
-``api.js``      Speaks to the server, with the key
-``list.js``     A folder's entries, of any number
-``kinds.js``    What kind of content a file has
-``uploads.js``  Uploads files and whole folders
-``sending.js``  Sends one file, in pieces if it is large
-``dialogs.js``  Questions, and a look at a file
-``links.js``    Makes links, lists one's own, takes them back
-``dom.js``      Small helpers, and texts for people
+``app.js``      Sign-in, folder navigation and user actions
+``api.js``      Authenticated requests to the server
+``list.js``     The list of a folder's entries, of any length
+``kinds.js``    Classifies files by content type
+``uploads.js``  The upload queue for files and folders
+``sending.js``  Uploads one file, in chunks if it is large
+``dialogs.js``  Prompts, confirmations and file previews
+``links.js``    Creates, lists and revokes links
+``dom.js``      DOM helpers and text formatting
 ==============  ===========================================================
 
-People who come with a link get a small page of their own: ``link_page.py`` writes it, ``link/`` has what it loads.
+Visitors who open a link get a separate small page. ``link_page.py`` renders it, and ``link/`` holds its assets.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ _TYPES = {
 @dataclass(frozen=True)
 class PageFile:
     """
-    A file of the page.
+    A static file of the web UI.
 
-    :param etag: new with every new content, so that browsers load it once.
+    :param etag: an entity tag derived from the content, so that browsers can cache the file.
     """
 
     content: bytes
@@ -45,12 +45,12 @@ class PageFile:
 
 
 def page_files() -> dict[str, PageFile]:
-    """Read all files of the page, by name."""
+    """Read all files of the web UI, keyed by name."""
     return _files("static/*")
 
 
 def link_files() -> dict[str, PageFile]:
-    """Read what the page of a link loads: its own files, and the icon."""
+    """Read the assets of the link page: its own files and the icon."""
     return _files("link/*") | _files("static/icon.svg")
 
 

@@ -1,7 +1,7 @@
 """
-Writes the page that a browser shows for a link: what it is for, and a button.
+Renders the page that a browser shows for a link: a description and a button.
 
-It works without scripts, except for uploads. All its URLs are relative, and users' texts are escaped.
+The page works without JavaScript, except for uploads. All its URLs are relative, and user-supplied text is escaped.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _UNITS = ("bytes", "KB", "MB", "GB", "TB")
 
 
 def size_text(size: int) -> str:
-    """Write a number of bytes as people read it: ``3.2 MB``."""
+    """Format a byte count in human-readable form, such as ``3.2 MB``."""
     value, power = float(size), 0
     while value >= 1000 and power < len(_UNITS) - 1:
         value, power = value / 1000, power + 1
@@ -24,10 +24,10 @@ def size_text(size: int) -> str:
 
 def download_page(name: str, about: str, note: str) -> bytes:
     """
-    Write the page of a link to download something.
+    Render the page of a download link.
 
-    :param about: the size, or that it is a folder.
-    :param note: what becomes of the link.
+    :param description: the size of the file, or a note that the link is for a folder.
+    :param note: a sentence about the link's remaining uses.
     """
     return _page(
         name,
@@ -40,9 +40,9 @@ def download_page(name: str, about: str, note: str) -> bytes:
 
 def upload_page(name: str, token: str) -> bytes:
     """
-    Write the page of a link to upload into a folder.
+    Render the page of a link for uploading to a folder.
 
-    :param token: the last part of the page's URL, to which the names are added.
+    :param token: the last segment of the page's URL, to which file names are appended.
     """
     return _page(
         f"Send files to {name}",
@@ -60,14 +60,14 @@ def upload_page(name: str, token: str) -> bytes:
 
 def password_page(problem: str = "") -> bytes:
     """
-    Write the page that asks for a link's password.
+    Render the page that prompts for a link's password.
 
-    :param problem: what was wrong before.
+    :param problem: the error message for the previous attempt.
     """
     alert = f'<p class="problem" role="alert">{escape(problem)}</p>' if problem else ""
     return _page(
         "Password",
-        f"""<h1>This link has a password</h1>
+        f"""<h1>This link is password-protected</h1>
 <form method="post">
 <label for="password">Password</label>
 <input id="password" name="password" type="password" autocomplete="off" required autofocus>
@@ -78,7 +78,7 @@ def password_page(problem: str = "") -> bytes:
 
 
 def problem_page(problem: str, advice: str) -> bytes:
-    """Write the page of a link that doesn't work."""
+    """Render the error page of a link that cannot be used."""
     return _page(problem, f'<h1>{escape(problem)}</h1>\n<p class="quiet">{escape(advice)}</p>')
 
 

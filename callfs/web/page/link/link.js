@@ -1,19 +1,19 @@
-// Sends files to the folder of a link, one after the other.
+// Uploads files to a link's folder, one at a time.
 
 const form = document.getElementById("upload");
 const state = document.getElementById("state");
 const waiting = [];
-const MOST_BROKEN = 20;
+const MAX_FAILURES = 20;
 let sending = false;
 let sent = 0;
 
-/** Take in files, each with the path that it shall have in the folder. */
+/** Queue files, each with its destination path within the folder. */
 function add(files) {
   for (const { file, path } of files) {
     const row = document.createElement("li");
     const [name, result] = [document.createElement("span"), document.createElement("span")];
     name.textContent = path;
-    result.textContent = "waits";
+    result.textContent = "waiting";
     row.append(name, result);
     document.getElementById("sent").append(row);
     waiting.push({ file, path, row, result });
@@ -21,18 +21,18 @@ function add(files) {
   if (!sending) sendAll();
 }
 
-/** All files in what was dropped, folders with all that is in them. */
-async function filesIn(entry, above = "") {
+/** Return all files in a dropped entry, descending into folders. */
+async function filesIn(entry, prefix = "") {
   if (entry.isFile) {
-    const file = await new Promise((done, failed) => entry.file(done, failed));
-    return [{ file, path: above + file.name }];
+    const file = await new Promise((resolve, reject) => entry.file(resolve, reject));
+    return [{ file, path: prefix + file.name }];
   }
   const reader = entry.createReader();
   const found = [];
   while (true) {
-    const some = await new Promise((done, failed) => reader.readEntries(done, failed));
-    if (!some.length) return found;
-    for (const each of some) found.push(...(await filesIn(each, `${above}${entry.name}/`)));
+    const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
+    if (!batch.length) return found;
+    for (const each of batch) found.push(...(await filesIn(each, `${prefix}${entry.name}/`)));
   }
 }
 
@@ -41,23 +41,23 @@ async function sendAll() {
   while (waiting.length) {
     const { file, path, row, result } = waiting.shift();
     state.textContent = `Sending ${path}…`;
-    const problem = await sendWhole(path, file, row, result);
+    const problem = await sendWithRetries(path, file, row, result);
     result.textContent = problem || "sent";
     row.classList.toggle("failed", Boolean(problem));
     sent += problem ? 0 : 1;
   }
   sending = false;
-  state.textContent = sent === 1 ? "1 file is there." : `${sent} files are there.`;
+  state.textContent = sent === 1 ? "1 file sent." : `${sent} files sent.`;
 }
 
-/** Send a file until it is there, or refused; what went wrong. */
-async function sendWhole(path, file, row, result) {
-  for (let broken = 0; ; ) {
+/** Retry a file until it is stored or rejected. Return the error message, if any. */
+async function sendWithRetries(path, file, row, result) {
+  for (let failures = 0; ; ) {
     const { status, message, wait } = await send(path, file, row, result);
-    broken += status ? 0 : 1;
-    if ((status || broken === MOST_BROKEN) && status !== 429 && status !== 423 && status !== 503) return message;
-    result.textContent = "waits";
-    await new Promise((done) => setTimeout(done, wait * 1000));
+    failures += status ? 0 : 1;
+    if ((status || failures === MAX_FAILURES) && status !== 429 && status !== 423 && status !== 503) return message;
+    result.textContent = "waiting";
+    await new Promise((resolve) => setTimeout(resolve, wait * 1000));
   }
 }
 
@@ -65,7 +65,7 @@ function send(path, file, row, result) {
   const bar = document.createElement("progress");
   const request = new XMLHttpRequest();
   row.append(bar);
-  return new Promise((done) => {
+  return new Promise((resolve) => {
     request.upload.onprogress = ({ loaded, total }) => {
       bar.max = total || 1;
       bar.value = loaded;
@@ -73,7 +73,7 @@ function send(path, file, row, result) {
     };
     request.onloadend = () => {
       bar.remove();
-      done({ status: request.status, message: problemOf(request), wait: Number(request.getResponseHeader("Retry-After")) || 3 });
+      resolve({ status: request.status, message: problemOf(request), wait: Number(request.getResponseHeader("Retry-After")) || 3 });
     };
     request.open("PUT", `${form.dataset.token}/${path.split("/").map(encodeURIComponent).join("/")}?rename=true`);
     request.setRequestHeader("Accept", "application/json");
@@ -84,11 +84,11 @@ function send(path, file, row, result) {
 
 function problemOf(request) {
   if (request.status >= 200 && request.status < 300) return "";
-  if (!request.status) return "the connection broke";
+  if (!request.status) return "the connection was lost";
   try {
     return JSON.parse(request.responseText).message;
   } catch {
-    return `the server answers ${request.status}`;
+    return `the server returned status ${request.status}`;
   }
 }
 
@@ -101,7 +101,7 @@ for (const name of ["dragover", "dragleave", "drop"]) {
     event.preventDefault();
     document.querySelector("main").classList.toggle("over", name === "dragover");
     if (name !== "drop") return;
-    // The list is empty after the first pause.
+    // Read the items now, because the browser clears the list after the first await.
     const dropped = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
     for (const entry of dropped) add(await filesIn(entry));
   });

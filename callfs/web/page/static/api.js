@@ -1,16 +1,16 @@
-// Speaks to the server that the page came from.
+// The API client for the server that served this page.
 
-const HERE = new URL(".", document.baseURI);
-const STORED = "callfs-key";
-const RENEWED_MS = 3600_000;
-const FIRST_PAGE = 500;
-const PAGE = 5000;
+const BASE_URL = new URL(".", document.baseURI);
+const STORAGE_KEY = "callfs-key";
+const RENEWAL_MS = 3600_000;
+const FIRST_PAGE_SIZE = 500;
+const PAGE_SIZE = 5000;
 
-let key = sessionStorage.getItem(STORED) ?? localStorage.getItem(STORED);
+let key = sessionStorage.getItem(STORAGE_KEY) ?? localStorage.getItem(STORAGE_KEY);
 let renewal;
 
-/** What the server answers instead of doing something; `code` is the API's word for the reason. */
-export class Refusal extends Error {
+/** A failed request. `code` is the API error code. */
+export class ApiError extends Error {
   constructor(status, code, message) {
     super(message);
     this.status = status;
@@ -18,85 +18,85 @@ export class Refusal extends Error {
   }
 }
 
-/** The URL of a file or directory. */
+/** Return the URL of a file or directory. */
 export function urlOf(path, query = {}, route = "files") {
-  const url = new URL(`v1/${route}${path.split("/").map(encodeURIComponent).join("/")}`, HERE);
+  const url = new URL(`v1/${route}${path.split("/").map(encodeURIComponent).join("/")}`, BASE_URL);
   for (const [name, value] of Object.entries(query)) url.searchParams.set(name, value);
   return url;
 }
 
 export const authorization = () => ({ Authorization: `Bearer ${key}` });
 
-/** Read a refusal from an answer's status and text. */
-export function refusal(status, text) {
+/** Build an error from a response's status and body. */
+export function parseError(status, text) {
   try {
     const { code, message } = JSON.parse(text);
-    return new Refusal(status, code, message);
+    return new ApiError(status, code, message);
   } catch {
-    return new Refusal(status, "", `The server answers ${status}.`);
+    return new ApiError(status, "", `The server returned status ${status}.`);
   }
 }
 
-/** Send a request; the answer, if it is a good one. */
-export async function ask(method, url, { headers = {}, json, signal } = {}) {
+/** Send a request and return the response. Throw if it fails. */
+export async function request(method, url, { headers = {}, json, signal } = {}) {
   const body = json === undefined ? undefined : JSON.stringify(json);
-  let answer;
+  let response;
   try {
-    answer = await fetch(url, { method, body, signal, headers: { ...authorization(), ...headers } });
+    response = await fetch(url, { method, body, signal, headers: { ...authorization(), ...headers } });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new Refusal(0, "", "The server can't be reached just now.");
+    throw new ApiError(0, "", "Cannot reach the server.");
   }
-  if (!answer.ok) throw refusal(answer.status, await answer.text());
-  return answer;
+  if (!response.ok) throw parseError(response.status, await response.text());
+  return response;
 }
 
 export const isSignedIn = () => key !== null;
 
 /**
- * Get the cookie with which the browser itself loads pictures, films and downloads.
- * Everything else carries the key.
+ * Get the session cookie, which the browser uses for images, videos and downloads.
+ * All other requests send the API key.
  */
 export async function openSession() {
-  await ask("POST", new URL("v1/session", HERE));
+  await request("POST", new URL("v1/session", BASE_URL));
   clearInterval(renewal);
-  renewal = setInterval(() => ask("POST", new URL("v1/session", HERE)).catch(() => {}), RENEWED_MS);
+  renewal = setInterval(() => request("POST", new URL("v1/session", BASE_URL)).catch(() => {}), RENEWAL_MS);
 }
 
-export async function signIn(given, stay) {
-  key = given;
+export async function signIn(newKey, stay) {
+  key = newKey;
   try {
     await openSession();
   } catch (error) {
     key = null;
     throw error;
   }
-  (stay ? localStorage : sessionStorage).setItem(STORED, given);
+  (stay ? localStorage : sessionStorage).setItem(STORAGE_KEY, newKey);
 }
 
 export async function signOut() {
   clearInterval(renewal);
-  await ask("DELETE", new URL("v1/session", HERE)).catch(() => {});
-  forget();
+  await request("DELETE", new URL("v1/session", BASE_URL)).catch(() => {});
+  clearKey();
 }
 
-export function forget() {
+export function clearKey() {
   key = null;
-  sessionStorage.removeItem(STORED);
-  localStorage.removeItem(STORED);
+  sessionStorage.removeItem(STORAGE_KEY);
+  localStorage.removeItem(STORAGE_KEY);
 }
 
-/** The entries of a directory, in pages: the first one soon, however many there are. */
+/** Yield a directory's entries in pages. The first page is small so that it arrives quickly. */
 export async function* entriesOf(path, signal) {
-  let query = { limit: FIRST_PAGE };
+  let query = { limit: FIRST_PAGE_SIZE };
   while (query) {
-    const page = await (await ask("GET", urlOf(path, query, "directories"), { signal })).json();
+    const page = await (await request("GET", urlOf(path, query, "directories"), { signal })).json();
     yield page.items;
-    query = page.next_cursor ? { limit: PAGE, cursor: page.next_cursor } : null;
+    query = page.next_cursor ? { limit: PAGE_SIZE, cursor: page.next_cursor } : null;
   }
 }
 
-export const makeFolder = (path) => ask("POST", urlOf(`${path}/`));
-export const remove = (path, recursive) => ask("DELETE", urlOf(path, recursive ? { recursive } : {}));
-export const rename = (path, name) => ask("PATCH", urlOf(path), { json: { name } });
-export const move = (path, destination) => ask("PATCH", urlOf(path), { json: { destination } });
+export const createFolder = (path) => request("POST", urlOf(`${path}/`));
+export const remove = (path, recursive) => request("DELETE", urlOf(path, recursive ? { recursive } : {}));
+export const rename = (path, name) => request("PATCH", urlOf(path), { json: { name } });
+export const move = (path, destination) => request("PATCH", urlOf(path), { json: { destination } });

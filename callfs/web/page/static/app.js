@@ -1,29 +1,29 @@
-// The page: signs in, goes from folder to folder, and carries out what the buttons say.
+// The web UI's entry point: sign-in, folder navigation and user actions.
 
 import * as api from "./api.js";
-import { askName, question, view } from "./dialogs.js";
+import { askName, showDialog, view } from "./dialogs.js";
 import { countText, durationText, get, make, sizeText } from "./dom.js";
 import { kindOf } from "./kinds.js";
 import { shareEntry, showLinks } from "./links.js";
 import { FileList } from "./list.js";
-import { abandon, fits, unfinished } from "./sending.js";
+import { discard, matches, unfinished } from "./sending.js";
 import { filesOf, Uploads } from "./uploads.js";
 
 let folder = "/";
 let loading = new AbortController();
 let moving = [];
 
-const list = new FileList({ open, chose });
+const list = new FileList({ open, onSelect });
 const uploads = new Uploads({ changed: showUploads, stored });
 
-// Folders: the part of the address after "#" is the path.
+// Navigation. The URL fragment is the folder's path.
 
-const addressOf = (path) => `#${path.split("/").map(encodeURIComponent).join("/")}`;
-const within = (name) => (folder === "/" ? `/${name}` : `${folder}/${name}`);
+const hashOf = (path) => `#${path.split("/").map(encodeURIComponent).join("/")}`;
+const childPath = (name) => (folder === "/" ? `/${name}` : `${folder}/${name}`);
 
-function go(path) {
-  if (location.hash === addressOf(path)) load();
-  else location.hash = addressOf(path);
+function navigate(path) {
+  if (location.hash === hashOf(path)) load();
+  else location.hash = hashOf(path);
 }
 
 async function load() {
@@ -31,43 +31,43 @@ async function load() {
   loading = new AbortController();
   const { signal } = loading;
   folder = location.hash.slice(1).split("/").map(decodeURIComponent).join("/").replace(/\/+$/, "") || "/";
-  showTrail();
+  showBreadcrumbs();
   list.clear();
-  chose();
+  onSelect();
   get("filter").value = list.text = "";
   note("Loading…");
   try {
     for await (const entries of api.entriesOf(folder, signal)) {
       if (signal.aborted) return;
-      // What was made or renamed since the listing began is in the list already.
+      // Entries created or renamed since the listing began are already in the list.
       list.update(entries);
       note(list.summary());
     }
   } catch (error) {
-    if (!signal.aborted) failed(error);
+    if (!signal.aborted) showError(error);
   }
 }
 
-/** Show entries that are new or different, and that others are gone, without loading anew; as far as they are here. */
-function update(changed, gone = []) {
-  const isHere = ({ path, name }) => path === within(name);
-  list.update(changed.filter(isHere), gone.filter(isHere).map((entry) => entry.name));
+/** Apply changes and removals to the list without reloading. Entries of other folders are ignored. */
+function update(changed, removed = []) {
+  const isHere = ({ path, name }) => path === childPath(name);
+  list.update(changed.filter(isHere), removed.filter(isHere).map((entry) => entry.name));
   note(list.summary());
-  chose();
+  onSelect();
 }
 
-/** An entry as the server would list it. */
+/** Build an entry in the server's listing format. */
 function entryOf(name, file) {
   const { size = 0, type = "", lastModified = Date.now() } = file ?? {};
   const mtime = new Date(lastModified).toISOString();
-  return { name, path: within(name), type: file ? "file" : "directory", size, mtime, content_type: type };
+  return { name, path: childPath(name), type: file ? "file" : "directory", size, mtime, content_type: type };
 }
 
-function showTrail() {
+function showBreadcrumbs() {
   const parts = folder.split("/").filter(Boolean);
-  const links = [make("a", { href: addressOf("/") }, "Files")];
+  const links = [make("a", { href: hashOf("/") }, "Files")];
   parts.forEach((part, number) => {
-    links.push(make("a", { href: addressOf(`/${parts.slice(0, number + 1).join("/")}`) }, part));
+    links.push(make("a", { href: hashOf(`/${parts.slice(0, number + 1).join("/")}`) }, part));
   });
   links.at(-1).setAttribute("aria-current", "page");
   get("trail").replaceChildren(...links);
@@ -75,20 +75,20 @@ function showTrail() {
 }
 
 function open(entry) {
-  if (entry.type === "directory") return go(entry.path);
+  if (entry.type === "directory") return navigate(entry.path);
   const files = list.shown.filter((each) => each.type === "file" && kindOf(each).view);
   const number = files.indexOf(entry);
   return view(entry, (step) => (number < 0 ? undefined : files[number + step]));
 }
 
-// What is selected.
+// Selection.
 
-function chose() {
-  const chosen = list.chosen;
-  get("chosen").hidden = !chosen.length;
-  get("tools").hidden = chosen.length > 0;
-  get("chosen-count").textContent = `${chosen.length.toLocaleString("en")} selected`;
-  const usable = { share: chosen.length === 1, rename: chosen.length === 1 };
+function onSelect() {
+  const selection = list.selection;
+  get("chosen").hidden = !selection.length;
+  get("tools").hidden = selection.length > 0;
+  get("chosen-count").textContent = `${selection.length.toLocaleString("en")} selected`;
+  const usable = { share: selection.length === 1, rename: selection.length === 1 };
   for (const button of document.querySelectorAll("[data-do]")) button.hidden = usable[button.dataset.do] === false;
 }
 
@@ -99,8 +99,8 @@ const actions = {
     for (const entry of entries) {
       const query = entry.type === "directory" ? { archive: "zip" } : { download: true };
       make("a", { href: api.urlOf(entry.path, query), download: "" }).click();
-      // Browsers drop downloads that begin in the same moment.
-      await new Promise((done) => setTimeout(done, 300));
+      // Browsers drop downloads that start simultaneously.
+      await new Promise((resolve) => setTimeout(resolve, 300));
     }
   },
   rename: async ([entry]) => {
@@ -112,42 +112,42 @@ const actions = {
   move: (entries) => {
     moving = entries;
     get("moving").hidden = false;
-    get("moving-count").textContent = `Moving ${countText(entries.length, "thing")}: open the folder to move to.`;
+    get("moving-count").textContent = `Moving ${countText(entries.length, "item")}: open the destination folder.`;
     list.select([]);
   },
   remove: async (entries) => {
-    const what = entries.length === 1 ? entries[0].name : countText(entries.length, "thing");
+    const label = entries.length === 1 ? entries[0].name : countText(entries.length, "item");
     const folders = entries.some((entry) => entry.type === "directory");
-    const about = make("p", {}, `${folders ? "Folders go with all that is in them. " : ""}This can't be undone.`);
-    if (!(await question(`Delete ${what}?`, [about], [["Delete", "yes", "danger"]]))) return;
-    const gone = await each(entries, (entry) => api.remove(entry.path, entry.type === "directory"));
-    update([], gone);
+    const warning = make("p", {}, `${folders ? "Folders are deleted with their contents. " : ""}This can't be undone.`);
+    if (!(await showDialog(`Delete ${label}?`, [warning], [["Delete", "yes", "danger"]]))) return;
+    const removed = await applyToAll(entries, (entry) => api.remove(entry.path, entry.type === "directory"));
+    update([], removed);
   },
 };
 
-/** Do something with each entry, and say what went wrong; those with which all went well. */
-async function each(entries, job) {
-  const good = [];
+/** Run `job` on each entry and show any errors. Return the entries that succeeded. */
+async function applyToAll(entries, job) {
+  const succeeded = [];
   const errors = [];
   for (const entry of entries) {
     await job(entry).then(
-      () => good.push(entry),
+      () => succeeded.push(entry),
       (error) => errors.push(`${entry.name}: ${error.message}`),
     );
   }
   if (errors.length) setTimeout(() => note(errors.join(" "), true));
-  return good;
+  return succeeded;
 }
 
 // Uploads.
 
 const arrived = new Map();
-let later = false;
+let dismissed = false;
 
-/** Show a file that has arrived in this folder, or the folder in it that it went to; not each by itself. */
+/** Add an uploaded file, or the subfolder that contains it, to the list. Updates are batched. */
 function stored({ path, file }) {
-  if (!path.startsWith(within(""))) return;
-  const [name, ...deeper] = path.slice(within("").length).split("/");
+  if (!path.startsWith(childPath(""))) return;
+  const [name, ...deeper] = path.slice(childPath("").length).split("/");
   if (!arrived.size) {
     setTimeout(() => {
       update([...arrived.values()]);
@@ -160,16 +160,16 @@ function stored({ path, file }) {
 const upload = (files) => uploads.addAll(files, folder === "/" ? "" : folder);
 
 function showUploads() {
-  const { busy, total, done, sent, there, failed: problems, offline, paused } = uploads;
-  const halfDone = busy || later ? [] : unfinished();
-  get("uploads").hidden = !total.files && !halfDone.length;
+  const { busy, total, done, sent, conflicts, failed: problems, offline, paused } = uploads;
+  const interrupted = busy || dismissed ? [] : unfinished();
+  get("uploads").hidden = !total.files && !interrupted.length;
   get("uploads-pause").hidden = !busy;
   get("uploads-bar").hidden = get("uploads-detail").hidden = !total.files;
   const speed = paused ? 0 : uploads.speed;
-  let state = total.files ? "Uploads are done" : "Uploads that aren't finished";
+  let state = total.files ? "Uploads finished" : "Unfinished uploads";
   if (busy) state = offline ? "Waiting for the connection…" : `Uploading ${countText(total.files, "file")}`;
   setText("uploads-state", busy && paused ? "Paused" : state);
-  setText("uploads-pause", paused ? "Go on" : "Pause");
+  setText("uploads-pause", paused ? "Resume" : "Pause");
   get("uploads-bar").value = busy ? sent / Math.max(total.bytes, 1) : 1;
   const left = busy && speed ? `, ${durationText((total.bytes - sent) / speed)} left` : "";
   const parts = [`${done.files.toLocaleString("en")} of ${total.files.toLocaleString("en")}`];
@@ -178,50 +178,50 @@ function showUploads() {
   setText("uploads-detail", parts.join(" · "));
   setText("uploads-close", busy ? "Cancel" : "Close");
   const lines = problems.slice(-20).map(({ path, error }) => make("li", { role: "alert" }, `${path}: ${error.message}`));
-  if (there.length && !busy) {
-    const replace = make("button", { onclick: () => uploads.replaceThere() }, "Replace");
-    const skip = make("button", { onclick: () => uploads.skipThere() }, "Keep");
-    const names = there.length === 1 ? there[0].path : countText(there.length, "file");
-    lines.unshift(make("li", {}, `${names} ${there.length === 1 ? "is" : "are"} there already. `, replace, " ", skip));
+  if (conflicts.length && !busy) {
+    const replace = make("button", { onclick: () => uploads.replaceConflicts() }, "Replace");
+    const skip = make("button", { onclick: () => uploads.skipConflicts() }, "Skip");
+    const names = conflicts.length === 1 ? conflicts[0].path : countText(conflicts.length, "file");
+    lines.unshift(make("li", {}, `${names} already ${conflicts.length === 1 ? "exists" : "exist"}. `, replace, " ", skip));
   }
-  for (const each of halfDone) {
+  for (const each of interrupted) {
     const again = make("button", { onclick: () => get("pick-again").click() }, "Choose the file");
-    const drop = make("button", { onclick: () => (abandon(each), showUploads()) }, "Forget it");
-    const text = `${each.path} was left off half-way. Choose it again to go on.`;
+    const drop = make("button", { onclick: () => (discard(each), showUploads()) }, "Discard");
+    const text = `The upload of ${each.path} was interrupted. Choose the file again to resume.`;
     lines.push(make("li", {}, make("p", {}, text), again, " ", drop));
   }
   get("uploads-problems").replaceChildren(...lines);
 }
 
 function setText(id, text) {
-  // A text that stays isn't read aloud again.
+  // Skip unchanged text so that screen readers do not repeat it.
   if (get(id).textContent !== text) get(id).textContent = text;
 }
 
-// What people do.
+// Event handlers.
 
 function note(text, isError = false) {
   get("note").textContent = text;
   get("note").className = isError ? "error" : "";
 }
 
-function failed(error) {
+function showError(error) {
   if (error.name === "AbortError") return;
   if (error.status === 401) {
-    api.forget();
+    api.clearKey();
     start();
     return;
   }
   note(error.message, true);
 }
 
-/** Carry something out when a button is pressed, and say what went wrong. */
+/** Run `job` when a button is clicked, and show any error. */
 function on(id, job) {
-  get(id).addEventListener("click", () => Promise.resolve(job()).catch(failed));
+  get(id).addEventListener("click", () => Promise.resolve(job()).catch(showError));
 }
 
 for (const button of document.querySelectorAll("[data-do]")) {
-  button.addEventListener("click", () => Promise.resolve(actions[button.dataset.do](list.chosen)).catch(failed));
+  button.addEventListener("click", () => Promise.resolve(actions[button.dataset.do](list.selection)).catch(showError));
 }
 on("sign-out", async () => {
   await api.signOut();
@@ -229,31 +229,31 @@ on("sign-out", async () => {
 });
 on("links", showLinks);
 on("new-folder", async () => {
-  const name = await askName("New folder", "Make it");
+  const name = await askName("New folder", "Create");
   if (!name) return;
-  const made = entryOf(name);
-  await api.makeFolder(made.path);
-  update([made]);
+  const created = entryOf(name);
+  await api.createFolder(created.path);
+  update([created]);
 });
 on("move-here", async () => {
-  // Where they go is settled now: another folder may be opened before the last one is there.
-  const entries = moving.map((entry) => ({ ...entry, from: entry.path, path: within(entry.name) }));
+  // Compute the destinations now, because the user may open another folder before the moves finish.
+  const entries = moving.map((entry) => ({ ...entry, from: entry.path, path: childPath(entry.name) }));
   get("moving").hidden = true;
-  update(await each(entries, ({ from, path }) => api.move(from, path)));
+  update(await applyToAll(entries, ({ from, path }) => api.move(from, path)));
 });
 on("move-cancel", () => (get("moving").hidden = true));
 on("upload", () => get("pick-files").click());
 on("upload-folder", () => get("pick-folder").click());
 on("uploads-close", () => {
-  later = !uploads.busy;
+  dismissed = !uploads.busy;
   uploads.cancel();
 });
-on("uploads-pause", () => (uploads.paused ? uploads.goOn() : uploads.pause()));
+on("uploads-pause", () => (uploads.paused ? uploads.resume() : uploads.pause()));
 get("pick-again").addEventListener("change", ({ target }) => {
   for (const file of target.files) {
-    const begun = unfinished().find((each) => fits(file, each));
-    if (begun) uploads.add(begun.path, file);
-    else note(`${file.name} isn't the file that was left off, or has changed since.`, true);
+    const saved = unfinished().find((each) => matches(file, each));
+    if (saved) uploads.add(saved.path, file);
+    else note(`${file.name} is not the interrupted file, or has changed since.`, true);
   }
   target.value = "";
 });
@@ -275,17 +275,17 @@ for (const [name, step] of [["dragenter", 1], ["dragleave", -1], ["drop", 0], ["
     event.preventDefault();
     if (step !== null) dragged = step ? dragged + step : 0;
     get("drop-here").hidden = dragged <= 0;
-    if (name === "drop") upload(filesOf(event.dataTransfer)).catch(failed);
+    if (name === "drop") upload(filesOf(event.dataTransfer)).catch(showError);
   });
 }
 
 addEventListener("keydown", (event) => {
   if (document.querySelector("dialog[open]") || get("files").hidden || /INPUT|SELECT/.test(event.target.tagName)) return;
-  const chosen = list.chosen.length ? list.chosen : list.shown.slice(list.active, list.active + 1);
+  const selection = list.selection.length ? list.selection : list.shown.slice(list.active, list.active + 1);
   if (event.key === "/") get("filter").focus();
-  else if (event.key === "Backspace" && folder !== "/") go(folder.slice(0, folder.lastIndexOf("/")) || "/");
-  else if (event.key === "Delete" && chosen.length) actions.remove(chosen).catch(failed);
-  else if (event.key === "F2" && chosen.length === 1) actions.rename(chosen).catch(failed);
+  else if (event.key === "Backspace" && folder !== "/") navigate(folder.slice(0, folder.lastIndexOf("/")) || "/");
+  else if (event.key === "Delete" && selection.length) actions.remove(selection).catch(showError);
+  else if (event.key === "F2" && selection.length === 1) actions.rename(selection).catch(showError);
   else return;
   event.preventDefault();
 });
@@ -301,13 +301,13 @@ get("sign-in").addEventListener("submit", async (event) => {
     get("key").value = "";
     start();
   } catch (error) {
-    get("sign-in-error").textContent = error.status === 401 ? "The server doesn't know this key." : error.message;
+    get("sign-in-error").textContent = error.status === 401 ? "Invalid API key." : error.message;
   }
 });
 
 async function start() {
-  // No button is shown before this: until `load` has read the address, it would act on the root.
-  if (api.isSignedIn()) await api.openSession().catch(failed);
+  // Keep the buttons hidden until now. They would act on the root until `load` has read the URL.
+  if (api.isSignedIn()) await api.openSession().catch(showError);
   get("files").hidden = !api.isSignedIn();
   get("sign-in").hidden = api.isSignedIn();
   if (!api.isSignedIn()) {

@@ -1,36 +1,36 @@
-// Questions, and a look at a file where it is.
+// Prompts, confirmations and file previews.
 
-import { ask as send, urlOf } from "./api.js";
+import { request, urlOf } from "./api.js";
 import { get, make, sizeText } from "./dom.js";
 import { kindOf } from "./kinds.js";
 
-const MOST_TEXT_BYTES = 2_000_000;
-const MOST_PDF_BYTES = 64 * 1024 * 1024;
+const MAX_TEXT_BYTES = 2_000_000;
+const MAX_PDF_BYTES = 64 * 1024 * 1024;
 
-/** Run `job` when a dialog is closed. The event comes late, and means nothing once the dialog is open again. */
+/** Run `job` when a dialog closes. The event is asynchronous, so ignore it if the dialog has reopened. */
 function whenClosed(dialog, job) {
   dialog.onclose = () => {
     if (!dialog.open) job();
   };
 }
 
-let settleQuestion;
+let resolveDialog;
 
 /**
- * Ask something; what the answer's button stands for, or null.
- * `buttons` are `[text, value, class]`; the last one is the ordinary one.
+ * Show a dialog and resolve to the value of the chosen button, or null.
+ * `buttons` are `[text, value, class]`. The last one is the default.
  */
-export function question(title, content, buttons) {
+export function showDialog(title, content, buttons) {
   const dialog = get("ask");
-  // The question before may still wait for its event, and its answer is about to be cleared.
-  settleQuestion?.();
+  // The previous dialog may still be waiting for its close event, and its result is about to be cleared.
+  resolveDialog?.();
   dialog.querySelector("h2").textContent = title;
   dialog.querySelector("div").replaceChildren(...content);
   dialog.querySelector(".buttons").replaceChildren(
     make("button", { value: "", formNoValidate: true }, buttons.length ? "Cancel" : "Close"),
     ...buttons.map(([text, value, className = "main"]) => make("button", { value, className }, text)),
   );
-  // Enter in a field means the ordinary button, not the first one in the form.
+  // Enter in a field triggers the default button, not the first one in the form.
   dialog.onkeydown = (event) => {
     if (event.key === "Enter" && event.target.tagName === "INPUT") {
       event.preventDefault();
@@ -40,42 +40,42 @@ export function question(title, content, buttons) {
   dialog.returnValue = "";
   dialog.showModal();
   (dialog.querySelector("input, select, button.main") ?? dialog.querySelector("button")).focus();
-  return new Promise((done) => {
-    settleQuestion = () => done(dialog.returnValue || null);
-    whenClosed(dialog, settleQuestion);
+  return new Promise((resolve) => {
+    resolveDialog = () => resolve(dialog.returnValue || null);
+    whenClosed(dialog, resolveDialog);
   });
 }
 
-/** Ask for a name; null if there is none. */
+/** Prompt for a name. Return null if canceled. */
 export async function askName(title, button, name = "") {
   const field = make("input", { value: name, required: true, "aria-label": "Name", spellcheck: false });
   field.onfocus = () => field.setSelectionRange(0, name.lastIndexOf(".") > 0 ? name.lastIndexOf(".") : name.length);
-  const answer = await question(title, [field], [[button, "yes"]]);
+  const answer = await showDialog(title, [field], [[button, "yes"]]);
   return answer && field.value.trim();
 }
 
 let viewed;
 
-/** Show a file; `next(step)` gives the one after or before it. */
+/** Preview a file. `next(step)` returns the next or previous file. */
 export async function view(entry, next) {
   const dialog = get("view");
-  const place = dialog.querySelector("div");
+  const container = dialog.querySelector("div");
   viewed = entry;
   dialog.querySelector("h2").textContent = entry.name;
   const download = dialog.querySelector("a");
   download.href = urlOf(entry.path, { download: true });
   dialog.querySelector("button").onclick = () => dialog.close();
-  whenClosed(dialog, () => place.replaceChildren());
+  whenClosed(dialog, () => container.replaceChildren());
   dialog.onkeydown = (event) => {
     const step = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
     const other = step && !/^(VIDEO|AUDIO|PRE)$/.test(event.target.tagName) && next(step);
     if (other) view(other, (more) => next(step + more));
   };
-  place.replaceChildren(make("p", {}, "Loading…"));
+  container.replaceChildren(make("p", {}, "Loading…"));
   if (!dialog.open) dialog.showModal();
   const content = await contentOf(entry).catch((error) => make("p", { role: "alert" }, error.message));
-  // Meanwhile another file may have been asked for, or none any more.
-  if (viewed === entry && dialog.open) place.replaceChildren(content);
+  // The user may have switched files or closed the dialog by now.
+  if (viewed === entry && dialog.open) container.replaceChildren(content);
 }
 
 async function contentOf(entry) {
@@ -84,17 +84,17 @@ async function contentOf(entry) {
   if (kind === "image") return make("img", { src: url, alt: entry.name });
   if (kind === "film") return make("video", { src: url, controls: true, autoplay: true });
   if (kind === "sound") return make("audio", { src: url, controls: true, autoplay: true });
-  if (kind === "text" && entry.size <= MOST_TEXT_BYTES) {
-    return make("pre", { tabIndex: 0 }, await (await send("GET", url)).text());
+  if (kind === "text" && entry.size <= MAX_TEXT_BYTES) {
+    return make("pre", { tabIndex: 0 }, await (await request("GET", url)).text());
   }
-  if (kind === "pdf" && entry.size <= MOST_PDF_BYTES) {
-    // Stored content can't be framed, but a copy that the page has can.
-    const bytes = await (await send("GET", url)).arrayBuffer();
-    const copied = URL.createObjectURL(new Blob([bytes], { type: "application/pdf" }));
-    const frame = make("iframe", { src: copied, title: entry.name });
-    get("view").addEventListener("close", () => URL.revokeObjectURL(copied), { once: true });
+  if (kind === "pdf" && entry.size <= MAX_PDF_BYTES) {
+    // Stored content cannot be framed, but a local copy can.
+    const bytes = await (await request("GET", url)).arrayBuffer();
+    const blobUrl = URL.createObjectURL(new Blob([bytes], { type: "application/pdf" }));
+    const frame = make("iframe", { src: blobUrl, title: entry.name });
+    get("view").addEventListener("close", () => URL.revokeObjectURL(blobUrl), { once: true });
     return frame;
   }
-  const about = `${entry.content_type}, ${sizeText(entry.size)}. It can't be shown here.`;
-  return make("p", {}, kind === "pdf" ? make("a", { href: url, target: "_blank" }, "Open it in a tab of its own") : about);
+  const message = `${entry.content_type}, ${sizeText(entry.size)}. No preview is available.`;
+  return make("p", {}, kind === "pdf" ? make("a", { href: url, target: "_blank" }, "Open in a new tab") : message);
 }

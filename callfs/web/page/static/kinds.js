@@ -1,4 +1,4 @@
-// What kind of content a file has, and so how it can be looked at.
+// Classifies files by content type to choose an icon and a preview.
 
 const KINDS = {
   image: { icon: "image", view: "image" },
@@ -8,9 +8,9 @@ const KINDS = {
   pdf: { icon: "text", view: "pdf" },
   other: { icon: "file", view: null },
 };
-const TEXTS = /^application\/(json|xml|javascript|x-sh|x-yaml|toml|sql|x-ndjson)|[+](json|xml)$/;
-// Many programs send no type of their own.
-const NAMES = [
+const TEXT_TYPES = /^application\/(json|xml|javascript|x-sh|x-yaml|toml|sql|x-ndjson)|[+](json|xml)$/;
+// Many clients send no content type.
+const EXTENSIONS = [
   ["text", /\.(md|rst|log|ini|cfg|conf|ya?ml|toml|json|csv|py|js|ts|c|h|cpp|rs|go|java|sh|sql|txt)$/i],
   ["image", /\.(jpe?g|png|gif|webp|avif|bmp)$/i],
   ["video", /\.(mp4|m4v|mov|webm)$/i],
@@ -23,6 +23,6 @@ export function kindOf(entry) {
   if (type === "application/pdf") return KINDS.pdf;
   const kind = KINDS[type.split("/")[0]];
   if (kind) return kind;
-  if (TEXTS.test(type)) return KINDS.text;
-  return KINDS[NAMES.find(([, names]) => names.test(entry.name))?.[0] ?? "other"];
+  if (TEXT_TYPES.test(type)) return KINDS.text;
+  return KINDS[EXTENSIONS.find(([, pattern]) => pattern.test(entry.name))?.[0] ?? "other"];
 }

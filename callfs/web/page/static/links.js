@@ -1,12 +1,12 @@
-// Links: make one for a file or a folder, see one's own, take them back.
+// Creates, lists and revokes share links.
 
-import { ask as send, urlOf } from "./api.js";
-import { question } from "./dialogs.js";
+import { request, urlOf } from "./api.js";
+import { showDialog } from "./dialogs.js";
 import { countText, dateText, make } from "./dom.js";
 
-const ANY = "10000";
-const LIVES = [["1 hour", 3600], ["8 hours", 28_800], ["1 day", 86_400]];
-const USES = [["once", 1], ["5 times", 5], ["50 times", 50], ["any number of times", ANY]];
+const UNLIMITED = "10000";
+const LIFETIMES = [["1 hour", 3600], ["8 hours", 28_800], ["1 day", 86_400]];
+const USES = [["once", 1], ["5 times", 5], ["50 times", 50], ["any number of times", UNLIMITED]];
 
 function choice(label, options, value) {
   const select = make("select", {}, ...options.map(([text, each]) => new Option(text, each)));
@@ -14,30 +14,30 @@ function choice(label, options, value) {
   return { select, row: make("label", {}, make("span", {}, label), select) };
 }
 
-/** Ask what a link shall allow, make it, and show it. */
+/** Prompt for a link's options, then create and show it. */
 export async function shareEntry(entry) {
   const isFolder = entry.type === "directory";
-  const kind = choice("Others can", [["download it", "download"], ["add files", "upload"]], "download");
-  const life = choice("Good for", LIVES, 86_400);
-  const uses = choice("Works", USES, 1);
+  const kind = choice("Others can", [["download", "download"], ["upload files", "upload"]], "download");
+  const lifetime = choice("Expires in", LIFETIMES, 86_400);
+  const uses = choice("Can be used", USES, 1);
   const password = make("input", { type: "text", placeholder: "none", autocomplete: "off", spellcheck: false, maxLength: 1000 });
-  const secret = make("label", {}, make("span", {}, "Password"), password);
-  kind.select.onchange = () => (uses.select.value = kind.select.value === "upload" ? ANY : 1);
-  const rows = [isFolder ? kind.row : "", life.row, uses.row, secret].filter(Boolean);
+  const passwordRow = make("label", {}, make("span", {}, "Password"), password);
+  kind.select.onchange = () => (uses.select.value = kind.select.value === "upload" ? UNLIMITED : 1);
+  const rows = [isFolder ? kind.row : "", lifetime.row, uses.row, passwordRow].filter(Boolean);
   const fields = make("div", { className: "fields" }, ...rows);
-  const about = make("p", {}, "Whoever has the link needs no key.");
-  if (!(await question(`Share ${entry.name}`, [about, fields], [["Make a link", "yes"]]))) return;
-  const order = { path: entry.path, expiry_seconds: Number(life.select.value), max_uses: Number(uses.select.value) };
-  if (isFolder) order.kind = kind.select.value;
-  if (password.value) order.password = password.value;
-  const link = await (await send("POST", urlOf("/generate", {}, "links"), { json: order })).json();
+  const details = make("p", {}, "Anyone with the link can use it without an API key.");
+  if (!(await showDialog(`Share ${entry.name}`, [details, fields], [["Create link", "yes"]]))) return;
+  const payload = { path: entry.path, expiry_seconds: Number(lifetime.select.value), max_uses: Number(uses.select.value) };
+  if (isFolder) payload.kind = kind.select.value;
+  if (password.value) payload.password = password.value;
+  const link = await (await request("POST", urlOf("/generate", {}, "links"), { json: payload })).json();
   const field = make("input", { value: link.url, readOnly: true, "aria-label": "Link" });
   field.onfocus = () => field.select();
-  if (await question("Here is the link", [field], [["Copy", "copy"]])) await copy(link.url);
+  if (await showDialog("Link created", [field], [["Copy", "copy"]])) await copy(link.url);
 }
 
 async function copy(text) {
-  // Browsers have a clipboard for pages over HTTPS alone.
+  // The clipboard API is available only over HTTPS.
   if (navigator.clipboard) return navigator.clipboard.writeText(text);
   const field = make("textarea", { value: text });
   document.body.append(field);
@@ -46,34 +46,34 @@ async function copy(text) {
   field.remove();
 }
 
-/** Show the links that can still be used, each with a button that takes it back. */
+/** List the usable links, each with a Revoke button. */
 export async function showLinks() {
-  const { links } = await (await send("GET", urlOf("", {}, "links"))).json();
+  const { links } = await (await request("GET", urlOf("", {}, "links"))).json();
   const list = make("ul", { className: "links" }, ...links.map(rowOf));
-  const none = make("p", {}, "None. Select a file or a folder, then Share.");
-  await question("Your links", [links.length ? list : none], []);
+  const none = make("p", {}, "No links. Select a file or folder, then choose Share.");
+  await showDialog("Your links", [links.length ? list : none], []);
 }
 
 function rowOf(link) {
   const row = make("li");
-  const takeBack = make("button", { type: "button", className: "danger" }, "Take back");
-  takeBack.onclick = async () => {
-    takeBack.disabled = true;
+  const revoke = make("button", { type: "button", className: "danger" }, "Revoke");
+  revoke.onclick = async () => {
+    revoke.disabled = true;
     try {
-      await send("DELETE", urlOf(`/${link.id}`, {}, "links"));
+      await request("DELETE", urlOf(`/${link.id}`, {}, "links"));
       row.remove();
     } catch (error) {
-      takeBack.replaceWith(make("span", { role: "alert" }, error.message));
+      revoke.replaceWith(make("span", { role: "alert" }, error.message));
     }
   };
-  const about = [link.kind === "upload" ? "for uploads" : "for downloads", usesText(link)];
-  if (link.has_password) about.push("with a password");
-  about.push(`until ${dateText(link.expires_at, true)}`);
-  row.append(make("div", {}, make("strong", {}, link.path), make("small", {}, about.join(" · "))), takeBack);
+  const details = [link.kind === "upload" ? "for uploads" : "for downloads", usesText(link)];
+  if (link.has_password) details.push("with a password");
+  details.push(`until ${dateText(link.expires_at, true)}`);
+  row.append(make("div", {}, make("strong", {}, link.path), make("small", {}, details.join(" · "))), revoke);
   return row;
 }
 
-function usesText({ uses, max_uses: most }) {
+function usesText({ uses, max_uses: max }) {
   if (!uses) return "not used yet";
-  return `used ${String(most) === ANY ? countText(uses, "time") : `${uses} of ${most} times`}`;
+  return `used ${String(max) === UNLIMITED ? countText(uses, "time") : `${uses} of ${max} times`}`;
 }

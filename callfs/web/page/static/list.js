@@ -1,30 +1,30 @@
-// The list of a folder's entries. Only the rows that can be seen are in the document, so that any number of them scrolls.
+// The list of a folder's entries. Only the visible rows are in the DOM, so lists of any length scroll smoothly.
 
 import { countText, dateText, get, icon, make, sizeText } from "./dom.js";
 import { kindOf } from "./kinds.js";
 
-const MARGIN = 8;
+const OVERSCAN = 8;
 const byName = new Intl.Collator(undefined, { numeric: true, sensitivity: "base" });
 const ORDERS = {
-  name: (one, other) => byName.compare(one.name, other.name),
-  size: (one, other) => one.size - other.size,
-  mtime: (one, other) => (one.mtime < other.mtime ? -1 : one.mtime > other.mtime ? 1 : 0),
+  name: (a, b) => byName.compare(a.name, b.name),
+  size: (a, b) => a.size - b.size,
+  mtime: (a, b) => (a.mtime < b.mtime ? -1 : a.mtime > b.mtime ? 1 : 0),
 };
 
 export class FileList {
-  /** `open` is called with an entry, `chose` when the selection has changed. */
-  constructor({ open, chose }) {
+  /** `open` is called with the entry to open, and `onSelect` when the selection changes. */
+  constructor({ open, onSelect }) {
     this.box = get("list");
     this.rows = get("rows");
     this.open = open;
-    this.chose = chose;
+    this.onSelect = onSelect;
     this.order = "name";
-    this.backwards = false;
+    this.descending = false;
     this.text = "";
     this.clear();
     this.box.addEventListener("scroll", () => this.drawSoon());
-    this.box.addEventListener("keydown", (event) => this.pressed(event));
-    this.box.addEventListener("click", (event) => this.clicked(event));
+    this.box.addEventListener("keydown", (event) => this.onKeyDown(event));
+    this.box.addEventListener("click", (event) => this.onClick(event));
     new ResizeObserver(() => this.drawSoon()).observe(this.box);
     for (const button of document.querySelectorAll("[data-sort]")) {
       button.addEventListener("click", () => this.sortBy(button.dataset.sort));
@@ -40,21 +40,21 @@ export class FileList {
     this.arrange();
   }
 
-  /** Take over entries that are new or different, and leave out names that are gone. */
-  update(changed, gone = []) {
-    const names = new Set([...gone, ...changed.map((entry) => entry.name)]);
+  /** Add or replace the changed entries, and drop the removed names. */
+  update(changed, removed = []) {
+    const names = new Set([...removed, ...changed.map((entry) => entry.name)]);
     this.entries = this.entries.filter((entry) => !names.has(entry.name)).concat(changed);
-    for (const name of gone) this.selected.delete(name);
+    for (const name of removed) this.selected.delete(name);
     this.arrange();
   }
 
-  /** What is selected and still there. */
-  get chosen() {
+  /** The selected entries that still exist. */
+  get selection() {
     return this.entries.filter((entry) => this.selected.has(entry.name));
   }
 
   sortBy(order) {
-    this.backwards = this.order === order ? !this.backwards : order !== "name";
+    this.descending = this.order === order ? !this.descending : order !== "name";
     this.order = order;
     this.arrange();
   }
@@ -66,26 +66,26 @@ export class FileList {
     this.arrange();
   }
 
-  /** Sort and filter anew; what was active stays so. */
+  /** Sort and filter again, keeping the active entry. */
   arrange() {
     const active = this.shown[this.active];
     const compare = ORDERS[this.order];
-    const sign = this.backwards ? -1 : 1;
+    const sign = this.descending ? -1 : 1;
     this.shown = this.entries
       .filter((entry) => entry.name.toLowerCase().includes(this.text))
-      .sort((one, other) => (other.type === "directory") - (one.type === "directory") || sign * compare(one, other));
+      .sort((a, b) => (b.type === "directory") - (a.type === "directory") || sign * compare(a, b));
     if (active) this.active = Math.max(this.shown.indexOf(active), 0);
     for (const button of document.querySelectorAll("[data-sort]")) {
       const sorted = button.dataset.sort === this.order;
-      button.dataset.order = sorted ? (this.backwards ? "down" : "up") : "";
+      button.dataset.order = sorted ? (this.descending ? "down" : "up") : "";
       button.setAttribute("aria-pressed", sorted);
     }
     this.drawSoon();
   }
 
   drawSoon() {
-    this.waiting ??= requestAnimationFrame(() => {
-      this.waiting = undefined;
+    this.frame ??= requestAnimationFrame(() => {
+      this.frame = undefined;
       this.draw();
     });
   }
@@ -96,8 +96,8 @@ export class FileList {
 
   draw() {
     const height = this.rowHeight;
-    const first = Math.max(Math.floor(this.box.scrollTop / height) - MARGIN, 0);
-    const last = Math.min(first + Math.ceil(this.box.clientHeight / height) + 2 * MARGIN, this.shown.length);
+    const first = Math.max(Math.floor(this.box.scrollTop / height) - OVERSCAN, 0);
+    const last = Math.min(first + Math.ceil(this.box.clientHeight / height) + 2 * OVERSCAN, this.shown.length);
     this.rows.style.height = `${this.shown.length * height}px`;
     this.rows.replaceChildren(
       ...this.shown.slice(first, last).map((entry, number) => this.row(entry, first + number, height)),
@@ -129,26 +129,26 @@ export class FileList {
     return row;
   }
 
-  clicked(event) {
+  onClick(event) {
     const row = event.target.closest(".row");
     if (!row) return;
     const number = Number(row.dataset.number);
     if (event.shiftKey) this.selectUpTo(number);
     else if (event.ctrlKey || event.metaKey || event.target.closest(".tick")) this.toggle(number);
     else {
-      this.go(number);
+      this.moveTo(number);
       this.open(this.shown[number]);
     }
   }
 
-  pressed(event) {
+  onKeyDown(event) {
     const page = Math.max(Math.floor(this.box.clientHeight / this.rowHeight) - 1, 1);
     const steps = { ArrowDown: 1, ArrowUp: -1, PageDown: page, PageUp: -page, Home: -Infinity, End: Infinity };
     if (event.altKey) return;
     if (event.key in steps) {
       const to = Math.min(Math.max(this.active + steps[event.key], 0), this.shown.length - 1);
       if (event.shiftKey) this.selectUpTo(to);
-      else this.go(to);
+      else this.moveTo(to);
     } else if (event.key === "Enter" && this.shown.length) this.open(this.shown[this.active]);
     else if (event.key === " " && this.shown.length) this.toggle(this.active);
     else if (event.key === "a" && (event.ctrlKey || event.metaKey)) this.select(this.shown);
@@ -157,7 +157,7 @@ export class FileList {
     event.preventDefault();
   }
 
-  go(number) {
+  moveTo(number) {
     const height = this.rowHeight;
     this.active = Math.max(number, 0);
     const top = this.active * height;
@@ -170,24 +170,24 @@ export class FileList {
   toggle(number) {
     const { name } = this.shown[number];
     if (!this.selected.delete(name)) this.selected.add(name);
-    this.go(number);
-    this.chose();
+    this.moveTo(number);
+    this.onSelect();
   }
 
   selectUpTo(number) {
-    const [from, to] = [this.active, number].sort((one, other) => one - other);
+    const [from, to] = [this.active, number].sort((a, b) => a - b);
     for (const entry of this.shown.slice(from, to + 1)) this.selected.add(entry.name);
-    this.go(number);
-    this.chose();
+    this.moveTo(number);
+    this.onSelect();
   }
 
   select(entries) {
     this.selected = new Set(entries.map((entry) => entry.name));
     this.draw();
-    this.chose();
+    this.onSelect();
   }
 
-  /** How much there is, for the line below the list. */
+  /** Return the entry count for the status line. */
   summary() {
     const all = countText(this.entries.length, "entry").replace("entrys", "entries");
     return this.text ? `${this.shown.length.toLocaleString("en")} of ${all}` : this.entries.length ? all : "This folder is empty.";

@@ -1,49 +1,49 @@
-// Sends files: small ones in one request, large ones in pieces (tus 1.0), so that they are gone on with after a broken
-// line, a pause, or a reload of the page.
+// Uploads one file. A small file takes one request. A large one is sent in chunks (tus 1.0), so that it can resume
+// after a dropped connection, a pause or a page reload.
 
-import { ask, authorization, refusal, Refusal, urlOf } from "./api.js";
+import { request, authorization, parseError, ApiError, urlOf } from "./api.js";
 
-// So it gets through proxies that collect a request before they pass it on.
-const PIECE = 32 * 1024 * 1024;
-const LARGE = 8_000_000;
-const STORED = "callfs-uploads";
-const FORGOTTEN_MS = 7 * 24 * 3600_000;
+// Small enough for proxies that buffer whole requests.
+const CHUNK_BYTES = 32 * 1024 * 1024;
+const LARGE_BYTES = 8_000_000;
+const STORAGE_KEY = "callfs-uploads";
+const EXPIRY_MS = 7 * 24 * 3600_000;
 
-/** Large files that aren't whole yet, as `{url, path, size, time}`; the browser remembers them, but not their bytes. */
+/** Return the unfinished large uploads as `{url, path, size, time}`. The browser does not store their content. */
 export const unfinished = () =>
-  JSON.parse(localStorage.getItem(STORED) ?? "[]").filter(({ began }) => Date.now() - began < FORGOTTEN_MS);
+  JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]").filter(({ began }) => Date.now() - began < EXPIRY_MS);
 
-/** Whether a file is the one that a path was to get. */
-export const fits = (file, { path, size, time }) =>
+/** Return whether a file matches a saved upload. */
+export const matches = (file, { path, size, time }) =>
   path.endsWith(`/${file.name}`) && file.size === size && file.lastModified === time;
 
-function remember(change) {
-  const kept = change(unfinished());
-  if (kept.length) localStorage.setItem(STORED, JSON.stringify(kept));
-  else localStorage.removeItem(STORED);
+function updateSaved(change) {
+  const saved = change(unfinished());
+  if (saved.length) localStorage.setItem(STORAGE_KEY, JSON.stringify(saved));
+  else localStorage.removeItem(STORAGE_KEY);
 }
 
-const known = ({ file, path }) => unfinished().find((each) => each.path === path && fits(file, each));
-const forget = (url) => remember((all) => all.filter((each) => each.url !== url));
+const findSaved = ({ file, path }) => unfinished().find((each) => each.path === path && matches(file, each));
+const removeSaved = (url) => updateSaved((all) => all.filter((each) => each.url !== url));
 
-/** Give an upload up, and the room that it has on the server. */
-export function abandon(upload) {
-  forget(upload.url);
-  ask("DELETE", upload.url).catch(() => {});
+/** Discard an upload and free its space on the server. */
+export function discard(upload) {
+  removeSaved(upload.url);
+  request("DELETE", upload.url).catch(() => {});
 }
 
-export const abandonItem = (item) => item.file && known(item) && abandon(known(item));
+export const discardItem = (item) => item.file && findSaved(item) && discard(findSaved(item));
 
-/** Send a file; `item.sent` says how far it is, and `item.stop` ends it. */
+/** Upload a file. `item.sent` tracks the progress, and `item.stop` aborts it. */
 export async function send(item) {
   const { file, path, replace, stop } = item;
-  if (file.size > LARGE && (await sendInPieces(item))) return;
+  if (file.size > LARGE_BYTES && (await sendInChunks(item))) return;
   let etag = null;
-  if (!replace && (item.tried || file.size > LARGE / 8)) {
-    const there = await headOf(path, stop.signal);
-    // The answer to an earlier try may have been lost.
-    if (there && item.tried && (await isSame(there, item))) etag = there.get("ETag");
-    else if (there) throw new Refusal(412, "PRECONDITION_FAILED", "It is there already.");
+  if (!replace && (item.tried || file.size > LARGE_BYTES / 8)) {
+    const existing = await headOf(path, stop.signal);
+    // The response to an earlier attempt may have been lost.
+    if (existing && item.tried && (await isSame(existing, item))) etag = existing.get("ETag");
+    else if (existing) throw new ApiError(412, "PRECONDITION_FAILED", "The file already exists.");
   }
   item.tried = true;
   if (!etag) {
@@ -52,32 +52,32 @@ export async function send(item) {
   }
   const mtime = new Date(file.lastModified).toISOString();
   const headers = { "If-Match": etag };
-  await ask("PATCH", urlOf(path), { json: { mtime }, headers }).catch(() => {});
+  await request("PATCH", urlOf(path), { json: { mtime }, headers }).catch(() => {});
 }
 
-/** Send a large file; false where the server takes none in this way, because it has no disk of its own. */
-async function sendInPieces(item) {
+/** Upload a large file. Return false if the server has no local disk and so no resumable uploads. */
+async function sendInChunks(item) {
   const { file, stop } = item;
-  let url = known(item)?.url;
+  let url = findSaved(item)?.url;
   item.sent = 0;
   if (url) {
     try {
-      const { headers } = await ask("HEAD", url, { signal: stop.signal });
+      const { headers } = await request("HEAD", url, { signal: stop.signal });
       item.sent = Number(headers.get("Upload-Offset"));
-      // It was finished before a reload, say, and the file has been removed or replaced since.
-      if (headers.has("ETag") && tagIn(headers) !== tagIn(await headOf(item.path, stop.signal))) {
-        forget(url);
+      // The upload finished earlier, for example before a reload, but the file has since been removed or replaced.
+      if (headers.has("ETag") && etagOf(headers) !== etagOf(await headOf(item.path, stop.signal))) {
+        removeSaved(url);
         url = null;
         item.sent = 0;
       }
     } catch (error) {
       if (error.status !== 404) throw error;
-      forget(url);
+      removeSaved(url);
       url = null;
     }
   }
   try {
-    url ??= await begin(item);
+    url ??= await createUpload(item);
   } catch (error) {
     if (error.status === 404) return false;
     throw error;
@@ -86,66 +86,66 @@ async function sendInPieces(item) {
     const start = item.sent;
     const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
     try {
-      const done = await transmit(item, "PATCH", url, headers, start, file.slice(start, start + PIECE));
+      const done = await transmit(item, "PATCH", url, headers, start, file.slice(start, start + CHUNK_BYTES));
       item.sent = Number(done.getResponseHeader("Upload-Offset"));
     } catch (error) {
-      // It was refused for good.
-      if ([400, 403, 404, 412, 413].includes(error.status)) forget(url);
-      // Its time was over.
-      if (error.status === 404) return sendInPieces(item);
+      // The rejection is permanent.
+      if ([400, 403, 404, 412, 413].includes(error.status)) removeSaved(url);
+      // The upload has expired.
+      if (error.status === 404) return sendInChunks(item);
       throw error;
     }
   }
-  forget(url);
+  removeSaved(url);
   return true;
 }
 
-async function begin({ file, path, replace, stop }) {
-  const said = { path, filetype: file.type, mtime: `${file.lastModified}`, overwrite: `${replace}` };
-  const coded = Object.entries(said).map(([name, value]) => `${name} ${btoa(unescape(encodeURIComponent(value)))}`);
-  const headers = { "Upload-Length": file.size, "Upload-Metadata": coded.join() };
-  const answer = await ask("POST", new URL("v1/uploads", document.baseURI), { headers, signal: stop.signal });
-  const url = new URL(answer.headers.get("Location"), document.baseURI).href;
+async function createUpload({ file, path, replace, stop }) {
+  const metadata = { path, filetype: file.type, mtime: `${file.lastModified}`, overwrite: `${replace}` };
+  const encoded = Object.entries(metadata).map(([name, value]) => `${name} ${btoa(unescape(encodeURIComponent(value)))}`);
+  const headers = { "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
+  const response = await request("POST", new URL("v1/uploads", document.baseURI), { headers, signal: stop.signal });
+  const url = new URL(response.headers.get("Location"), document.baseURI).href;
   const upload = { url, path, size: file.size, time: file.lastModified, began: Date.now() };
-  remember((all) => [...all, upload]);
+  updateSaved((all) => [...all, upload]);
   return url;
 }
 
-// Proxies that compress make it a weak one.
-const tagIn = (headers) => headers?.get("ETag")?.replace(/^W\//, "");
+// Compressing proxies make the ETag weak.
+const etagOf = (headers) => headers?.get("ETag")?.replace(/^W\//, "");
 
-/** The headers of a file, or null if there is none. */
+/** Return a file's headers, or null if it does not exist. */
 async function headOf(path, signal) {
   try {
-    return (await ask("HEAD", urlOf(path), { signal })).headers;
+    return (await request("HEAD", urlOf(path), { signal })).headers;
   } catch (error) {
     if (error.status === 404) return null;
     throw error;
   }
 }
 
-/** Whether the file that is there has the bytes of this one; of large ones that isn't looked at. */
-async function isSame(there, { file, path, stop }) {
-  if (file.size > LARGE || Number(there.get("Content-Length")) !== file.size) return false;
-  const answer = await ask("GET", urlOf(path), { signal: stop.signal });
-  const [one, other] = await Promise.all([answer.arrayBuffer(), file.arrayBuffer()]);
-  const bytes = new Uint8Array(other);
-  return one.byteLength === other.byteLength && new Uint8Array(one).every((byte, number) => byte === bytes[number]);
+/** Return whether the existing file has the same content. Large files are not compared. */
+async function isSame(existing, { file, path, stop }) {
+  if (file.size > LARGE_BYTES || Number(existing.get("Content-Length")) !== file.size) return false;
+  const response = await request("GET", urlOf(path), { signal: stop.signal });
+  const [remote, local] = await Promise.all([response.arrayBuffer(), file.arrayBuffer()]);
+  const bytes = new Uint8Array(local);
+  return remote.byteLength === local.byteLength && new Uint8Array(remote).every((byte, index) => byte === bytes[index]);
 }
 
-/** Send bytes; only XMLHttpRequest tells how far it is. */
+/** Send bytes with XMLHttpRequest, because fetch does not report upload progress. */
 function transmit(item, method, url, headers, start, bytes) {
-  return new Promise((done, failed) => {
-    const request = new XMLHttpRequest();
-    request.open(method, url);
+  return new Promise((resolve, reject) => {
+    const xhr = new XMLHttpRequest();
+    xhr.open(method, url);
     for (const [name, value] of Object.entries({ ...authorization(), ...headers })) {
-      request.setRequestHeader(name, value);
+      xhr.setRequestHeader(name, value);
     }
-    request.upload.onprogress = (event) => (item.sent = start + event.loaded);
-    request.onload = () =>
-      request.status < 300 ? done(request) : failed(refusal(request.status, request.responseText));
-    request.onerror = request.onabort = () => failed(new Refusal(0, "", "The connection broke."));
-    item.stop.signal.addEventListener("abort", () => request.abort());
-    request.send(bytes);
+    xhr.upload.onprogress = (event) => (item.sent = start + event.loaded);
+    xhr.onload = () =>
+      xhr.status < 300 ? resolve(xhr) : reject(parseError(xhr.status, xhr.responseText));
+    xhr.onerror = xhr.onabort = () => reject(new ApiError(0, "", "The connection was lost."));
+    item.stop.signal.addEventListener("abort", () => xhr.abort());
+    xhr.send(bytes);
   });
 }

@@ -1,15 +1,15 @@
-// Uploads files and whole folders: a few at once, again after the line was down, and never over what is there unasked.
+// The upload queue. It sends a few files in parallel, retries after an outage, and asks before overwriting.
 
-import { makeFolder } from "./api.js";
-import { abandonItem, send } from "./sending.js";
+import { createFolder } from "./api.js";
+import { discardItem, send } from "./sending.js";
 
-const AT_ONCE = 3;
-const LONGEST_WAIT_MS = 15_000;
-// The server, or a proxy before it, can't go on just now; 409 and 423: another request was faster.
-const PASSING = [409, 423, 429, 502, 503, 504];
-const SPEED_MS = 5000;
+const MAX_PARALLEL = 3;
+const MAX_DELAY_MS = 15_000;
+// The server or a proxy is temporarily unavailable. 409 and 423 mean that another request won a race.
+const TRANSIENT = [409, 423, 429, 502, 503, 504];
+const SPEED_WINDOW_MS = 5000;
 
-/** Everything that was dropped, or picked, as `{file, path}`; of empty folders the `path` alone. */
+/** Yield each dropped file as `{file, path}`. An empty folder has only a `path`. */
 export async function* filesOf(transfer) {
   const entries = [...transfer.items].map((item) => item.webkitGetAsEntry?.()).filter(Boolean);
   for (const entry of entries) yield* filesBelow(entry, "");
@@ -18,23 +18,23 @@ export async function* filesOf(transfer) {
 async function* filesBelow(entry, folder) {
   const path = `${folder}/${entry.name}`;
   if (entry.isFile) {
-    yield { path, file: await new Promise((done, failed) => entry.file(done, failed)) };
+    yield { path, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) };
     return;
   }
   const reader = entry.createReader();
   let empty = true;
-  // A reader gives some entries at a time, and none at the end.
+  // The reader returns batches, ending with an empty one.
   for (;;) {
-    const some = await new Promise((done, failed) => reader.readEntries(done, failed));
-    if (!some.length) break;
+    const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
+    if (!batch.length) break;
     empty = false;
-    for (const each of some) yield* filesBelow(each, path);
+    for (const each of batch) yield* filesBelow(each, path);
   }
   if (empty) yield { path };
 }
 
 export class Uploads {
-  /** `changed` is called when there is something new to show, `stored` when a file has arrived. */
+  /** `changed` is called when the state changes, and `stored` when a file has been uploaded. */
   constructor({ changed, stored }) {
     this.changed = changed;
     this.stored = stored;
@@ -45,20 +45,20 @@ export class Uploads {
     this.waiting = [];
     this.running = new Set();
     this.reading = 0;
-    this.there = [];
+    this.conflicts = [];
     this.failed = [];
     this.total = { files: 0, bytes: 0 };
     this.done = { files: 0, bytes: 0 };
     this.offline = false;
     this.paused = false;
-    this.marks = [];
+    this.samples = [];
   }
 
   get busy() {
     return this.waiting.length + this.running.size + this.reading > 0;
   }
 
-  /** Upload files while they are still being found; it isn't done before all are, and ends when it is cancelled. */
+  /** Queue files as they are discovered. The queue stays busy until all are found or it is canceled. */
   async addAll(files, target) {
     const { total } = this;
     this.reading += 1;
@@ -73,7 +73,7 @@ export class Uploads {
     }
   }
 
-  /** Upload a file, or make a folder if there is none. */
+  /** Queue a file, or a folder if `file` is undefined. */
   add(path, file, replace = false) {
     this.waiting.push({ path, file, replace, sent: 0 });
     this.total.files += 1;
@@ -81,33 +81,33 @@ export class Uploads {
     this.next();
   }
 
-  /** Replace the files that were there already. */
-  replaceThere() {
-    const there = this.there;
-    this.there = [];
-    for (const item of there) {
+  /** Overwrite the files that already existed. */
+  replaceConflicts() {
+    const conflicts = this.conflicts;
+    this.conflicts = [];
+    for (const item of conflicts) {
       this.total.files -= 1;
       this.total.bytes -= item.file.size;
       this.add(item.path, item.file, true);
     }
   }
 
-  skipThere() {
-    this.there = [];
+  skipConflicts() {
+    this.conflicts = [];
     this.changed();
   }
 
   cancel() {
-    const begun = [...this.running, ...this.waiting];
+    const pending = [...this.running, ...this.waiting];
     this.reset();
-    for (const item of begun) {
+    for (const item of pending) {
       item.stop?.abort();
-      abandonItem(item);
+      discardItem(item);
     }
     this.changed();
   }
 
-  /** Stop sending; what has arrived stays there. */
+  /** Stop sending. The server keeps the data received so far. */
   pause() {
     const running = [...this.running];
     this.paused = true;
@@ -117,34 +117,34 @@ export class Uploads {
     this.changed();
   }
 
-  goOn() {
+  resume() {
     this.paused = false;
-    this.marks = [];
+    this.samples = [];
     this.next();
   }
 
-  /** Bytes that have been sent, of files under way, too. */
+  /** The bytes sent, including those of uploads in progress. */
   get sent() {
     let bytes = this.done.bytes;
     for (const item of [...this.running, ...(this.paused ? this.waiting : [])]) bytes += item.sent;
     return bytes;
   }
 
-  /** Bytes a second, over the last few seconds. */
+  /** Bytes per second over the last few seconds. */
   get speed() {
     const now = performance.now();
-    this.marks.push([now, this.sent]);
-    while (this.marks.length > 2 && now - this.marks[0][0] > SPEED_MS) this.marks.shift();
-    const [since, before] = this.marks[0];
+    this.samples.push([now, this.sent]);
+    while (this.samples.length > 2 && now - this.samples[0][0] > SPEED_WINDOW_MS) this.samples.shift();
+    const [since, before] = this.samples[0];
     return now > since ? Math.max((this.sent - before) / (now - since), 0) * 1000 : 0;
   }
 
   next() {
-    while (!this.paused && this.running.size < AT_ONCE && this.waiting.length) {
+    while (!this.paused && this.running.size < MAX_PARALLEL && this.waiting.length) {
       const item = this.waiting.shift();
       const stop = (item.stop = new AbortController());
       this.running.add(item);
-      this.carry(item, stop.signal).finally(() => {
+      this.run(item, stop.signal).finally(() => {
         if (!stop.signal.aborted && this.running.delete(item)) this.next();
         this.changed();
       });
@@ -152,27 +152,27 @@ export class Uploads {
     this.changed();
   }
 
-  async carry(item, signal) {
+  async run(item, signal) {
     let wait = 500;
     while (!signal.aborted) {
       try {
-        await (item.file ? send(item) : makeFolder(item.path));
+        await (item.file ? send(item) : createFolder(item.path));
         if (signal.aborted) return;
         this.offline = false;
         this.stored(item);
       } catch (error) {
         if (signal.aborted) return;
-        if (error.code === "PRECONDITION_FAILED") this.there.push(item);
-        else if (error.status && !PASSING.includes(error.status)) this.failed.push({ ...item, error });
+        if (error.code === "PRECONDITION_FAILED") this.conflicts.push(item);
+        else if (error.status && !TRANSIENT.includes(error.status)) this.failed.push({ ...item, error });
         else {
           this.offline = !error.status || error.status > 423;
           this.changed();
-          await new Promise((done) => setTimeout(done, wait));
-          wait = Math.min(2 * wait, LONGEST_WAIT_MS);
+          await new Promise((resolve) => setTimeout(resolve, wait));
+          wait = Math.min(2 * wait, MAX_DELAY_MS);
           continue;
         }
       }
-      // It is dealt with: the bar is about the others.
+      // Count the item as done even if it failed, so that the bar tracks the rest.
       this.done.files += 1;
       this.done.bytes += item.file?.size ?? 0;
       item.sent = 0;
