@@ -1,13 +1,13 @@
 """
-Builds in a temporary folder; everything else is in ``setup.cfg``.
+Build in a temporary directory. All other settings are in ``setup.cfg``.
 
-In the usual one, ``build``, setuptools leaves files behind, and takes them along into the next wheel, although that
-may be of another version.
+setuptools leaves files behind in the default ``build`` directory and includes them in the next wheel, even if that
+wheel is for a different version.
 """
 
 from tempfile import TemporaryDirectory
 
 from setuptools import setup
 
-with TemporaryDirectory() as folder:
-    setup(options={"build": {"build_base": folder}})
+with TemporaryDirectory() as directory:
+    setup(options={"build": {"build_base": directory}})

@@ -1,14 +1,14 @@
 """
 CallFS: a file system behind a REST API.
 
-Beside the folders, whose own ``__init__`` says what is in them:
+Each subpackage describes its contents in its own ``__init__``. The top-level modules are:
 
-- ``model``: the values that all modules share
-- ``paths``: checks paths and brings them into canonical form
-- ``permissions``: decides who may do what
-- ``errors``: the errors of clients and operators, with their codes
-- ``ids``: makes random identifiers
-- ``tap``: the daemon under ``twistd``
+- ``model``: value types shared by all modules
+- ``paths``: path validation and canonicalization
+- ``permissions``: access control rules
+- ``errors``: client-facing and operator-facing errors, and their codes
+- ``ids``: random identifiers
+- ``tap``: the ``twistd`` entry point of the daemon
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``python -m callfs``: the same as the ``callfs`` command."""
+"""Entry point for ``python -m callfs``, which is equivalent to the ``callfs`` command."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """
-Defines the errors that a client or an operator can meet, each with its stable code.
+Errors reported to clients and operators, each with a stable code.
 
-A code is part of the contract with clients; its HTTP status is in one table in ``callfs.web.errors``.
-A message helps the caller and never shows internals: no path on disk, no SQL, no secret.
+The codes are part of the API contract. A single table in ``callfs.web.errors`` maps them to HTTP statuses. Messages
+must help the caller and must never reveal internals such as disk paths, SQL or secrets.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import Any, ClassVar
 
 class CallFSError(Exception):
     """
-    Base of all errors that reach a client.
+    Base class of all errors that are reported to clients.
 
-    :param message: one sentence for the caller: what is wrong and, where it helps, what to do.
-    :param details: further JSON fields of the error body (for example ``existing_path``).
+    :param message: one sentence that tells the caller what went wrong and, if useful, what to do next.
+    :param details: additional JSON fields of the error body (for example ``existing_path``).
     """
 
     code: ClassVar[str] = "INTERNAL_ERROR"
@@ -27,94 +27,98 @@ class CallFSError(Exception):
 
 
 class InternalError(CallFSError):
-    """A fault of the daemon; the cause is in its log under the request's id."""
+    """An internal failure of the daemon. The cause is logged under the request ID."""
 
     code = "INTERNAL_ERROR"
 
 
 class BlobTaken(InternalError):
-    """A blob of this id exists, or another process of this node is storing it: for random ids that is a fault."""
+    """
+    A blob with this ID exists, or another process on this node is storing it.
+
+    Blob IDs are random, so a collision indicates an internal failure.
+    """
 
 
 class BadRequest(CallFSError):
-    """The request can't be understood or used as it is."""
+    """The request is malformed or invalid."""
 
     code = "BAD_REQUEST"
 
 
 class InvalidPath(BadRequest):
-    """The path is refused by the rules of ``callfs.paths``."""
+    """The path violates the rules in ``callfs.paths``."""
 
     code = "INVALID_PATH"
 
 
 class ChecksumMismatch(BadRequest):
-    """The body's digest isn't the one that the client announced."""
+    """The digest of the body does not match the digest that the client declared."""
 
     code = "CHECKSUM_MISMATCH"
 
 
 class NotAFile(BadRequest):
-    """A directory where the operation needs a file."""
+    """The operation requires a file, but the path is a directory."""
 
     code = "NOT_A_FILE"
 
 
 class NotADirectory(BadRequest):
-    """A file where the operation needs a directory."""
+    """The operation requires a directory, but the path is a file."""
 
     code = "NOT_A_DIRECTORY"
 
 
 class AuthenticationFailed(CallFSError):
-    """No credentials, or none that are known."""
+    """The credentials are missing or unknown."""
 
     code = "AUTHENTICATION_FAILED"
     challenge: ClassVar[str] = "Bearer"
-    """What the answer asks for (RFC 9110, section 11.6.1)."""
+    """The ``WWW-Authenticate`` challenge of the response (RFC 9110, section 11.6.1)."""
 
 
 class NotSignedIn(AuthenticationFailed):
-    """The same for clients that ask their user for a name and a password when they are told to."""
+    """An authentication failure whose challenge makes the client prompt for a user name and password."""
 
     challenge = 'Basic realm="CallFS", charset="UTF-8"'
 
 
 class PermissionDenied(CallFSError):
-    """The principal is known and may not do this."""
+    """The principal is authenticated but is not allowed to perform the operation."""
 
     code = "PERMISSION_DENIED"
 
 
 class NotFound(CallFSError):
-    """No such route."""
+    """No route matches the URL."""
 
     code = "NOT_FOUND"
 
 
 class FileNotFound(CallFSError):
-    """Nothing at this path."""
+    """The path does not exist."""
 
     code = "FILE_NOT_FOUND"
 
 
 class LinkNotFound(CallFSError):
-    """No such link: unknown, forged, purged, or its file is gone."""
+    """The link is unknown, forged or purged, or its file no longer exists."""
 
     code = "LINK_NOT_FOUND"
 
 
 class ShardNotFound(CallFSError):
-    """No such shard."""
+    """The shard does not exist."""
 
     code = "SHARD_NOT_FOUND"
 
 
 class MethodNotAllowed(CallFSError):
     """
-    The route doesn't know this method.
+    The route does not support the request method.
 
-    :param allowed: the methods that it knows, for the ``Allow`` header.
+    :param allowed: the supported methods, for the ``Allow`` header.
     """
 
     code = "METHOD_NOT_ALLOWED"
@@ -125,48 +129,48 @@ class MethodNotAllowed(CallFSError):
 
 
 class RequestTimeout(CallFSError):
-    """The client was waited for longer than ``server.read_timeout``."""
+    """The client took longer than ``server.read_timeout`` to send its request."""
 
     code = "REQUEST_TIMEOUT"
 
 
 class PayloadTooLarge(CallFSError):
-    """The body is over its limit."""
+    """The body exceeds the size limit."""
 
     code = "PAYLOAD_TOO_LARGE"
 
 
 class UriTooLong(CallFSError):
-    """The request target is over its limit."""
+    """The request target exceeds the length limit."""
 
     code = "URI_TOO_LONG"
 
 
 class HeadersTooLarge(CallFSError):
-    """The headers are over their limit, in size or number."""
+    """The headers exceed the size or count limit."""
 
     code = "HEADERS_TOO_LARGE"
 
 
 class Conflict(CallFSError):
-    """The state of the tree, or a simultaneous change, forbids this."""
+    """The operation conflicts with the state of the tree or with a concurrent change."""
 
     code = "CONFLICT"
 
 
 class ContentMoved(Conflict):
     """
-    The bytes of the file are in another place than the new ones: those have to follow it there.
+    The file's existing content has a different placement than the new content, which must be copied there.
 
-    Between a metadata store and the engine, which follows: no client meets it. It has a code of its own so that it
-    stays what it is on its way between nodes.
+    A metadata store raises this error and the file system layer handles it, so clients never see it. It has its own
+    code so that its type survives serialization between nodes.
     """
 
     code = "CONTENT_MOVED"
 
 
 class FileAlreadyExists(Conflict):
-    """The path is taken."""
+    """The path already exists."""
 
     code = "FILE_ALREADY_EXISTS"
 
@@ -178,13 +182,13 @@ class DirectoryNotEmpty(Conflict):
 
 
 class ParentNotADirectory(Conflict):
-    """A file stands where a parent directory would have to be."""
+    """An ancestor of the path is a file."""
 
     code = "PARENT_NOT_A_DIRECTORY"
 
 
 class LinkExpired(CallFSError):
-    """The link's time is over."""
+    """The link has expired."""
 
     code = "LINK_EXPIRED"
 
@@ -196,20 +200,22 @@ class LinkUsed(CallFSError):
 
 
 class PreconditionFailed(CallFSError):
-    """``If-Match`` or its relatives don't hold."""
+    """``If-Match`` or another precondition is not satisfied."""
 
     code = "PRECONDITION_FAILED"
 
 
 class UnsupportedMediaType(CallFSError):
-    """The body is in a format that isn't understood, and would be stored as something else than was meant."""
+    """
+    The format of the body is not supported, so storing it would not give the content that the client intended.
+    """
 
     code = "UNSUPPORTED_MEDIA_TYPE"
 
 
 class RangeNotSatisfiable(CallFSError):
     """
-    No range of the request lies in the file.
+    None of the requested ranges overlaps the file.
 
     :param size: the file's size in bytes, for ``Content-Range: bytes */size``.
     """
@@ -223,9 +229,9 @@ class RangeNotSatisfiable(CallFSError):
 
 class RetryableError(CallFSError):
     """
-    The same request may succeed later.
+    Base class of errors for which the same request may succeed later.
 
-    :param retry_after_seconds: what the ``Retry-After`` header says, rounded up to whole seconds.
+    :param retry_after_seconds: the delay for the ``Retry-After`` header, where it is rounded up to whole seconds.
     """
 
     def __init__(self, message: str, retry_after_seconds: float = 1.0, **details: Any) -> None:
@@ -234,37 +240,37 @@ class RetryableError(CallFSError):
 
 
 class ResourceLocked(RetryableError):
-    """A lock is in the way: a client's, or one that wasn't got within ``server.file_op_timeout``."""
+    """A client's lock blocks the operation, or a lock was not acquired within ``server.file_op_timeout``."""
 
     code = "RESOURCE_LOCKED"
 
 
 class RateLimited(RetryableError):
-    """Too many requests from this client."""
+    """The client has sent too many requests."""
 
     code = "RATE_LIMITED"
 
 
 class MetadataUnavailable(RetryableError):
-    """The metadata store doesn't answer; nothing was changed."""
+    """The metadata store is unavailable. Nothing was changed."""
 
     code = "METADATA_UNAVAILABLE"
 
 
 class PeerUnavailable(RetryableError):
-    """The node that holds the bytes doesn't answer, or the bytes can't be read just now."""
+    """The node that holds the content is unavailable, or the content is temporarily unreadable."""
 
     code = "PEER_UNAVAILABLE"
 
 
 class InsufficientShards(PeerUnavailable):
-    """Fewer shards than the file needs can be read, or written, just now."""
+    """Too few of the file's shards can currently be read or written."""
 
     code = "INSUFFICIENT_SHARDS"
 
 
 class ContentLost(CallFSError):
-    """The bytes of a file are gone for certain: trying again doesn't help."""
+    """The file's content is permanently lost. Retrying does not help."""
 
     code = "CONTENT_LOST"
 
@@ -276,28 +282,28 @@ class ServiceUnavailable(RetryableError):
 
 
 class OutcomeUnknown(CallFSError):
-    """The change may or may not have happened: look before repeating."""
+    """The change may or may not have been applied. Check the current state before retrying."""
 
     code = "OUTCOME_UNKNOWN"
 
 
 class InsufficientStorage(CallFSError):
-    """The disk is full, or would fall below ``server.min_free_bytes``."""
+    """The disk is full, or its free space would fall below ``server.min_free_bytes``."""
 
     code = "INSUFFICIENT_STORAGE"
 
 
 class StartupError(Exception):
     """
-    A node or a command can't run, and waiting won't help.
+    A fatal error that prevents a node or a command from running. Retrying does not help.
 
-    Its message is for the operator: what is wrong, and what to do. It never reaches a client.
+    The message tells the operator what is wrong and what to do. It is never sent to a client.
     """
 
 
 class S3Unusable(StartupError):
-    """The bucket can't be used."""
+    """The S3 bucket cannot be used."""
 
 
 class CannotTakePart(StartupError):
-    """This node can't take part in its cluster."""
+    """This node cannot participate in its cluster."""

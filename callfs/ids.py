@@ -1,4 +1,4 @@
-"""Makes random identifiers from ``token_bytes``, which in the daemon are the kernel's."""
+"""Random identifiers. Randomness comes from a ``token_bytes`` argument, which in the daemon is the kernel's."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ TokenBytes = Callable[[int], bytes]
 _CROCKFORD = "0123456789abcdefghjkmnpqrstvwxyz"
 _PAIRS = [first + second for first in _CROCKFORD for second in _CROCKFORD]
 _DIGIT_OF_BYTE = _CROCKFORD.encode() * 8
-"""Takes five of the bits of a byte."""
+"""A translation table that maps the low five bits of a byte to a base 32 digit."""
 _RANDOM_DIGITS = 16
 _RANDOM_BYTES = 10
 _BLOB_ID_LENGTH = 26
@@ -21,62 +21,64 @@ _BLOB_ID = re.compile(rf"[{_CROCKFORD}]{{{_BLOB_ID_LENGTH}}}")
 
 def new_inode_id(now: int, token_bytes: TokenBytes) -> str:
     """
-    48 bits of time in milliseconds, then 80 random bits, as 32 hex digits.
+    Return a new inode ID: a 48-bit time in milliseconds followed by 80 random bits, as 32 hex digits.
 
-    :param now: an instant; ids sort by it. So what is known of files that were created together stands together in
-        a database, and a page of a directory is read from few places, however large the store is.
+    :param now: the current timestamp, by which the IDs sort. Files created together are therefore adjacent in a
+        database, and listing a page of a directory reads few locations regardless of the size of the store.
     """
     return new_inode_ids(now, token_bytes, 1)[0]
 
 
 def new_inode_ids(now: int, token_bytes: TokenBytes, count: int) -> tuple[str, ...]:
-    """Several of them that follow each other, from one draw."""
+    """Return ``count`` consecutive inode IDs, generated from a single random value."""
     first = _milliseconds(now) << 80 | int.from_bytes(token_bytes(_RANDOM_BYTES))
     return tuple([number.to_bytes(16).hex() for number in range(first, first + count)])
 
 
 def new_content_id(token_bytes: TokenBytes) -> str:
-    """128 random bits as 32 hex digits: what the entity tag of new content says."""
+    """Return a new content ID, which is used as the entity tag: 128 random bits as 32 hex digits."""
     return token_bytes(16).hex()
 
 
 def new_store_id(token_bytes: TokenBytes) -> str:
-    """128 random bits as 32 hex digits: the identity of a metadata store or a root folder."""
+    """Return a new ID for a metadata store or a data directory: 128 random bits as 32 hex digits."""
     return token_bytes(16).hex()
 
 
 def new_blob_id(now: int, token_bytes: TokenBytes) -> str:
     """
-    A blob id: 48 bits of time in milliseconds, then 80 random bits, in Crockford's base 32 (as a ULID, lower case).
+    Return a new blob ID in the format of a lowercase ULID.
 
-    :param now: an instant; ids sort by it, which keeps lists of new blobs together.
+    The ID is a 48-bit time in milliseconds followed by 80 random bits, in Crockford's base 32.
+
+    :param now: the current timestamp, by which the IDs sort. This keeps new blobs adjacent in listings.
     """
     return _beginning(_milliseconds(now)) + token_bytes(_RANDOM_DIGITS).translate(_DIGIT_OF_BYTE).decode()
 
 
 def new_small_blob_id(now: int, token_bytes: TokenBytes) -> str:
     """
-    A blob id that ends like all others that are made within the same eighth of a second.
+    Return a blob ID with the same suffix as all others generated in the same eighth of a second.
 
-    Backends have a folder for each such end, and so one is made and brought to the disk for many blobs.
+    Backends use one directory per suffix, so many blobs share the cost of creating and syncing a directory.
     """
     return new_blob_id(now, token_bytes)[:-2] + _PAIRS[(now >> 17) & 1023]
 
 
 @lru_cache(maxsize=2)
 def _beginning(milliseconds: int) -> str:
-    """What blob ids of one millisecond begin with."""
+    """Return the prefix shared by all blob IDs of the given millisecond."""
     return "".join([_PAIRS[(milliseconds >> shift) & 1023] for shift in range(40, -1, -10)])
 
 
 def new_shard_ids(now: int, token_bytes: TokenBytes, count: int) -> list[str]:
     """
-    Blob ids for the shards of one content, which have their first 18 characters in common.
+    Return blob IDs for the shards of one upload.
 
-    They end with the same two characters, too. Backends list blobs by those first, and so the shards one after the
-    other, as :class:`UploadCount` needs them.
+    The IDs share their first 18 characters and their last two. Backends order their listings by the last two
+    characters first, so the shards are listed consecutively, as :class:`UploadCount` requires.
 
-    :param now: an instant.
+    :param now: the current timestamp.
     """
     first = new_blob_id(now, token_bytes)
     ids: dict[str, None] = {}
@@ -90,12 +92,12 @@ def _milliseconds(now: int) -> int:
 
 
 def is_blob_id(text: str) -> bool:
-    """Whether ``text`` has the form of a blob id."""
+    """Return whether ``text`` has the format of a blob ID."""
     return _BLOB_ID.fullmatch(text) is not None
 
 
 def blob_created_at(blob_id: str) -> int:
-    """The instant, to the millisecond, that a blob id carries."""
+    """Return the timestamp encoded in a blob ID, with millisecond precision."""
     number = 0
     for character in blob_id:
         number = number << 5 | _CROCKFORD.index(character)
@@ -103,15 +105,15 @@ def blob_created_at(blob_id: str) -> int:
 
 
 def common_part(blob_id: str) -> str:
-    """What the ids of all shards of one upload begin with."""
+    """Return the ID prefix shared by all shards of one upload."""
     return blob_id[:_COMMON_LENGTH]
 
 
 class UploadCount:
     """
-    Counts how many uploads some blobs come from: the shards of one upload count once.
+    A counter of the distinct uploads in a sequence of blobs. The shards of one upload count once.
 
-    :ivar uploads: so far.
+    :ivar uploads: the number of uploads counted so far.
     """
 
     def __init__(self) -> None:
@@ -119,7 +121,7 @@ class UploadCount:
         self._common = ""
 
     def add(self, blob_ids: Iterable[str]) -> None:
-        """Count some more blobs, which come in the order of a backend's list, or of their ids."""
+        """Count more blobs. They must be sorted by ID or be in the order of a backend's listing."""
         for blob_id in blob_ids:
             if blob_id[:_COMMON_LENGTH] != self._common:
                 self._common = blob_id[:_COMMON_LENGTH]

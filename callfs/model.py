@@ -1,8 +1,8 @@
 """
-Defines the frozen values that all other modules share: inodes, blobs, placements, links, principals.
+Immutable value types shared by all modules: inodes, blobs, placements, links and principals.
 
-An *instant* is a whole number of microseconds since 1970-01-01T00:00:00Z, a plain ``int`` whose name ends in
-``_at`` or is one of the POSIX names ``mtime`` and ``ctime``. Sizes are bytes.
+A *timestamp* is a plain ``int`` that counts microseconds since 1970-01-01T00:00:00Z. Its name ends in ``_at`` or is
+one of the POSIX names ``mtime`` and ``ctime``. Sizes are in bytes.
 """
 
 from __future__ import annotations
@@ -21,33 +21,34 @@ DIRECTORY_MODE = 0o755
 
 
 class InodeType(enum.Enum):
-    """What stands at a path."""
+    """The type of an inode."""
 
     FILE = "file"
     DIRECTORY = "directory"
 
 
 class LocalPlacement(msgspec.Struct, frozen=True, tag="localfs", tag_field="kind"):
-    """On the local disk of one instance."""
+    """Placement on the local disk of one node."""
 
     instance_id: str
 
 
 class S3Placement(msgspec.Struct, frozen=True, tag="s3", tag_field="kind"):
-    """In the bucket that all instances share."""
+    """Placement in the S3 bucket that all nodes share."""
 
 
 class InlinePlacement(msgspec.Struct, frozen=True, tag="inline", tag_field="kind"):
-    """In the metadata store, beside the name: where the bytes of small files are."""
+    """Placement in the metadata store itself, used for the content of small files."""
 
 
 class ErasurePlacement(msgspec.Struct, frozen=True, tag="erasure", tag_field="kind"):
     """
-    In shards, each of them a blob in a place of its own.
+    Placement as erasure-coded shards, each of which is a blob with its own placement.
 
-    :param data_shards: how many shards there are with the content itself; any so many shards give it back.
-    :param parity_shards: how many there are besides.
-    :param chunk_size: bytes of one shard in each stripe but the last.
+    :param data_shards: the number of shards that hold the content itself. Any set of this many shards is enough to
+        reconstruct the content.
+    :param parity_shards: the number of additional parity shards.
+    :param chunk_size: the bytes per shard in every stripe except the last.
     """
 
     data_shards: int
@@ -56,36 +57,38 @@ class ErasurePlacement(msgspec.Struct, frozen=True, tag="erasure", tag_field="ki
 
     @property
     def total_shards(self) -> int:
-        """How many shards there are when none is lost."""
+        """The number of shards when none is lost."""
         return self.data_shards + self.parity_shards
 
     def checksum_bytes(self, size: int) -> int:
-        """How long the checksums of all chunks of some content are, :data:`CHECKSUM_BYTES` for each."""
+        """
+        Return the total length of the chunk checksums for ``size`` bytes, at :data:`CHECKSUM_BYTES` per chunk.
+        """
         stripes = -(-size // (self.data_shards * self.chunk_size))
         return CHECKSUM_BYTES * self.total_shards * stripes
 
 
 MOST_SHARDS = 256
-"""Of one file, data and parity together: there are no codes for more."""
+"""Maximum number of data and parity shards per file. The erasure code does not support more."""
 CHECKSUM_BYTES = 4
 MOST_CHECKSUM_BYTES = 512 * 1024
-"""No longer checksums are ever kept for one file."""
+"""Maximum total length of the chunk checksums of one file."""
 
 BlobPlacement = LocalPlacement | S3Placement
-"""Where the bytes of one blob can be."""
+"""The possible placements of a single blob."""
 Placement = LocalPlacement | S3Placement | InlinePlacement | ErasurePlacement
 
 INLINE = InlinePlacement()
 MOST_INLINE_BYTES = 64 * 1024
-"""No longer content is ever kept in the metadata store."""
+"""Maximum size of inline content."""
 
 
 class Shard(msgspec.Struct, frozen=True):
     """
-    One shard of some content: a blob of its own.
+    One shard of erasure-coded content, stored as a separate blob.
 
-    :param index: data shards from 0 on, parity shards after them.
-    :param size: bytes of the shard.
+    :param index: the position of the shard. Data shards are numbered from 0 and parity shards follow them.
+    :param size: the size of the shard in bytes.
     :param sha256: the digest of the shard, 32 bytes.
     """
 
@@ -96,18 +99,18 @@ class Shard(msgspec.Struct, frozen=True):
     placement: BlobPlacement
 
 
-# Nodes of older versions know nothing of shards: commands name them only where there are some.
+# Older nodes do not support shards, so omit_defaults keeps the field out of commands unless there are shards.
 class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
     """
-    One immutable piece of content and where it is.
+    A reference to immutable content and its location.
 
-    :param id: 26 characters, see ``callfs.ids``; names one copy in one place, never used again. Of content in
-        shards it names that coding of the content, and there are no bytes under it.
-    :param size: bytes.
+    :param id: 26 characters, see ``callfs.ids``. It identifies one copy in one location and is never reused. For
+        erasure-coded content it identifies the encoding as a whole, and no blob is stored under it.
+    :param size: the size of the content in bytes.
     :param sha256: the digest of the content, 32 bytes.
-    :param placement: where the first copy is.
-    :param replicas: further copies, each with an id of its own and no replicas.
-    :param shards: of content in shards those that exist, by their index.
+    :param placement: the location of the primary copy.
+    :param replicas: additional copies. Each has its own ID and no replicas.
+    :param shards: the existing shards of erasure-coded content, ordered by index.
     """
 
     id: str
@@ -118,14 +121,15 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
     shards: tuple[Shard, ...] = ()
 
     def copies(self) -> tuple[BlobRef, ...]:
-        """The whole copies of the content: this blob and its replicas. Content in shards has none."""
+        """Return the complete copies: this blob and its replicas. Erasure-coded content has none."""
         return () if isinstance(self.placement, ErasurePlacement) else (self, *self.replicas)
 
     def stored(self) -> tuple[BlobRef, ...]:
         """
-        All blobs that backends have of it, each by itself: what has to go when the content goes.
+        Return a reference to each blob that a backend stores for this content.
 
-        Bytes in the metadata store aren't among them: they go with their name.
+        These blobs must be deleted when the content is. Inline content is not included, because it is deleted with
+        its inode.
         """
         match self.placement:
             case LocalPlacement() | S3Placement():
@@ -140,15 +144,15 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
                 assert_never(self.placement)
 
     def ids(self) -> tuple[str, ...]:
-        """Its own id, then those of its replicas or shards: they tell whether all is still where it was."""
+        """Return this blob's ID, then those of its replicas or shards. Any relocation changes the result."""
         return (self.id, *(replica.id for replica in self.replicas), *(shard.id for shard in self.shards))
 
     @property
     def kept_bytes(self) -> int | None:
         """
-        How many bytes the metadata store itself has under its id; ``None`` where it has none.
+        The number of bytes that the metadata store holds under this ID, or ``None`` if it holds none.
 
-        Of a small file it has the content, of content in shards the checksums of their chunks.
+        The store holds the content of inline files and the chunk checksums of erasure-coded files.
         """
         match self.placement:
             case LocalPlacement() | S3Placement():
@@ -165,14 +169,15 @@ class Inode(msgspec.Struct, frozen=True, kw_only=True):
     """
     A file or a directory.
 
-    :param id: 32 hex digits; stays through renames.
-    :param path: canonical and unique.
-    :param parent_id: the inode of the directory that holds it; of the root, itself.
-    :param generation: grows by one with every change of this inode.
-    :param content_id: of a file: new with every new content, kept by renames, moves and relocation; the ETag.
-    :param blob: of a file: its content.
-    :param headers: of a file: further headers that are kept with it, by name in lower case; ``None`` without any.
-        WebDAV's properties are among them, those of folders, too.
+    :param id: 32 hex digits. Renames preserve it.
+    :param path: the canonical, unique path.
+    :param parent_id: the inode ID of the parent directory. The root is its own parent.
+    :param generation: a counter that is incremented by every change to this inode.
+    :param content_id: the ETag of a file. It changes with the content and is preserved by renames, moves and
+        relocation.
+    :param blob: the content of a file.
+    :param headers: additional headers stored with a file, keyed by lowercase name, or ``None`` if there are none.
+        WebDAV properties of both files and directories are also stored here.
     """
 
     id: str
@@ -197,18 +202,18 @@ class Inode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def size(self) -> int:
-        """Bytes of content; 0 for a directory."""
+        """The size of the content in bytes, or 0 for a directory."""
         return 0 if self.blob is None else self.blob.size
 
     @property
     def etag(self) -> str | None:
-        """The strong entity tag, quotes included; ``None`` for a directory."""
+        """The strong entity tag, including its quotes, or ``None`` for a directory."""
         return None if self.content_id is None else f'"{self.content_id}"'
 
 
 ROOT_INODE_ID = "0" * 32
 REMOVED_INODE_ID = "f" * 32
-"""Of the folder that stores keep removed trees in until they are taken apart; no path leads there."""
+"""ID of the directory in which stores keep removed trees until they are purged. No path resolves to it."""
 ROOT_INODE = Inode(
     id=ROOT_INODE_ID,
     path="/",
@@ -224,9 +229,10 @@ ROOT_INODE = Inode(
 
 class Principal(msgspec.Struct, frozen=True):
     """
-    Who asks, as authenticated at the edge.
+    The authenticated user on whose behalf a request runs.
 
-    :param is_admin: may do everything (``root``, ``internal-proxy``, and the users in ``auth.admins``).
+    :param is_admin: whether all operations are allowed. True for ``root``, ``internal-proxy`` and the users in
+        ``auth.admins``.
     """
 
     user: str
@@ -235,12 +241,14 @@ class Principal(msgspec.Struct, frozen=True):
 
 class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     """
-    What must hold of the resource for a change to happen (RFC 9110, section 13), entity tags only.
+    Conditions that a resource must meet for a change to be applied (RFC 9110, section 13).
 
-    :param if_match: tags of which one must be current (strong comparison); ``("*",)`` any; ``None`` no condition.
-    :param if_none_match: tags of which none may be current; ``("*",)`` nothing may be there.
-    :param if_unmodified_since: an instant; the mtime, in whole seconds, may not be later.
-    :param lock_tokens: the locks that the client knows of (RFC 4918, section 6).
+    :param if_match: entity tags, one of which must be current (strong comparison). ``("*",)`` matches any tag, and
+        ``None`` means no condition.
+    :param if_none_match: entity tags, none of which may be current. ``("*",)`` requires that the resource not
+        exist.
+    :param if_unmodified_since: a timestamp. The mtime, truncated to whole seconds, must not be later.
+    :param lock_tokens: the lock tokens that the client submitted (RFC 4918, section 6).
     """
 
     if_match: tuple[str, ...] | None = None
@@ -254,11 +262,11 @@ NO_PRECONDITIONS = Preconditions()
 
 MOST_USES = 10_000
 MOST_CLAIMS = 100
-"""So many transfers a link has under way at once, whatever its number of uses."""
+"""Maximum number of concurrent transfers per link, regardless of its number of uses."""
 
 
 class LinkKind(enum.Enum):
-    """What a link is for: a download of a file, or of a folder as an archive, or uploads into a folder."""
+    """The purpose of a link: downloading a file, downloading a directory as an archive, or uploading."""
 
     FILE = "file"
     FOLDER = "folder"
@@ -266,7 +274,11 @@ class LinkKind(enum.Enum):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """A transfer by a node. It ends at ``until_at``, and gives way to a new one while it is stalled."""
+    """
+    A node's reservation of one use of a link for a transfer.
+
+    The claim expires at ``until_at``. While it is stalled, a new claim can take it over.
+    """
 
     id: str
     by: str
@@ -276,11 +288,11 @@ class Claim(msgspec.Struct, frozen=True):
 
 class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     """
-    What a link allows; the defaults are those of a link that downloads a file once.
+    The terms of a link. The defaults describe a single-use file download.
 
-    :param as_admin: whether an administrator made it, to whom nothing is closed.
-    :param password: a salted hash.
-    :param uses: how many transfers have got to their end, as long as more may.
+    :param as_admin: whether the creator is an administrator, and can therefore read everything.
+    :param password: a salted hash of the password.
+    :param uses: the number of completed transfers, tracked while uses remain.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -292,7 +304,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_plain(self) -> bool:
-        """Whether versions without terms know such links, too."""
+        """Whether older versions, which predate link terms, also support this link."""
         return self.kind is LinkKind.FILE and self.max_uses == 1 and self.password is None
 
 
@@ -301,12 +313,12 @@ PLAIN = LinkTerms()
 
 class Link(msgspec.Struct, frozen=True, kw_only=True):
     """
-    A link as it is stored.
+    The stored record of a link.
 
-    :param token_hash: SHA-256 of the token, 32 bytes; the token itself is never stored.
-    :param inode_id: the file or folder; the link follows it through renames.
-    :param used_at: when it was used up, ``None`` as long as it wasn't.
-    :param more: its terms, where they differ from those of a link that downloads a file once.
+    :param token_hash: SHA-256 of the token, 32 bytes. The token itself is never stored.
+    :param inode_id: the target file or directory. The link follows it through renames.
+    :param used_at: the time at which the last use was consumed, or ``None`` while uses remain.
+    :param more: the link's terms, if they differ from those of a single-use file download.
     """
 
     token_hash: bytes
@@ -319,16 +331,16 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def terms(self) -> LinkTerms:
-        """What it allows, and which transfers it has under way."""
+        """The link's terms, including the claims of its in-flight transfers."""
         return PLAIN if isinstance(self.more, msgspec.UnsetType) else self.more
 
     def with_terms(self, terms: LinkTerms) -> Link:
-        """The same link with other terms."""
+        """Return a copy of this link with the given terms."""
         return msgspec.structs.replace(self, more=msgspec.UNSET if terms == PLAIN else terms)
 
 
 class Garbage(msgspec.Struct, frozen=True):
-    """A blob that nothing names any more, to be deleted from where it is, not before ``not_before_at``."""
+    """A garbage queue entry: an unreferenced blob to delete no earlier than ``not_before_at``."""
 
     id: int
     blob: BlobRef
@@ -337,9 +349,11 @@ class Garbage(msgspec.Struct, frozen=True):
 
 class DamagedShards(msgspec.Struct, frozen=True, tag="shards", tag_field="kind"):
     """
-    No place: shards of the content are to be made anew, each where there are the fewest.
+    A replication target that requests a rebuild of shards rather than a replica in a given location.
 
-    :param ids: those that are damaged or lost; what the file has no shard of at all is made in any case.
+    Each rebuilt shard goes to the location that has the fewest shards of the file.
+
+    :param ids: the damaged or lost shards. Indexes for which the file has no shard are always rebuilt.
     """
 
     ids: tuple[str, ...] = ()
@@ -347,10 +361,10 @@ class DamagedShards(msgspec.Struct, frozen=True, tag="shards", tag_field="kind")
 
 class ReplicationTask(msgspec.Struct, frozen=True):
     """
-    That a second copy of some content is to be made, or some of its shards.
+    A task to create a replica of some content or to rebuild some of its shards.
 
-    :param target: where the copy shall be, or which shards are meant.
-    :param by: the node that shall make it.
+    :param target: the location of the replica, or the shards to rebuild.
+    :param by: the node responsible for the task.
     """
 
     target: BlobPlacement | DamagedShards
@@ -359,11 +373,12 @@ class ReplicationTask(msgspec.Struct, frozen=True):
 
 class Replication(msgspec.Struct, frozen=True):
     """
-    An entry of the replication queue: of this blob, a file's first copy, there shall be one more copy.
+    A replication queue entry, which requests one more copy of a file's primary blob.
 
-    :param blob_id: names the entry, too: a blob is queued once at most, and as long as it is a file's first copy.
-    :param due_at: not to be tried before.
-    :param attempts: how often it failed.
+    :param blob_id: the primary blob, and the key of the entry. A blob is queued at most once, and only while it is
+        a file's primary copy.
+    :param due_at: the earliest time for the next attempt.
+    :param attempts: the number of failed attempts.
     """
 
     blob_id: str
@@ -376,10 +391,10 @@ class Replication(msgspec.Struct, frozen=True):
 
 class Instance(msgspec.Struct, frozen=True):
     """
-    A node as the metadata store knows it.
+    A node's registration in the metadata store.
 
-    :param root_id: the random identity of its local root folder; ``None`` without a local backend.
-    :param api_endpoint: base URL at which its peers reach it.
+    :param root_id: the random ID of the node's data directory, or ``None`` if it has no local backend.
+    :param api_endpoint: the base URL at which peers reach the node.
     """
 
     id: str
@@ -389,12 +404,12 @@ class Instance(msgspec.Struct, frozen=True):
 
 
 class ByteRange(msgspec.Struct, frozen=True):
-    """Bytes ``start`` to ``end``, the end exclusive."""
+    """The bytes from ``start`` (inclusive) to ``end`` (exclusive)."""
 
     start: int
     end: int
 
     @property
     def length(self) -> int:
-        """How many bytes."""
+        """The number of bytes in the range."""
         return self.end - self.start

@@ -1,11 +1,11 @@
 """
-Checks paths and brings them into canonical form; nothing else splits on ``/``.
+Path validation and canonicalization. No other module splits paths on ``/``.
 
-A path inside CallFS is always canonical: ``/`` for the root, else ``/a/b`` with no empty, ``.`` or ``..``
+Paths inside CallFS are always canonical: ``/`` for the root, and otherwise ``/a/b`` with no empty, ``.`` or ``..``
 segment and no trailing slash. Authorization, metadata and storage see only this form.
 
-Moves can put trees below each other without end. A path that would be too long can begin with :data:`CUT` in place
-of the directories above: it is for people to read, and nothing is found by it.
+Moves can nest trees to any depth. If a path would be too long, its leading directories may be replaced by
+:data:`ELLIPSIS`. Such a truncated path is only for display and cannot be looked up.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ ROOT = "/"
 MAX_SEGMENT_BYTES = 255
 MAX_PATH_BYTES = 4096
 MOST_STEPS = 4096
-"""How far up the root is looked for from an inode: twice as far as a path can lead that a request names."""
+"""Maximum number of levels to walk up from an inode: twice the depth of any path that a request can specify."""
 CUT = "..."
 
 _FORBIDDEN = frozenset(
@@ -31,28 +31,27 @@ _FORBIDDEN = frozenset(
 )
 
 _PLAIN = re.compile(rb"[\w-][\w.-]*(?:/[\w-][\w.-]*)*")
-"""Names with nothing to decode, to refuse or to leave out, as most are."""
+"""Matches the common case of a path that needs no decoding, validation or normalization."""
 
 
 def canonical(raw: str, longest_bytes: int = MAX_PATH_BYTES) -> str:
     """
-    Bring a decoded path into canonical form.
+    Return the canonical form of a decoded path.
 
-    :param raw: the path as the client gave it, percent-decoded already; leading slash optional.
-    :param longest_bytes: how long the path may be.
-    :return: the canonical path.
-    :raises InvalidPath: it climbs above the root, has a forbidden character, or is too long.
+    :param raw: the client's path, already percent-decoded. The leading slash is optional.
+    :param max_bytes: the maximum length of the path.
+    :raises InvalidPath: the path escapes the root, contains a forbidden character, or is too long.
     """
     if not _FORBIDDEN.isdisjoint(raw):
         raise InvalidPath(
-            "the path has a character that isn't allowed: control characters, backslash and "
-            "bidirectional overrides can't be part of a name"
+            "the path contains a forbidden character: control characters, backslashes and bidirectional "
+            "overrides are not allowed in names"
         )
     segments: list[str] = []
     for segment in raw.split("/"):
         if segment == "..":
             if not segments:
-                raise InvalidPath("the path climbs above the root")
+                raise InvalidPath("the path escapes the root directory")
             segments.pop()
         elif segment not in ("", "."):
             segments.append(segment)
@@ -74,12 +73,12 @@ def _checked(segments: list[str], longest_bytes: int) -> str:
 
 def from_url(encoded: bytes) -> tuple[str, bool]:
     """
-    Decode the path part of a request target, once, and bring it into canonical form.
+    Percent-decode the path of a request target exactly once and canonicalize it.
 
-    :param encoded: what follows the route in the raw request target, still percent-encoded.
-    :return: the canonical path, and whether the client said "directory" with a trailing slash
-        (the empty path and the root always do).
-    :raises InvalidPath: as :func:`canonical`; and for bytes that are no UTF-8.
+    :param encoded: the part of the raw request target that follows the route, still percent-encoded.
+    :return: the canonical path, and whether the client indicated a directory with a trailing slash. The empty path
+        and the root always indicate a directory.
+    :raises InvalidPath: as for :func:`canonical`, or the path is not valid UTF-8.
     """
     if len(encoded) <= MAX_SEGMENT_BYTES and _PLAIN.fullmatch(encoded):
         return "/" + encoded.decode(), False
@@ -92,38 +91,39 @@ def from_url(encoded: bytes) -> tuple[str, bool]:
 
 
 def says_directory(raw: str) -> bool:
-    """Whether a decoded, not yet canonical path names a directory by its last segment."""
+    """Return whether the last segment of a decoded, non-canonical path indicates a directory."""
     return raw.rpartition("/")[2] in ("", ".", "..")
 
 
 def parent(path: str) -> str:
-    """The path of the directory that holds ``path``; the root's parent is the root."""
+    """Return the path of the parent directory. The root is its own parent."""
     return path.rpartition("/")[0] or ROOT
 
 
 def name(path: str) -> str:
-    """The last segment; empty for the root."""
+    """Return the last segment of a path, or an empty string for the root."""
     return path.rpartition("/")[2]
 
 
 def join(directory: str, segment: str) -> str:
-    """The path of the child ``segment`` of a canonical ``directory``."""
+    """Return the path of the child ``segment`` of a canonical ``directory``."""
     return f"/{segment}" if directory == ROOT else f"{directory}/{segment}"
 
 
 def valid_name(segment: str) -> str:
     """
-    Check a single segment, as for a rename in place.
+    Validate a single segment, such as the new name in a rename, and return it.
 
-    :raises InvalidPath: it is empty, ``.`` or ``..``, has a slash or a forbidden character, or is too long.
+    :raises InvalidPath: the segment is empty, ``.`` or ``..``, contains a slash or a forbidden character, or is too
+        long.
     """
     if segment in ("", ".", "..") or "/" in segment or canonical(segment) != "/" + segment:
-        raise InvalidPath("a name is one path segment: not empty, not '.' or '..', and without '/'")
+        raise InvalidPath("a name must be a single path segment: not empty, not '.' or '..', and without '/'")
     return segment
 
 
 def ancestors(path: str) -> Iterator[str]:
-    """All directories above ``path``, the root first; none for the root itself."""
+    """Yield the ancestors of ``path``, starting with the root. The root itself has none."""
     if path == ROOT:
         return
     yield ROOT
@@ -134,27 +134,27 @@ def ancestors(path: str) -> Iterator[str]:
 
 
 def is_within(path: str, directory: str) -> bool:
-    """Whether ``path`` is ``directory`` itself or lies anywhere below it."""
+    """Return whether ``path`` is ``directory`` or one of its descendants."""
     return path == directory or path.startswith(subtree_start(directory))
 
 
 def is_nameable(path: str) -> bool:
-    """Whether a request can name a path that a store gave."""
+    """Return whether a path returned by a store can be used in a request."""
     return path.startswith("/") and not is_too_long(path)
 
 
 def is_too_long(path: str) -> bool:
-    """Whether a path is over its limit."""
+    """Return whether a path exceeds the length limit."""
     return len(path) > MAX_PATH_BYTES // 4 and len(path.encode()) > MAX_PATH_BYTES
 
 
 def from_names(names: Sequence[str], from_root: bool) -> str:
-    """The path that some names make, the highest first; ``from_root``: they are all that there are."""
+    """Join names, outermost first, into a path. Unless ``from_root`` is true, mark the path as truncated."""
     return ("/" if from_root else f"{CUT}/") + "/".join(names)
 
 
 def shortened(path: str) -> str:
-    """A path for people to read: of one that is too long the end."""
+    """Return a path for display, keeping only its end if it is too long."""
     if not is_too_long(path):
         return path
     end = path.encode()[-MAX_PATH_BYTES:]
@@ -162,15 +162,15 @@ def shortened(path: str) -> str:
 
 
 def depth(path: str) -> int:
-    """How many segments the path has; 0 for the root."""
+    """Return the number of segments in a path, which is 0 for the root."""
     return 0 if path == ROOT else path.count("/")
 
 
 def subtree_start(directory: str) -> str:
-    """The lower bound, exclusive, of all paths below ``directory`` in bytewise order."""
+    """Return the exclusive lower bound, in bytewise order, of all paths below ``directory``."""
     return ROOT if directory == ROOT else directory + "/"
 
 
 def subtree_end(directory: str) -> str:
-    """The upper bound, exclusive, of all paths below ``directory``: ``0`` follows ``/`` in ASCII."""
+    """Return the exclusive upper bound of all paths below ``directory``. In ASCII, ``0`` follows ``/``."""
     return "0" if directory == ROOT else directory + "0"

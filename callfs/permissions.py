@@ -1,9 +1,11 @@
 """
-Decides who may read, write and delete, as the API's guide says under "Who may do what".
+Access control rules for reading, writing and deleting, as documented in the REST API guide.
 
-Administrators may do everything, the owner may read, write and delete. For everybody else a directory may be
-listed and given new children, not deleted; a file may be read, not written or deleted. ``mode`` takes rights away:
-without the bit "others may read" nobody else reads a file, nor lists, enters or passes a directory.
+Administrators may do everything. An owner may read, write and delete. Other users may list a directory and create
+entries in it but not delete it, and may read a file but not write or delete it.
+
+``mode`` can only restrict access. If the "others may read" bit is clear, other users cannot read the file, or list,
+enter or traverse the directory.
 """
 
 from __future__ import annotations
@@ -16,20 +18,20 @@ OTHERS_MAY_READ = 0o004
 
 
 def may_read(principal: Principal, inode: Inode) -> bool:
-    """Whether the content of a file, or the list of a directory, may be read."""
+    """Return whether the principal may read a file's content or list a directory."""
     return bool(inode.mode & OTHERS_MAY_READ) or owns(principal, inode.owner)
 
 
 def may_add_child(principal: Principal, directory: Inode) -> bool:
-    """Whether something new may be put into ``directory``: by all who may read it, also where it is another's."""
+    """Return whether the principal may create entries in ``directory``. Read access is enough, whoever owns it."""
     return may_read(principal, directory)
 
 
 def visible(principal: Principal, chain: Sequence[Inode]) -> Sequence[Inode]:
     """
-    What a principal sees of a path: nothing that is in a directory which is closed to it.
+    Return the part of a path that the principal can see, which ends at the first unreadable inode.
 
-    :param chain: what exists of the path and its ancestors, the root first.
+    :param chain: the existing inodes of the path and its ancestors, starting with the root.
     """
     for position, inode in enumerate(chain, 1):
         if not inode.mode & OTHERS_MAY_READ and not may_read(principal, inode):
@@ -38,25 +40,27 @@ def visible(principal: Principal, chain: Sequence[Inode]) -> Sequence[Inode]:
 
 
 def may_write(principal: Principal, inode: Inode) -> bool:
-    """Whether a file's content, or the attributes of a file or directory, may be changed."""
+    """Return whether the principal may change a file's content, or the attributes of a file or directory."""
     return owns(principal, inode.owner)
 
 
 def may_delete(principal: Principal, inode: Inode) -> bool:
-    """Whether a file or directory may be removed, overwritten, or moved away from where it is."""
+    """Return whether the principal may remove, overwrite or move a file or directory."""
     return owns(principal, inode.owner)
 
 
 def may_change_owner(principal: Principal) -> bool:
-    """Whether a resource may be given to another user: by administrators alone."""
+    """Return whether the principal may change an inode's owner. Only administrators may."""
     return principal.is_admin
 
 
 def owns(principal: Principal, owner: str) -> bool:
-    """Whether the principal has an owner's rights on what belongs to ``owner``."""
+    """Return whether the principal has owner permissions on inodes that belong to ``owner``."""
     return principal.is_admin or principal.user == owner
 
 
 def may_delete_foreign(principal: Principal) -> bool:
-    """Whether what belongs to others may be removed along with a tree of one's own: by administrators alone."""
+    """
+    Return whether the principal may remove a tree that contains other users' entries. Only administrators may.
+    """
     return principal.is_admin

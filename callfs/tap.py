@@ -1,4 +1,4 @@
-"""``twistd callfs``: runs the daemon under twistd."""
+"""The ``twistd callfs`` plugin, which runs the daemon under twistd."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import observer_on, standard_output
 
 _PROCESS_AS_IT_IS = {"uid": None, "gid": None, "chroot": None, "umask": None, "rundir": "."}
-"""Options of twistd that else change the process after the service was made, as going into the background does."""
+"""Defaults of the twistd options that, like daemonizing, alter the process after the service is created."""
 
 
 class Options(usage.Options):
     """The options of ``twistd callfs``."""
 
     optParameters = [
-        ["config", "c", None, "The configuration file; without it the usual places are looked in."],
+        ["config", "c", None, "The configuration file. If omitted, the default locations are searched."],
     ]
 
 
 def makeService(options: Options) -> IService:
     """
-    Make the node that the options describe.
+    Create the node that the options describe.
 
-    :raises SystemExit: the configuration, or a certificate, can't be used; the problems are on standard error.
+    :raises SystemExit: the configuration or a certificate is unusable. The problems are written to standard error.
     """
     path = None if options["config"] is None else Path(options["config"])
     folder = Path.cwd()
@@ -66,7 +66,9 @@ def makeService(options: Options) -> IService:
 
 
 def _log_observer(options: Options) -> LogObserver:
-    """Writes to ``--logfile`` of twistd; else to standard output, or in the background to ``twistd.log``."""
+    """
+    Return an observer for twistd's ``--logfile``, by default standard output, or ``twistd.log`` if daemonized.
+    """
     twistd: Any = options.parent or {}
     name = twistd.get("logfile") or ("-" if twistd.get("nodaemon") else "twistd.log")
     if name == "-":

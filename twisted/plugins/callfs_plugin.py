@@ -1,4 +1,4 @@
-"""The ``twistd callfs`` command. This folder has no ``__init__.py``: the plugins of many projects share it."""
+"""The ``twistd callfs`` command. This directory has no ``__init__.py`` because many projects' plugins share it."""
 
 from twisted.application.service import ServiceMaker
 
