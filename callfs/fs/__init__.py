@@ -1,22 +1,16 @@
 """
-The file system: what the REST API, WebSockets and commands do with files, over metadata store, backends and locks.
+The file system layer: the file operations behind the REST API, WebSockets and the CLI.
 
-- ``filesystem``: the interface of all the rest
-- ``types``: its arguments and results
-- ``context``: what every operation works with, and the settings
-- ``read``: looks files up and opens their bytes
-- ``write``: creates and replaces files
-- ``write_checks``: decides, when the headers are there, whether a write is allowed
-- ``small_content``: reads the bytes of small files, which are in the metadata store
-- ``commit``: makes new content durable and gives it its name
-- ``placement``: decides where bytes are and where they go
-- ``namespace``: directories, lists, removing, moving and locking
-- ``relocate``: brings files to another backend or node
-- ``copy_blob``: copies bytes from place to place
-- ``copies``: copies files and folders to other paths
-- ``links``: single-use download links
-- ``coded_content``, ``shard_places``: write and read files in shards
-- ``uploads``: uploads that come in several requests
-- ``erasure``: content as data and parity shards, of which any k give it back
-- ``maintenance``: background jobs and repairs
+The operations are built on the metadata store, the blob backends and the lock service.
+:class:`callfs.fs.filesystem.Filesystem` is the entry point. The package covers:
+
+- reading files, with failover between copies
+- writing files: access checks, staging, commit and publication in the metadata store
+- directories, listings, removal, moves and locks
+- placement of content, and relocation to another backend or node
+- server-side copies
+- share links
+- resumable uploads
+- erasure coding
+- background jobs and repairs
 """

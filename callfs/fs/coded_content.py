@@ -1,4 +1,4 @@
-"""Writes and reads coded content: shards in their places, checksums of their chunks in the metadata store."""
+"""Reading and writing of erasure-coded content. Shards are blobs, and chunk checksums are in the metadata store."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ async def begin_coded(
     instances: Sequence[str] = (),
 ) -> IStagedBlob:
     """
-    Stage content in shards; its commit gives a :class:`callfs.fs.erasure.interfaces.CodedBlob`.
+    Stage erasure-coded content. Committing it returns a :class:`callfs.fs.erasure.interfaces.CodedBlob`.
 
-    :param instances: the nodes for the shards; empty: any.
-    :raises callfs.errors.PayloadTooLarge: it is longer than content in such shards can be.
-    :raises callfs.errors.CallFSError: as :func:`callfs.fs.shard_places.places_for_shards` and
+    :param instances: the nodes that may hold shards. If empty, any node may.
+    :raises callfs.errors.PayloadTooLarge: the declared size exceeds the maximum for this shard layout.
+    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.shard_storage.shard_placements` and
         :meth:`callfs.fs.erasure.staged_shards.StagedShards.stage`.
     """
     if declared_size is not None and declared_size > longest_content(placement):
-        raise PayloadTooLarge(f"in such shards a file can have at most {longest_content(placement)} bytes")
+        raise PayloadTooLarge(f"the maximum file size for this shard layout is {longest_content(placement)} bytes")
     places = await places_for_shards(context, blob_id, instances)
     ended = await _s3_turn(context) if S3Placement() in places else do_nothing
     shard_size = None if declared_size is None else Stripes(placement, declared_size).shard_size
@@ -63,15 +63,15 @@ async def begin_coded(
 
 async def _s3_turn(context: StorageContext) -> Callable[[], None]:
     """
-    Wait until memory for shards in S3 is free; what gives it back.
+    Wait for a slot to upload shards to S3, which bounds memory use, and return a function that releases it.
 
-    :raises callfs.errors.ServiceUnavailable: it took too long.
+    :raises callfs.errors.ServiceUnavailable: no slot became free in time.
     """
     await with_timeout(
         context.s3_codings.acquire(),
         context.settings.file_op_timeout_seconds,
         context.clock,
-        lambda: ServiceUnavailable("other uploads into shards in S3 take all the memory there is for them"),
+        lambda: ServiceUnavailable("too many erasure-coded uploads to S3 are in progress; retry later"),
     )
     return context.s3_codings.release
 
@@ -84,10 +84,10 @@ async def _made_whole(
     instances: Sequence[str],
 ) -> CodedBlob:
     """
-    Make the shards anew that were lost on the way, if too few are durable; should that fail, all are deleted.
+    Rebuild the shards lost during an upload if too few are durable. If that fails, delete all shards.
 
-    :raises callfs.errors.InsufficientShards: there are too few nodes.
-    :raises callfs.errors.InsufficientStorage: there is no room.
+    :raises callfs.errors.InsufficientShards: too few nodes are available.
+    :raises callfs.errors.InsufficientStorage: there is not enough free space.
     """
     least = context.settings.erasure.least_shards(placement)
     if len(coded.shards) >= least:
@@ -103,7 +103,7 @@ async def _made_whole(
         made = await rebuild(access, content, missing, places)
         shards = tuple(sorted((*coded.shards, *made), key=lambda shard: shard.index))
         if len(shards) < least:
-            raise InsufficientShards("too few nodes can take shards of the file just now")
+            raise InsufficientShards("too few nodes are currently available to store the file's shards")
     except Exception:
         for shard in shards:
             await storage.delete(shard)
@@ -119,11 +119,11 @@ async def open_coded(
     checksums: bytes | None = None,
 ) -> IBlobReader:
     """
-    Open content in shards. The shards themselves are opened by the first read.
+    Open erasure-coded content. The shards themselves are opened by the first read.
 
-    :param path: of the file that has it, for the log.
-    :param checksums: of all chunks, where the content has no name yet; else the metadata store has them.
-    :raises callfs.backends.interfaces.BlobMissing: the file has got other content meanwhile.
+    :param path: the file's path, for logging.
+    :param checksums: the chunk checksums of unpublished content. By default they are read from the metadata store.
+    :raises callfs.backends.interfaces.BlobMissing: the file's content has since been replaced.
     """
     placement = blob.placement
     assert isinstance(placement, ErasurePlacement)
@@ -133,13 +133,13 @@ async def open_coded(
 
     @returns_deferred
     async def look_up() -> Sequence[Shard] | None:
-        # Not by its path: the file may have another one by now.
+        # Look up by blob ID, because the file may have been renamed.
         inode = await context.metadata.get_by_blob(blob.id)
         return None if inode is None or inode.blob is None else inode.blob.shards
 
     @returns_deferred
     async def order(shard_ids: Sequence[str]) -> None:
-        # Whatever fails here, a reader a minute later finds the same damage.
+        # Failures can be ignored: a minute later, a reader reports the same damage again.
         with suppress(CallFSError):
             if (inode := await context.metadata.get_by_blob(blob.id)) is not None:
                 await order_repair(context, inode, shard_ids)
@@ -150,7 +150,7 @@ async def open_coded(
             return
         context.metrics.error("engine", "shard_damaged")
         _log.warn(
-            "shards of {path} are missing or damaged: {blob_ids}; it is read from the others",
+            "shards of {path} are missing or damaged: {blob_ids}; reading from the remaining shards",
             event="shard_damaged",
             path=path,
             blob_ids=shard_ids,
@@ -160,8 +160,8 @@ async def open_coded(
     def lost() -> None:
         context.metrics.error("engine", "blob_missing")
         _log.critical(
-            "the bytes of {path} are lost: more of its shards are gone than may be. Restore the file from a "
-            "backup, or remove it",
+            "the content of {path} is lost: too many shards are missing. Restore the file from a backup, or "
+            "remove it",
             event="blob_missing",
             path=path,
             blob_id=blob.id,

@@ -1,7 +1,8 @@
 """
-Commits new content in one place or in two, and publishes it: gives it its name in the metadata store.
+Functions that commit new content to one or two locations and publish it in the metadata store.
 
-Two places are all or nothing: whatever fails in one fails the whole, and leaves nothing in the other.
+To *publish* content is to apply the command that makes a file reference it. A commit to two locations is atomic: a
+failure in either fails the whole commit and leaves nothing in the other.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ async def stage_content(
     instances: Sequence[str] = (),
 ) -> StagedContent:
     """
-    Stage new content in each of its places.
+    Stage new content in each of its locations.
 
-    :param placements: where the content goes, the first copy first.
-    :param declared_size: bytes that will come, when known.
-    :param hashers: fed once with the content on its way; read them after the commit.
-    :param instances: the nodes for the shards of coded content; empty: any.
-    :raises callfs.errors.InsufficientStorage: one of the places has no room.
-    :raises callfs.errors.PeerUnavailable: one of the places can't be reached.
+    :param placements: the locations, with the primary copy first.
+    :param declared_size: the expected size in bytes, if known.
+    :param hashers: hashers to feed the content to, once. Read them after the commit.
+    :param instances: the nodes that may hold shards of erasure-coded content. If empty, any node may.
+    :raises callfs.errors.InsufficientStorage: a location has too little free space.
+    :raises callfs.errors.PeerUnavailable: a location is unreachable.
     """
     content = StagedContent(context)
     try:
@@ -59,7 +60,11 @@ async def stage_content(
 
 
 class StagedContent:
-    """A staged blob in each of its places. One call at a time; it ends with :meth:`commit` or :meth:`abort`."""
+    """
+    New content, with one staged blob per location.
+
+    Calls must not overlap, and the last call must be :meth:`commit` or :meth:`abort`.
+    """
 
     def __init__(self, context: StorageContext) -> None:
         self._context = context
@@ -67,12 +72,12 @@ class StagedContent:
         self._staged: list[IStagedBlob] = []
 
     def add(self, blob_id: str, placement: Placement, staged: IStagedBlob) -> None:
-        """One place more; only before the first write."""
+        """Add a location. This is allowed only before the first write."""
         self._places.append((blob_id, placement))
         self._staged.append(staged)
 
     def write(self, data: bytes) -> Deferred[None]:
-        """Append to all; as :meth:`IStagedBlob.write`."""
+        """Append to every staged blob. See :meth:`IStagedBlob.write`."""
         if len(self._staged) == 1:
             return self._staged[0].write(data)
         return self._write_all(data)
@@ -85,9 +90,9 @@ class StagedContent:
     @returns_deferred
     async def commit(self) -> NewContent:
         """
-        Make the content durable, in all places or in none.
+        Make the content durable in all locations or in none. If this fails, the caller must abort.
 
-        :return: the first copy with the others as its replicas. Should it fail, abort.
+        :return: the primary copy, with the other copies as its replicas.
         """
         if len(self._staged) == 1:
             return NewContent.committed(*self._places[0], await self._staged[0].commit())
@@ -108,13 +113,13 @@ class StagedContent:
 
     @returns_deferred
     async def abort(self) -> None:
-        """Forget what isn't committed; never fails."""
+        """Discard everything that is not committed. This never fails."""
         for staged in self._staged:
             await staged.abort()
 
 
 async def _ended(work: Sequence[Deferred[Any]]) -> list[Any]:
-    """The result or failure of each, when all have ended: none is left to itself because another has failed."""
+    """Wait for all Deferreds, even if some fail, and return the result or failure of each."""
     return [outcome for _, outcome in await DeferredList(work, consumeErrors=True)]
 
 
@@ -129,16 +134,18 @@ PublishCommand = CreateFile | PutFile
 
 _FOLLOWED = 100
 """
-How often content is tried to be named where its file has moved to meanwhile. All but the first few times its bytes
-are there already, so that a relocation would have to win a hundred races in a row.
+Maximum number of attempts to publish content while its file is being relocated.
+
+After the first few attempts the content already exists in every location, so a relocation would have to win a
+hundred consecutive races to reach this limit.
 """
 
 
 class CommandOutcomeUnknown(Exception):
     """
-    The command may have happened: its blobs must not be touched.
+    The command may have been applied, so its blobs must not be deleted.
 
-    :param error: what the caller is told.
+    :param error: the error to report to the caller.
     """
 
     def __init__(self, error: CallFSError) -> None:
@@ -148,14 +155,14 @@ class CommandOutcomeUnknown(Exception):
 
 async def apply_publishing(context: StorageContext, path: str, blob_ids: Sequence[str], command: Command[R]) -> R:
     """
-    Apply a command that names new blobs.
+    Apply a command that publishes new blobs.
 
-    Only a refusal is believed to say that nothing happened. After anything else the blobs may have their names.
+    Only an explicit rejection proves that nothing changed. After any other error the blobs may be referenced.
 
-    :param path: of the file, for the log.
-    :param blob_ids: the new blobs, for the log.
-    :raises CommandOutcomeUnknown: it isn't known whether it happened.
-    :raises callfs.errors.CallFSError: it was refused.
+    :param path: the file's path, for logging.
+    :param blob_ids: the new blobs, for logging.
+    :raises CommandOutcomeUnknown: the command may or may not have been applied.
+    :raises callfs.errors.CallFSError: the command was rejected.
     """
     try:
         return await context.metadata.apply(command)
@@ -167,8 +174,8 @@ async def apply_publishing(context: StorageContext, path: str, blob_ids: Sequenc
         error = unexpected
     context.metrics.error("engine", "outcome_unknown")
     _log.error(
-        "it isn't known whether {path} was written; what isn't named of the blobs {blob_ids} is left to the sweep: "
-        "{reason!r}",
+        "the outcome of the write to {path} is unknown; the orphan sweep will remove any unreferenced blobs "
+        "among {blob_ids}: {reason!r}",
         event="outcome_unknown",
         path=path,
         blob_ids=list(blob_ids),
@@ -176,17 +183,17 @@ async def apply_publishing(context: StorageContext, path: str, blob_ids: Sequenc
     )
     if isinstance(error, CallFSError):
         raise CommandOutcomeUnknown(error)
-    raise CommandOutcomeUnknown(OutcomeUnknown(f"it isn't known whether {path} was written")) from error
+    raise CommandOutcomeUnknown(OutcomeUnknown(f"the outcome of the write to {path} is unknown")) from error
 
 
 def write_placements(context: FileContext, first: Placement) -> tuple[Placement, ...]:
-    """Where a write puts the bytes itself: where they belong, and the second copy if it has to wait for that."""
+    """Return the locations that a write stores to: the primary, plus the replica if replication is synchronous."""
     settings = context.settings
     backend = settings.replica_backend
     if backend is None or not settings.require_replica_success or backend == backend_of(first):
         return (first,)
     if isinstance(first, ErasurePlacement):
-        return (first,)  # its shards are what stands in for copies
+        return (first,)  # shards take the place of replicas
     return first, placement_for(backend, context.home_id)
 
 
@@ -198,19 +205,20 @@ async def publish_content(
     follows: bool = True,
 ) -> Written:
     """
-    Give committed content its name; what is refused takes its bytes along. Not to be cancelled.
+    Publish committed content, and delete it if the command is rejected. This must not be cancelled.
 
-    :param command: from the blob to the command that names it.
-    :param follows: whether the content is copied to where its file has come to be, or has moved to, meanwhile.
-    :raises callfs.errors.ContentMoved: the file is elsewhere, and ``follows`` is false.
-    :raises callfs.errors.Conflict: the file moves on faster than it can be followed.
+    :param command: a function that builds the publishing command for a blob.
+    :param follow_relocation: whether to copy the content if the file has since been created in, or relocated to, a
+        different location.
+    :raises callfs.errors.ContentMoved: the file is in a different location and ``follow_relocation`` is false.
+    :raises callfs.errors.Conflict: the file is relocated faster than the content can follow it.
     """
     try:
         publishing, written = await _publish(context, path, content, command)
     except CommandOutcomeUnknown as unknown:
         raise unknown.error from unknown.__cause__
     except Exception as refusal:
-        # Not "finally": what ends a coroutine without an error says nothing of the command that it has waited for.
+        # Not "finally": if the coroutine is closed without an error, the outcome of the pending command is unknown.
         if follows and isinstance(refusal, ContentMoved):
             return await _publish_elsewhere(context, path, content, command)
         await discard_all(context, [content.blob])
@@ -221,10 +229,10 @@ async def publish_content(
 
 async def publish_unlocked(context: FileContext, publishing: PublishCommand) -> Written:
     """
-    Give small content its name without a lock; what is refused takes its bytes along. Not to be cancelled.
+    Publish small content without a lock, and delete it if the command is rejected. This must not be cancelled.
 
-    :param publishing: names a committed blob, or has the content itself.
-    :raises callfs.errors.ContentMoved: the file's content is elsewhere.
+    :param publishing: a command that references a committed blob or carries inline content.
+    :raises callfs.errors.ContentMoved: the file's content is in a different location.
     """
     try:
         context.failpoint("write.before_command")
@@ -242,9 +250,9 @@ async def _publish(
     context: FileContext, path: str, content: NewContent, command: Callable[[BlobRef], PublishCommand]
 ) -> tuple[PublishCommand, Written]:
     """
-    Name the content with one command.
+    Publish the content with a single command.
 
-    :raises CommandOutcomeUnknown: it isn't known whether the bytes have their name.
+    :raises CommandOutcomeUnknown: the content may or may not have been published.
     """
     async with locked(context, path):
         context.failpoint("write.before_command")
@@ -256,7 +264,9 @@ async def _publish(
 
 
 def _report_published(context: FileContext, publishing: PublishCommand, written: Written) -> None:
-    """Count the write, and set going what follows it. Whatever fails from here on, the bytes have their name."""
+    """
+    Count the write and trigger follow-up work. The content is published, even if something fails from here on.
+    """
     context.failpoint("write.after_command")
     context.metrics.file_operation("create" if written.created else "update", backend_type(written.inode))
     if not written.created and publishing.blob.placement != INLINE:
@@ -269,13 +279,13 @@ async def _publish_elsewhere(
     context: FileContext, path: str, content: NewContent, command: Callable[[BlobRef], PublishCommand]
 ) -> Written:
     """
-    Copy the content to where its file is by now, and name it there.
+    Copy the content to the file's current location and publish it there.
 
-    The copies on the way are kept until one has its name: a file that goes to and fro is caught without copying
-    again, so that there are never more copies than places.
+    Intermediate copies are kept until one is published. A file that moves back and forth therefore needs no further
+    copying, and there is at most one copy per location.
     """
     copies = [NewContent(without_replicas(copy)) for copy in content.blob.copies()]
-    made = copies or [content]  # what is in shards has no copies
+    made = copies or [content]  # erasure-coded content has no complete copies
     try:
         for _ in range(_FOLLOWED):
             content = await _followed(context, path, content, made)
@@ -285,7 +295,7 @@ async def _publish_elsewhere(
             except ContentMoved:
                 continue
         else:
-            raise Conflict(f"{path} is moved between places faster than new content can follow it: try again later")
+            raise Conflict(f"{path} is being relocated too frequently to be written; retry later")
     except CommandOutcomeUnknown as unknown:
         await _discard_others(context, made, content.blob)
         raise unknown.error from unknown.__cause__
@@ -299,13 +309,14 @@ async def _publish_elsewhere(
 
 async def _followed(context: FileContext, path: str, content: NewContent, made: list[NewContent]) -> NewContent:
     """
-    The same content where the file is by now.
+    Return the same content in the file's current location, copying it if necessary.
 
-    :param made: all copies that there are; those that have to be made are added.
+    :param available: all existing copies. Newly created copies are appended.
     """
     inode = await context.metadata.get(path)
     if inode is None or inode.blob is None or inode.blob.placement == INLINE:
-        return content  # it is gone, a directory by now, or small and bound to no place: the command decides
+        # The file was removed, is now a directory, or is inline and not tied to a location. The command decides.
+        return content
     copies: list[NewContent] = []
     for placement in write_placements(context, inode.blob.placement):
         copy = next((each for each in made if each.blob.placement == placement), None)
@@ -322,10 +333,10 @@ async def _copied_to(
     for source in made:
         with suppress(Unreadable):
             return await copy_blob(context, path, source.blob, placement, source.checksums)
-    raise PeerUnavailable(f"the content of {path} can't be read back just now")
+    raise PeerUnavailable(f"the new content of {path} cannot be read back at the moment")
 
 
 async def _discard_others(context: StorageContext, made: Iterable[NewContent], named: BlobRef) -> None:
-    """Delete what was made on the way; the copies of ``named`` have, or may have, their name."""
+    """Delete the intermediate copies, except those of ``published``, which are or may be referenced."""
     kept = {named.id, *(copy.id for copy in named.copies())}
     await discard_all(context, [each.blob for each in made if each.blob.id not in kept])

@@ -1,6 +1,4 @@
-"""
-Holds what every operation of the file system works with: metadata store, backends, peers, locks, settings, clock.
-"""
+"""The dependencies of every file system operation: metadata store, backends, peers, locks, settings and clock."""
 
 from __future__ import annotations
 
@@ -45,13 +43,14 @@ def microseconds(seconds: float) -> int:
 @dataclass(frozen=True, kw_only=True)
 class ErasureSettings:
     """
-    Settings of erasure coding, ``erasure``; the defaults are the documented ones.
+    The ``erasure`` settings, with their documented defaults.
 
-    :param enabled: whether new files are coded.
-    :param shard_backend: where shards go: on the disks of the nodes, or all into the bucket.
-    :param write_parity: parity shards that must be durable before a write succeeds; ``None``: half of them.
-    :param automatic: whether new files are coded that nobody has asked it for.
-    :param min_file_size: only those of at least so many bytes.
+    :param enabled: whether new files can be erasure-coded.
+    :param shard_backend: the backend for shards: the nodes' disks or the S3 bucket.
+    :param write_parity: the number of parity shards that must be durable before a write succeeds. ``None`` means
+        half of them.
+    :param automatic: whether new files are erasure-coded even if the client does not request it.
+    :param min_file_size: the minimum size in bytes for automatic erasure coding.
     """
 
     enabled: bool = False
@@ -64,7 +63,7 @@ class ErasureSettings:
     min_file_size: int = 1024 * 1024
 
     def least_shards(self, placement: ErasurePlacement) -> int:
-        """How many shards of some content must be durable before a write succeeds."""
+        """Return the number of shards that must be durable before a write succeeds."""
         parity_shards = placement.parity_shards
         wanted = (parity_shards + 1) // 2 if self.write_parity is None else self.write_parity
         return placement.data_shards + min(wanted, parity_shards)
@@ -73,22 +72,22 @@ class ErasureSettings:
 @dataclass(frozen=True, kw_only=True)
 class EngineSettings:
     """
-    Settings of the file system; the defaults are the documented ones.
+    The file system's settings, with their documented defaults.
 
-    :param instance_id: ``instance_discovery.instance_id``: who this node is in placements.
-    :param default_backend: ``backend.default_backend``: where new files go.
-    :param inline_max_size: ``backend.inline_max_size``: new files up to so many bytes go into the metadata store;
-        0: none do.
-    :param file_op_timeout_seconds: ``server.file_op_timeout``: waiting for a lock, or for a blob to open.
-    :param garbage_delay_seconds: ``backend.garbage_delay``: how long bytes that aren't on a local disk outlive
+    :param instance_id: ``instance_discovery.instance_id``, this node's ID in placements.
+    :param default_backend: ``backend.default_backend``, the backend for new files.
+    :param inline_max_size: ``backend.inline_max_size``, the maximum size of a new file that is stored inline. 0
+        disables inline content.
+    :param file_op_timeout_seconds: ``server.file_op_timeout``, the timeout for acquiring a lock or opening a blob.
+    :param garbage_delay_seconds: ``backend.garbage_delay``, how long blobs that are not on a local disk outlive
         their file.
-    :param replica_backend: ``ha.replica_backend`` when ``ha.replication_enabled``: where second copies go; of a
-        file whose first copy is on such a backend there is none.
-    :param require_replica_success: ``ha.require_replica_success``: a write makes the second copy itself, and fails
-        when it can't.
-    :param erasure: how new content is coded.
-    :param has_one_writer: whether the metadata store carries out one command after the other, as SQLite and raft
-        do. In the others two commands for one path get into each other's way, which a lock spares them.
+    :param replica_backend: ``ha.replica_backend`` if ``ha.replication_enabled`` is set, the backend for replicas. A
+        file whose primary copy is on that backend gets no replica.
+    :param require_replica_success: ``ha.require_replica_success``, whether a write creates the replica
+        synchronously and fails if it cannot.
+    :param erasure: the erasure coding settings for new content.
+    :param has_one_writer: whether the metadata store applies commands serially, as SQLite and Raft do. In the other
+        stores, concurrent commands for one path conflict, which a lock avoids.
     """
 
     instance_id: str
@@ -105,24 +104,24 @@ class EngineSettings:
 @dataclass(frozen=True, kw_only=True)
 class JanitorSettings:
     """
-    Intervals of the janitor's background jobs; none is shorter than what safety needs.
+    The intervals of the janitor's background jobs. None is shorter than safety requires.
 
-    :param instance_id: the node whose blobs are looked after.
-    :param garbage_interval_seconds: how often the garbage queue is looked at without being told: so long do bytes
-        stay on a disk that were removed through another node.
-    :param garbage_delay_seconds: how long bytes that aren't on a local disk outlive a removed tree.
-    :param statistics_interval_seconds: how often the store is asked what it holds, which takes it a while.
-    :param link_purge_interval_seconds: how often spent links are forgotten.
-    :param used_link_age_seconds: how long a used link is remembered as used.
-    :param copies_interval_seconds: how often folders are looked for that a broken copy has left.
-    :param staging_interval_seconds: how often abandoned staged blobs are looked for.
-    :param staged_age_seconds: a staged blob not written to for so long is abandoned.
-    :param sweep_interval_seconds: the time between two passes over all blobs, and before the first.
-    :param sweep_grace_seconds: a blob younger than this is never judged, and two passes that condemn a blob are
-        at least this far apart.
-    :param set_aside_seconds: how long condemned bytes are kept before they are deleted.
-    :param turn_wait_seconds: how long a sweep of shared storage waits for another node's sweep to end. One that
-        takes longer does the work for both.
+    :param instance_id: the node whose blobs the janitor manages.
+    :param garbage_interval_seconds: the polling interval of the garbage queue. Content removed through another node
+        stays on disk for up to this long.
+    :param garbage_delay_seconds: how long blobs that are not on a local disk outlive a removed tree.
+    :param statistics_interval_seconds: the interval between queries for the store's statistics, which are slow.
+    :param link_purge_interval_seconds: the interval between purges of expired and used links.
+    :param used_link_age_seconds: how long the record of a used link is retained.
+    :param copies_interval_seconds: the interval between checks for directories left by interrupted copies.
+    :param staging_interval_seconds: the interval between checks for abandoned staged blobs.
+    :param staged_age_seconds: the idle time after which a staged blob counts as abandoned.
+    :param sweep_interval_seconds: the time between orphan sweeps, and before the first one.
+    :param sweep_grace_seconds: the minimum age of a blob that the sweep examines, and the minimum time between the
+        two passes that condemn a blob.
+    :param quarantine_seconds: how long condemned blobs are quarantined before they are deleted.
+    :param sweep_lock_timeout_seconds: how long a sweep of shared storage waits for another node's sweep to finish.
+        If that sweep takes longer, it does the work for both nodes.
     """
 
     instance_id: str
@@ -144,34 +143,36 @@ _log = Logger()
 
 
 def do_nothing() -> None:
-    """Ignore a notification: the default of the callbacks below."""
+    """Ignore a notification. This is the default for the callbacks below."""
 
 
 def always() -> bool:
-    """There is room: the default where nothing can tell."""
+    """Return ``True``. This is the default for free space checks."""
     return True
 
 
 class Turns(Protocol):
-    """Lets only so many at a time do something; others wait."""
+    """A limit on concurrent operations. Operations over the limit wait."""
 
     def acquire(self) -> Deferred[Any]:
-        """Wait for a turn. Whoever cancels this has none."""
+        """Wait for a slot. A caller that cancels the wait does not hold one."""
 
     def release(self) -> None:
-        """End the turn."""
+        """Release the slot."""
 
 
 S3_CODINGS = 2
-"""So many uploads into shards in S3 may a node have at a time: each takes up to 32 MiB of memory for each shard."""
+"""Maximum number of concurrent erasure-coded uploads to S3 per node. Each uses up to 32 MiB of memory per shard."""
 
 
 @dataclass
 class Home:
     """
-    The node whose disk takes what this one stores anew; see :mod:`callfs.fs.maintenance.closed_nodes`.
+    The cached choice of the node whose disk receives this node's new blobs.
 
-    :param known_since: seconds of the clock.
+    See :mod:`callfs.fs.maintenance.drain_state`.
+
+    :param refreshed_seconds: the clock's time when the choice was made.
     """
 
     instance_id: str | None = None
@@ -181,18 +182,18 @@ class Home:
 @dataclass(frozen=True, kw_only=True)
 class StorageContext:
     """
-    Holds the collaborators of everything that reads or copies blobs.
+    The dependencies of all code that reads or copies blobs.
 
-    :param backends: this node's own, by name, as requests and ``X-CallFS-Backend`` call them.
+    :param backends: this node's backends, keyed by the names used in requests and in ``X-CallFS-Backend``.
     :param peers: the other nodes.
-    :param now: the wall clock, an instant.
-    :param failpoint: called at named points of a flow; a test can end the process there.
-    :param background: runs what must go on to its end although its caller has gone.
-    :param jobs: where content is coded and decoded.
-    :param damage_reports: which shards readers have found damaged of late.
-    :param s3_codings: uploads into shards in S3, of which there may be :data:`S3_CODINGS`.
-    :param on_replication_queued: called when a command may have ordered a second copy, or the repair of shards.
-    :param home: where new blobs go that belong on a node's disk.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param failpoint: a hook called at named points, where a test can terminate the process.
+    :param background: the runner for work that must complete even if its caller is cancelled.
+    :param jobs: the runner for erasure encoding and decoding.
+    :param damage_reports: the shards that readers have recently found damaged.
+    :param s3_upload_slots: the semaphore that limits erasure-coded uploads to S3 to :data:`MAX_S3_CODED_UPLOADS`.
+    :param on_replication_queued: called when a command may have queued a replica or a shard repair.
+    :param write_target: the node whose disk receives new local blobs.
     """
 
     metadata: IMetadataStore
@@ -213,20 +214,21 @@ class StorageContext:
 
     @property
     def home_id(self) -> str:
-        """The node whose disk takes new blobs, this one as a rule."""
+        """The ID of the node whose disk receives new blobs. This is normally this node."""
         return self.home.instance_id or self.settings.instance_id
 
     def own_blobs(self, placement: Placement) -> IBlobBackend | None:
-        """The backend of this node that has the blobs of a placement; ``None`` when none has."""
+        """Return this node's backend for a placement, or ``None`` if it has none."""
         if isinstance(placement, LocalPlacement) and placement.instance_id != self.settings.instance_id:
             return None
         return self.backends.get(backend_of(placement))
 
     def blobs_at(self, placement: Placement) -> Deferred[IBlobBackend]:
         """
-        The backend that has the blobs of a placement, on this node or on another one.
+        Return the backend for a placement, whether it is on this node or on a peer.
 
-        :raises callfs.errors.PeerUnavailable: the placement can't be reached from here, or not just now.
+        :raises callfs.errors.PeerUnavailable: the placement is temporarily or permanently unreachable from this
+            node.
         """
         own = self.own_blobs(placement)
         if own is not None:
@@ -237,26 +239,28 @@ class StorageContext:
 
     def known_backend(self, name: str) -> str:
         """
-        Check that this node has a backend of this name, and return the name.
+        Check that this node has the named backend, and return the name.
 
         :raises callfs.errors.BadRequest: this node has no such backend.
         """
         if name not in self.backends:
-            raise BadRequest(f"there is no backend {name!r} here; known are: {', '.join(sorted(self.backends))}")
+            raise BadRequest(f"unknown backend {name!r}; available backends: {', '.join(sorted(self.backends))}")
         return name
 
     def garbage_not_before(self, at: int) -> int:
-        """When bytes that become garbage at the instant ``at`` may be deleted where readers need them still."""
+        """
+        Return the earliest time to delete blobs that become garbage at ``at`` while readers may still need them.
+        """
         return at + microseconds(self.settings.garbage_delay_seconds)
 
 
 @dataclass(frozen=True, kw_only=True)
 class FileContext(StorageContext):
     """
-    Holds the collaborators of every operation on files.
+    The dependencies of every file operation.
 
     :param on_garbage_queued: called when a command may have queued garbage for this node.
-    :param has_inline_room: whether the disk of the metadata store has room for more than names.
+    :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
     """
 
     locks: ILockService
@@ -264,32 +268,33 @@ class FileContext(StorageContext):
     has_inline_room: Callable[[], bool] = always
 
     def parent_ids(self, path: str) -> tuple[str, ...]:
-        """New inode ids, enough for every directory above ``path``."""
+        """Return enough new inode IDs for all ancestors of ``path``."""
         return new_inode_ids(self.now(), self.token_bytes, depth(path))
 
     def new_ids(self, path: str) -> tuple[str, ...]:
-        """An id for a new inode at ``path``, then enough for every directory above it."""
+        """Return a new inode ID for ``path``, followed by enough IDs for all its ancestors."""
         return new_inode_ids(self.now(), self.token_bytes, depth(path) + 1)
 
     def new_inode_id(self) -> str:
-        """An id for an inode that is made now."""
+        """Return a new inode ID."""
         return new_inode_id(self.now(), self.token_bytes)
 
 
 def locked(context: FileContext, *paths: str) -> AbstractAsyncContextManager[None]:
     """
-    Hold the locks of ``paths``.
+    Return a context manager that holds the locks on ``paths``.
 
-    :raises callfs.errors.ResourceLocked: not all could be got within ``file_op_timeout``.
+    :raises callfs.errors.ResourceLocked: the locks were not all acquired within ``file_op_timeout``.
     """
     return _Locks(context, paths)
 
 
 class _Locks(AbstractAsyncContextManager[None]):
     """
-    Holds locks during an ``async with``.
+    An asynchronous context manager that holds path locks.
 
-    Not an ``asynccontextmanager``: many writes take a lock, and the generator would cost as much as that does.
+    This is not an ``asynccontextmanager``, because many writes take a lock and the generator would cost as much as
+    the lock itself.
     """
 
     __slots__ = ("_context", "_leases", "_paths")
@@ -308,18 +313,15 @@ class _Locks(AbstractAsyncContextManager[None]):
         self._release(self._leases)
 
     def _release(self, leases: tuple[ILease, ...]) -> None:
-        """
-        Give locks back.
-
-        Not waited for: a lock server that falls silent now has no say in when the client gets its answer.
-        """
+        """Release the locks without waiting, so that an unresponsive lock server cannot delay the response."""
         for lease in leases:
             released = lease.release()
-            # Mostly there is nothing to wait for, and a callback would cost as much as the lock.
+            # The release has usually completed already, and adding a callback would cost as much as the lock
+            # itself.
             if not is_settled(released) or released.result is not None:
                 self._context.background.shield(released.addErrback(_not_released, lease.key))
 
 
 def _not_released(failure: Failure, key: str) -> None:
-    # The lease runs out by itself, and what was done under it stands: the command has decided.
+    # The lease will expire. Work done under it remains valid, because the command itself checks for conflicts.
     log_failed(_log, "the lock {lock} could not be released", failure, event="lock_release_failed", lock=key)

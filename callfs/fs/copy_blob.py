@@ -1,4 +1,4 @@
-"""Copies a blob from where it can be read to another place: streamed, verified, and durable or not there."""
+"""Copying of blobs between locations. A copy is streamed and verified, and is either durable or discarded."""
 
 from __future__ import annotations
 
@@ -29,24 +29,24 @@ PIECE_BYTES = 1 << 20
 
 async def pieces_of(source: IBlobReader | IGrowingContent) -> AsyncGenerator[bytes, None]:
     """
-    Read all that there is, from the beginning.
+    Yield the entire content of ``source`` in chunks.
 
-    :raises callfs.errors.PeerUnavailable: the bytes end before their end.
+    :raises callfs.errors.PeerUnavailable: the content is shorter than its size.
     """
     offset = 0
     while offset < source.size:
         piece = await source.read(offset, PIECE_BYTES)
         if not piece:
-            raise PeerUnavailable("the bytes ended before their end")
+            raise PeerUnavailable("the content ended unexpectedly")
         offset += len(piece)
         yield piece
 
 
 class NewContent(msgspec.Struct, frozen=True):
     """
-    Content that is durable, and that nothing names yet.
+    Content that is durable but not yet published.
 
-    :param checksums: of all chunks, where it is in shards; the command that names it has to bring them along.
+    :param checksums: the chunk checksums of erasure-coded content. The publishing command must include them.
     """
 
     blob: BlobRef
@@ -54,7 +54,7 @@ class NewContent(msgspec.Struct, frozen=True):
 
     @classmethod
     def committed(cls, blob_id: str, placement: Placement, result: CommittedBlob) -> NewContent:
-        """What a commit has made."""
+        """Create an instance from the result of a commit."""
         if isinstance(result, CodedBlob):
             blob = BlobRef(blob_id, result.size, result.sha256, placement, shards=result.shards)
             return cls(blob, result.checksums)
@@ -62,23 +62,23 @@ class NewContent(msgspec.Struct, frozen=True):
 
 
 class _BadSource(Exception):
-    """This copy can't be read to its end, or has other bytes than were stored: another one may do."""
+    """The source copy is not fully readable or is corrupt. Another copy may be usable."""
 
 
 async def copy_blob(
     context: StorageContext, path: str, blob: BlobRef, target: Placement, checksums: bytes = b""
 ) -> NewContent:
     """
-    Make another copy, under an id of its own, with the digest of the content; when one source fails, from another.
+    Copy a blob under a new ID and verify its digest. If one source copy fails, try the next.
 
-    :param path: of the file that has the blob, for the log.
-    :param checksums: those of content in shards that has no name yet.
-    :return: the copy, durable, which nothing names yet: to be named or discarded. When this fails, or is cancelled,
-        nothing remains.
-    :raises callfs.fs.read.Gone: every copy is missing.
+    :param path: the file's path, for logging.
+    :param checksums: the chunk checksums, if the source is unpublished erasure-coded content.
+    :return: the durable copy, which the caller must publish or discard. Failure or cancellation leaves nothing
+        behind.
+    :raises callfs.fs.read.AllCopiesMissing: every copy is missing.
     :raises callfs.fs.read.Unreadable: no copy could be read.
-    :raises callfs.errors.PeerUnavailable: the target can't be reached.
-    :raises callfs.errors.InsufficientStorage: the target has no room.
+    :raises callfs.errors.PeerUnavailable: the target is unreachable.
+    :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
     missing = 0
     for source in readable_copies(context, blob):
@@ -97,7 +97,7 @@ async def copy_blob(
 
 
 async def is_intact(context: StorageContext, path: str, copy: BlobRef) -> bool:
-    """Read one copy from beginning to end: whether it has the bytes that were stored."""
+    """Read one copy in full and return whether it matches its digest."""
     try:
         reader = await _opened(context, path, copy)
     except _BadSource:
@@ -120,12 +120,12 @@ async def is_intact(context: StorageContext, path: str, copy: BlobRef) -> bool:
 
 
 async def discard(context: StorageContext, copy: BlobRef) -> None:
-    """Delete a committed copy that will never have a name; if that fails the sweep removes it."""
+    """Delete a committed copy that will never be published. If that fails, the orphan sweep removes it."""
     try:
         await (await context.blobs_at(copy.placement)).delete(copy.id)
     except Exception as error:
         context.metrics.error("engine", "discard_failed")
-        text = "blob {blob_id} was refused its name and could not be deleted"
+        text = "unpublished blob {blob_id} could not be deleted"
         log_failed(_log, text, error, event="discard_failed", blob_id=copy.id)
 
 
@@ -174,11 +174,11 @@ def begin_blob(
     instances: Sequence[str] = (),
 ) -> Deferred[IStagedBlob]:
     """
-    Stage a blob in a place. When the caller is cancelled meanwhile, the staged blob is aborted.
+    Stage a blob in a location. If the caller is cancelled in the meantime, the staged blob is aborted.
 
-    :param instances: the nodes for the shards of coded content; empty: any.
-    :raises callfs.errors.PeerUnavailable: the node that has the place can't be reached within ``file_op_timeout``.
-    :raises callfs.errors.InsufficientStorage: it has no room.
+    :param instances: the nodes that may hold shards of erasure-coded content. If empty, any node may.
+    :raises callfs.errors.PeerUnavailable: the target node is not reachable within ``file_op_timeout``.
+    :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
     if isinstance(placement, ErasurePlacement):
         staging = begin_coded(context, blob_id, placement, declared_size, hashers, instances)
@@ -192,7 +192,7 @@ def begin_blob(
         ),
         context.settings.file_op_timeout_seconds,
         context.clock,
-        lambda: PeerUnavailable("the place for the bytes doesn't answer"),
+        lambda: PeerUnavailable("the target storage is not responding"),
     )
 
 
@@ -208,7 +208,7 @@ async def _begin_elsewhere(
 
 
 async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None:
-    """Delete all that is stored of committed content that will never have a name; see :func:`discard`."""
+    """Delete every stored blob of committed content that will never be published. See :func:`discard`."""
     for blob in blobs:
         for stored in blob.stored():
             await discard(context, stored)
@@ -216,7 +216,7 @@ async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None
 
 @returns_deferred
 async def discarding(context: StorageContext, blob: BlobRef) -> None:
-    """See :func:`discard_all`."""
+    """Call :func:`discard_all` for one blob and return a Deferred."""
     await discard_all(context, [blob])
 
 
@@ -240,10 +240,10 @@ async def _piece(reader: IBlobReader, offset: int) -> bytes:
 
 
 def report_damage(metrics: Metrics, path: str, blob: BlobRef) -> None:
-    """Log and count that a stored blob has other bytes than were written."""
+    """Log and count a stored blob whose content does not match its digest."""
     metrics.error("engine", "blob_checksum_mismatch")
     _log.critical(
-        "the blob {blob_id} of {path} isn't what was stored: its digest has changed",
+        "blob {blob_id} of {path} is corrupt: its digest does not match",
         event="blob_checksum_mismatch",
         path=path,
         blob_id=blob.id,

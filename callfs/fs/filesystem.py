@@ -1,4 +1,4 @@
-"""The file system's interface for the REST API, WebSockets and commands."""
+"""The facade of the file system layer, used by the REST API, WebSockets and the CLI."""
 
 from __future__ import annotations
 
@@ -38,21 +38,21 @@ from callfs.telemetry.metrics import Metrics
 @implementer(IPeers)
 class NoPeers:
     """
-    The peers of a node that is the only one.
+    The peer set of a standalone node.
 
-    :param instance_id: this node.
-    :param api_endpoint: the base URL of its REST API.
+    :param instance_id: this node's ID.
+    :param api_endpoint: the base URL of this node's REST API.
     """
 
     def __init__(self, instance_id: str, api_endpoint: str = "") -> None:
         self._known = {instance_id: api_endpoint}
 
     def blobs(self, instance_id: str) -> Deferred[IBlobBackend]:
-        """See :meth:`IPeers.blobs`: there are none."""
-        return fail(PeerUnavailable(f"the instance {instance_id} isn't known here"))
+        """Fail, because there are no peers. See :meth:`IPeers.blobs`."""
+        return fail(PeerUnavailable(f"unknown instance {instance_id}"))
 
     def known(self) -> Deferred[Mapping[str, str]]:
-        """See :meth:`IPeers.known`: this node."""
+        """Return only this node. See :meth:`IPeers.known`."""
         return succeed(self._known)
 
     def close(self) -> Deferred[None]:
@@ -76,30 +76,31 @@ __all__ = [
 
 class Filesystem:
     """
-    Reads, writes, moves and removes files and directories, and issues download links.
+    The file system: reads, writes, moves and removes files and directories, and issues download links.
 
-    All methods are coroutines (or asynchronous iterators), fail with the errors of ``callfs.errors``, and may be
-    cancelled: a change whose body is complete goes on to its end all the same.
+    The methods are coroutines or asynchronous iterators, and raise the errors in ``callfs.errors``. They may be
+    cancelled, but a change whose body has been fully received still runs to completion.
 
-    :param metadata: open; closed by the caller, as are the backends and locks.
-    :param backends: by the names that requests call them.
-    :param now: the wall clock, an instant.
-    :param clock: for time limits.
-    :param token_bytes: chance, for new ids and tokens.
-    :param link_secrets: the first signs links, all are accepted.
-    :param peers: the other nodes; ``None`` for a node that is the only one.
-    :param on_garbage_queued: called when a command may have queued garbage; the janitor's ``kick``.
-    :param on_replication_queued: called when a command may have ordered a second copy; the replicator's ``kick``.
-    :param has_inline_room: whether the disk of the metadata store has room for small content; without it that
-        becomes blobs.
-    :param failpoint: called at named points of a write; a test can end the process there.
-    :param jobs: where files are coded and decoded; ``None``: where they are asked for.
-    :param s3_codings: see :class:`callfs.fs.context.StorageContext`; ``None``: this process has all of them.
-    :param growing: this node's disk, for uploads that come in several requests.
+    :param metadata: an open metadata store. The caller closes it, as well as the backends and the lock service.
+    :param backends: the backends, keyed by the names used in requests.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param clock: the clock used for timeouts.
+    :param token_bytes: the source of randomness for IDs and tokens.
+    :param link_secrets: the link secrets. The first signs new links, and all are accepted for verification.
+    :param peers: the other nodes, or ``None`` for a standalone node.
+    :param on_garbage_queued: called when a command may have queued garbage. Normally the janitor's ``kick``.
+    :param on_replication_queued: called when a command may have queued a replica. Normally the replicator's
+        ``kick``.
+    :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
+        If it does not, small files are stored as blobs.
+    :param failpoint: a hook called at named points of a write, where a test can terminate the process.
+    :param jobs: the runner for erasure encoding and decoding, or ``None`` to use the calling thread.
+    :param s3_upload_slots: see :class:`callfs.fs.context.StorageContext`. If ``None``, this process has all slots.
+    :param upload_store: the storage for resumable uploads on this node's disk.
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
-    :ivar uploads: those that come in several requests.
-    :ivar links: those with terms, and what is asked about any.
-    :ivar copies: folders for copies that aren't whole yet.
+    :ivar uploads: the resumable uploads.
+    :ivar links: operations on links with custom terms, and queries about any link.
+    :ivar copies: the factory of temporary directories for copies in progress.
     """
 
     def __init__(
@@ -148,22 +149,25 @@ class Filesystem:
 
     async def settled(self) -> None:
         """
-        Wait until the changes that go on without their clients have ended.
+        Wait for the changes that are still running in the background after their clients disconnected.
 
-        For the end of a node: when no request is left, and before store, backends and locks are closed.
+        Call this during shutdown, after the last request and before closing the store, backends and lock service.
         """
         await self._context.background.ended()
 
     def replace_link_secrets(self, link_secrets: Sequence[bytes]) -> None:
         """
-        Use other secrets for links from now on.
+        Replace the link secrets.
 
-        :param link_secrets: the first signs, all are accepted; links of a secret that isn't among them are unknown.
+        :param link_secrets: the new secrets. The first signs new links, and all are accepted for verification.
+            Links signed with any other secret become unknown.
         """
         self._tokens.replace_secrets(link_secrets)
 
     async def api_endpoint(self, instance_id: str) -> str | None:
-        """The base URL of a node as its peers know it, or as it is registered; ``None`` for an unknown one."""
+        """
+        Return a node's base URL from the peer list or else its registration, or ``None`` if the node is unknown.
+        """
         known = await self._context.peers.known()
         if instance_id in known:
             return known[instance_id] or None
@@ -172,39 +176,45 @@ class Filesystem:
 
     async def stat(self, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
         """
-        The inode at ``path``.
+        Return the inode at ``path``.
 
-        :raises callfs.errors.FileNotFound: nothing is there.
-        :raises callfs.errors.NotADirectory: ``directory_expected`` and it is a file.
+        :raises callfs.errors.FileNotFound: the path does not exist.
+        :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
         """
         return await read.stat(self._context, principal, path, directory_expected)
 
     async def open(self, principal: Principal, path: str, directory_expected: bool = False) -> OpenFile:
         """
-        Open a file for reading; looks the inode up again when its blob went before the first byte.
+        Open a file for reading. If its blob disappears before the first byte is read, look the inode up again.
 
-        :raises callfs.errors.FileNotFound: nothing is there.
-        :raises callfs.errors.NotAFile: a directory is there.
-        :raises callfs.errors.NotADirectory: ``directory_expected`` and it is a file.
-        :raises callfs.errors.PeerUnavailable: the bytes can't be read just now.
-        :raises callfs.errors.ContentLost: they are gone for certain.
+        :raises callfs.errors.FileNotFound: the path does not exist.
+        :raises callfs.errors.NotAFile: the path is a directory.
+        :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
+        :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable.
+        :raises callfs.errors.ContentLost: the content is permanently lost.
         """
         return await read.open_file(self._context, principal, path, directory_expected)
 
     async def open_shard(self, shard: Shard) -> IBlobReader:
         """
-        Open one shard of a file that the caller may read, wherever it is.
+        Open one shard in any location. The caller must have checked read access to the file.
 
-        :raises callfs.errors.PeerUnavailable: it can't be read just now, or is gone and waits for its repair.
+        :raises callfs.errors.PeerUnavailable: the shard is temporarily unreadable, or is missing and awaits repair.
         """
         return await shard_places.open_shard(self._context, shard)
 
     async def create_file(self, principal: Principal, path: str, upload: Upload) -> Written:
-        """Create a file (POST); errors of :class:`callfs.metadata.commands.CreateFile`, and of the body."""
+        """
+        Create a file (POST). Raises the errors of :class:`callfs.metadata.commands.CreateFile` and of the body.
+        """
         return await write.create_file(self._context, principal, path, upload)
 
     async def put_file(self, principal: Principal, path: str, upload: Upload) -> Written:
-        """Create or replace a file (PUT); errors of :class:`callfs.metadata.commands.PutFile`, and of the body."""
+        """
+        Create or replace a file (PUT).
+
+        Raises the errors of :class:`callfs.metadata.commands.PutFile` and of the body.
+        """
         return await write.put_file(self._context, principal, path, upload)
 
     async def copy_file(
@@ -218,11 +228,12 @@ class Filesystem:
         coding: Coding | None = None,
     ) -> Written:
         """
-        Create a file with another's content and content type; the bytes are copied on the server. Others can't read
-        it if the source's own mode keeps them out.
+        Copy a file's content and content type to a new file, on the server.
 
-        :param replace: a file that is there already gets the content, as by :meth:`put_file`, and keeps its mode.
-        :param coding: of a new file; see :class:`Upload`.
+        If the source's own mode denies other users read access, so does the copy's.
+
+        :param replace: whether to overwrite an existing file, as :meth:`put_file` does. That file keeps its mode.
+        :param coding: the erasure coding options for a new file. See :class:`Upload`.
         """
         return await copy_file.copy_file(
             self._context, principal, source, path, preconditions, backend, coding, replace
@@ -231,20 +242,21 @@ class Filesystem:
     async def create_directory(
         self, principal: Principal, path: str, preconditions: Preconditions = NO_PRECONDITIONS
     ) -> Written:
-        """Create a directory; errors of :class:`callfs.metadata.commands.CreateDirectory`."""
+        """Create a directory. Raises the errors of :class:`callfs.metadata.commands.CreateDirectory`."""
         return await namespace.create_directory(self._context, principal, path, preconditions)
 
     async def move(self, principal: Principal, request: MoveRequest) -> Inode:
         """
-        Rename, move, relocate, set attributes; errors of :class:`callfs.metadata.commands.Move`.
+        Rename, move or relocate a file or directory, or set its attributes.
 
-        Bytes travel before the names change, file by file; a request that failed on the way goes on where it was.
+        Content is relocated file by file before any path changes. Repeating a failed request resumes the
+        relocation. Raises the errors of :class:`callfs.metadata.commands.Move`, and also the following.
 
-        :raises callfs.errors.BadRequest: besides, the backend or the instance isn't known, or all is there already
-            and nothing else is asked for.
-        :raises callfs.errors.PermissionDenied: besides, bytes would have to travel that belong to another.
-        :raises callfs.errors.PeerUnavailable: bytes can't be read, or the place can't be reached.
-        :raises callfs.errors.InsufficientStorage: there is no room.
+        :raises callfs.errors.BadRequest: the backend or instance is unknown, or the content is already there and no
+            other change is requested.
+        :raises callfs.errors.PermissionDenied: another user's content would have to be relocated.
+        :raises callfs.errors.PeerUnavailable: content is unreadable, or the target is unreachable.
+        :raises callfs.errors.InsufficientStorage: the target has too little free space.
         """
         return await namespace.move(self._context, principal, request)
 
@@ -256,7 +268,7 @@ class Filesystem:
         directory_expected: bool = False,
         preconditions: Preconditions = NO_PRECONDITIONS,
     ) -> None:
-        """Remove a file or directory; errors of :class:`callfs.metadata.commands.Remove`."""
+        """Remove a file or directory. Raises the errors of :class:`callfs.metadata.commands.Remove`."""
         await namespace.remove(self._context, principal, path, recursive, directory_expected, preconditions)
 
     async def list_page(
@@ -269,11 +281,11 @@ class Filesystem:
         limit: int = 1000,
     ) -> Page:
         """
-        A page of a directory's entries.
+        Return one page of a directory listing.
 
-        :param after: ``Page.after`` of the page before, or empty.
-        :raises callfs.errors.FileNotFound: nothing is there.
-        :raises callfs.errors.NotADirectory: a file is there.
+        :param after: ``Page.after`` of the previous page, or empty for the first page.
+        :raises callfs.errors.FileNotFound: the path does not exist.
+        :raises callfs.errors.NotADirectory: the path is a file.
         """
         return await namespace.list_page(self._context, principal, path, recursive, max_depth, after, limit)
 
@@ -288,50 +300,53 @@ class Filesystem:
         owner: str = "",
     ) -> Locked:
         """
-        Keep others from changing a file or folder; errors of :class:`callfs.metadata.commands.LockPath`.
+        Lock a file or directory against changes by others.
 
-        :param seconds: how long, unless it is refreshed.
+        Raises the errors of :class:`callfs.metadata.commands.LockPath`.
+
+        :param seconds: the time until the lock expires, unless it is refreshed.
         """
         return await namespace.lock_path(self._context, principal, path, seconds, exclusive, deep, owner)
 
     async def refresh_lock(
         self, principal: Principal, path: str, tokens: tuple[str, ...], seconds: float
     ) -> Locked:
-        """Let a lock last longer; errors of :class:`callfs.metadata.commands.RefreshLock`."""
+        """Extend a lock. Raises the errors of :class:`callfs.metadata.commands.RefreshLock`."""
         return await namespace.refresh_lock(self._context, principal, path, tokens, seconds)
 
     async def unlock(self, principal: Principal, path: str, token: str) -> None:
-        """End a lock; errors of :class:`callfs.metadata.commands.UnlockPath`."""
+        """Release a lock. Raises the errors of :class:`callfs.metadata.commands.UnlockPath`."""
         await namespace.unlock_path(self._context, principal, path, token)
 
     async def locks(self) -> Sequence[WriteLock]:
-        """All locks; :func:`callfs.metadata.decisions.write_locks.locks_on` finds those of a file."""
+        """Return all locks. :func:`callfs.metadata.decisions.write_locks.locks_on` selects those of one file."""
         return await namespace.write_locks(self._context)
 
     async def issue_link(self, principal: Principal, path: str, expiry_seconds: int) -> IssuedLink:
         """
         Issue a single-use download link for a file.
 
-        :raises callfs.errors.FileNotFound: nothing is there.
-        :raises callfs.errors.NotAFile: a directory is there.
+        :raises callfs.errors.FileNotFound: the path does not exist.
+        :raises callfs.errors.NotAFile: the path is a directory.
         """
         return await links.issue(self._context, self._tokens, principal, path, expiry_seconds)
 
     async def look_up_link(self, token: str) -> Inode:
         """
-        The file of a link, which stays unused.
+        Return a link's file without consuming the link.
 
-        :raises callfs.errors.LinkNotFound: unknown or forged, or the file is gone.
-        :raises callfs.errors.LinkExpired: its time is over.
-        :raises callfs.errors.LinkUsed: it was redeemed.
+        :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its file no longer exists.
+        :raises callfs.errors.LinkExpired: the link has expired.
+        :raises callfs.errors.LinkUsed: the link has been redeemed.
         """
         return await links.look_up(self._context, self._tokens, token)
 
     async def redeem_link(self, token: str) -> OpenFile:
         """
-        Open the link's file, then use the link up: exactly one of any number of simultaneous calls succeeds.
+        Open a link's file, then consume the link. Exactly one of any number of concurrent calls succeeds.
 
-        Errors as :meth:`look_up_link`; and :class:`callfs.errors.PeerUnavailable`, which leaves the link unused.
+        Raises the errors of :meth:`look_up_link`, and :class:`callfs.errors.PeerUnavailable`, which leaves the link
+        unused.
         """
         return await links.redeem(self._context, self._tokens, token)
 
@@ -339,56 +354,56 @@ class Filesystem:
         self, instance_id: str, target: BlobPlacement | None, after: str = "", limit: int = 64
     ) -> DrainProgress:
         """
-        Relocate some of what a node's local disk holds, first copies and second ones; administrators' work.
+        Relocate one batch of the primary copies and replicas on a node's disk. For administrators only.
 
-        To drain a node, call this until ``after`` is ``None``, and again from the beginning until nothing was
-        there: new files may have come meanwhile. What breaks off is done again by the next call.
+        To drain a node, call this until ``after`` is ``None``. Then repeat from the start until a pass finds
+        nothing, because new files may have arrived in the meantime. The next call redoes any interrupted work.
 
-        :param instance_id: the node, which may be down if what it has can be read elsewhere.
-        :param target: where it goes; ``None``: to all other known nodes in equal parts.
-        :param after: what the batch before returned.
-        :raises callfs.errors.BadRequest: the target isn't another known node, or a backend that this node has; or
-            the node is unknown, and nothing is there.
-        :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+        :param instance_id: the node to drain. It may be down if its content is readable elsewhere.
+        :param target: the destination, or ``None`` to spread the content evenly over all other known nodes.
+        :param after: the cursor returned by the previous batch.
+        :raises callfs.errors.BadRequest: the target is neither another known node nor a backend of this node, or
+            the node to drain is unknown and holds nothing.
+        :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
         """
         return await drain.drain_batch(self._context, instance_id, target, after, limit)
 
     async def draining_nodes(self) -> frozenset[str]:
-        """The nodes that get nothing new, because their draining has begun."""
+        """Return the nodes that are draining and therefore receive no new content."""
         return await closed_nodes.draining_nodes(self._context)
 
     async def undrain(self, instance_id: str) -> bool:
-        """Let a node get new files again; whether it got none."""
+        """Let a node receive new content again, and return whether it was draining."""
         return await closed_nodes.mark_draining(self._context, instance_id, False)
 
     async def forget_instance(self, instance_id: str, although_alive: bool = False) -> int:
         """
-        Forget a node that was taken away for good.
+        Remove the registration of a decommissioned node.
 
-        :param although_alive: also when its last sign of life is so young that it seems to run.
-        :return: how many blobs on its disk were still to be deleted.
-        :raises callfs.errors.BadRequest: it is this node.
-        :raises callfs.errors.Conflict: files have copies on it still, or second copies are queued there; or it
-            seems to run, so that it would make itself known again.
+        :param force: whether to proceed even if a recent heartbeat suggests that the node is running.
+        :return: the number of blobs on the node's disk that were still queued for deletion.
+        :raises callfs.errors.BadRequest: the node is this node.
+        :raises callfs.errors.Conflict: the node still holds copies of files or has queued replicas, or it appears
+            to be running and would register again.
         """
         return await drain.forget_instance(self._context, instance_id, although_alive)
 
     async def scan_replicas(self, after: str = "", limit: int = 1000, queue: bool = False) -> ReplicaScan:
         """
-        Look through some of all files for those that lack their second copy; administrators' work.
+        Scan one page of all files for missing replicas. For administrators only.
 
-        :param after: what the page before returned.
-        :param queue: have the missing ones made; one that is queued already is tried at once.
-        :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+        :param after: the cursor returned by the previous page.
+        :param queue: whether to queue the missing replicas. Those already queued are retried immediately.
+        :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
         """
         return await replication.scan_replicas(self._context, after, limit, queue)
 
     async def scan_shards(self, after: str = "", limit: int = 200, queue: bool = False) -> ShardScan:
         """
-        Look through some of all files for those in shards, and ask the nodes for these; administrators' work.
+        Scan one page of all files and check their shards on the nodes that hold them. For administrators only.
 
-        :param after: what the page before returned.
-        :param queue: have the missing ones made anew.
-        :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+        :param after: the cursor returned by the previous page.
+        :param queue: whether to queue repairs of the missing shards.
+        :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
         """
         return await shard_scan.scan_shards(self._context, after, limit, queue)

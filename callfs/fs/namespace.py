@@ -1,8 +1,8 @@
 """
-Creates directories, lists them page by page, removes files and trees, moves and locks them.
+Namespace operations: creating and listing directories, and removing, moving and locking files and trees.
 
-Each change is one command. What a move would be refused with is decided before any bytes travel for it, by the
-command's own rules; the command then decides again.
+Each change is a single command. Before a move relocates any content, it is validated with the command's own rules.
+The command validates it again when it is applied.
 """
 
 from __future__ import annotations
@@ -67,8 +67,8 @@ async def list_page(
     """
     See :meth:`callfs.fs.filesystem.Filesystem.list_page`.
 
-    One entry more than asked for is read, so that a full last page doesn't promise another. The directory is looked
-    at again afterwards: if it was moved or removed between the two reads, the page would be of what isn't there.
+    One extra entry is read so that a full last page does not announce another page. The directory is looked up
+    again afterwards, because the page is invalid if the directory was moved or removed between the two reads.
     """
     directory = await _directory(context, principal, path)
     while True:
@@ -85,13 +85,19 @@ async def list_page(
 
 
 _STEP_AFTER_LEAP = 8
-"""Closed directories often stand side by side, as homes do: what is in each of them is read for nothing."""
+"""
+Page size after skipping an unreadable directory.
+
+Unreadable directories, such as home directories, are often adjacent, and entries read from them are wasted.
+"""
 
 
 async def _walk(
     context: FileContext, principal: Principal, directory: str, after: str, max_depth: int | None, limit: int
 ) -> Sequence[Inode]:
-    """A page of everything below a directory, but for what is in directories that are closed to the principal."""
+    """
+    Return one page of a recursive listing, omitting the contents of directories that the principal cannot read.
+    """
     metadata = context.metadata
     if principal.is_admin or not metadata.enforces_mode:
         return await metadata.walk(directory, after, max_depth, limit)
@@ -107,7 +113,7 @@ async def _walk(
         for inode in page:
             after = inode.path
             if not closed.isdisjoint(ancestors(after)):
-                # Past all that is in the closed directory: no name has a character after the last one there is.
+                # Skip the unreadable directory's contents: no name sorts after the highest code point.
                 after = next(above for above in ancestors(after) if above in closed) + "/\U0010ffff"
                 step = _STEP_AFTER_LEAP
                 break
@@ -137,7 +143,7 @@ async def remove(
 ) -> None:
     inode = await context.metadata.get(path, principal)
     if inode is None:
-        raise FileNotFound(f"there is nothing at {path}")
+        raise FileNotFound(f"{path} does not exist")
     await context.background.shield(_remove(context, principal, path, recursive, directory_expected, preconditions))
     context.metrics.file_operation("delete", backend_type(inode))
 
@@ -171,7 +177,7 @@ _PAGE = 1000
 
 
 class _Unread(Exception):
-    """Raised for a path that wasn't read: that of a lock, which only the decision finds to be in the way."""
+    """The decision needs a path that was not prefetched, namely that of a conflicting lock."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -179,7 +185,7 @@ class _Unread(Exception):
 
 
 class _Read:
-    """Those of the facts that a move asks for, read beforehand."""
+    """The subset of facts that a move decision needs, read in advance."""
 
     counts_foreign = False
 
@@ -214,9 +220,11 @@ class _Read:
 
 async def check_move(context: FileContext, command: Move) -> None:
     """
-    Decide whether a move is allowed as things are; in its place, whether the file's owner and state allow a change.
+    Check that a move is allowed in the current state.
 
-    :raises callfs.errors.CallFSError: as :class:`callfs.metadata.commands.Move`.
+    If the move changes neither path nor attributes, check only the file's ownership and the preconditions.
+
+    :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.Move`.
     """
     read = await _facts(context, command)
     facts = cast(Facts, read)
@@ -259,7 +267,7 @@ async def _longest(context: FileContext, directory: Inode) -> int:
 
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
     if request.attributes.headers and not context.metadata.keeps_headers:
-        raise BadRequest("this metadata store keeps no headers but the content type with a file")
+        raise BadRequest("this metadata store cannot store file headers other than the content type")
     relocated = None
     if request.backend is not None or request.instance is not None:
         relocated = await _relocate(context, principal, request)
@@ -271,14 +279,15 @@ async def move(context: FileContext, principal: Principal, request: MoveRequest)
 
 async def _relocate(context: FileContext, principal: Principal, request: MoveRequest) -> Inode | None:
     """
-    Bring the bytes to where the request wants them.
+    Relocate the content as the request specifies.
 
-    :return: the source as it is then; ``None`` when all bytes were there already.
+    :return: the source inode after the relocation, or ``None`` if all content was already in the requested
+        location.
     """
     await check_target(context, request)
     source = await context.metadata.get(request.source, principal)
     if source is None:
-        raise FileNotFound(f"there is nothing at {request.source}")
+        raise FileNotFound(f"{request.source} does not exist")
     relocation = Relocation(context, principal, source, request)
     if not await relocation.needed():
         return None
@@ -286,7 +295,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
     await relocation.run()
     relocated = await context.metadata.get_by_id(source.id)
     if relocated is None:
-        raise FileNotFound(f"{request.source} was removed meanwhile")
+        raise FileNotFound(f"{request.source} was removed during the relocation")
     return relocated
 
 
@@ -323,7 +332,7 @@ async def lock_path(
     context: FileContext, principal: Principal, path: str, seconds: float, exclusive: bool, deep: bool, owner: str
 ) -> Locked:
     if not context.metadata.keeps_headers:
-        raise BadRequest("there are no locks before all nodes of the cluster are upgraded")
+        raise BadRequest("locks are unavailable until all nodes of the cluster are upgraded")
     at = context.now()
     command = LockPath(
         at=at,

@@ -1,4 +1,4 @@
-"""Decides where new content goes: into the metadata store, on a backend, or in shards."""
+"""Placement of new content: inline in the metadata store, as a blob on a backend, or as erasure-coded shards."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from callfs.model import INLINE, MOST_SHARDS, ErasurePlacement, Inode, Placement
 
 def new_file_placement(context: FileContext, upload: Upload) -> Placement:
     """
-    Where the bytes of a new file go; content of unknown length is taken for small until it isn't.
+    Return the placement for a new file. Content of unknown length is assumed to be small until proven otherwise.
 
-    :raises callfs.errors.BadRequest: this node has no such backend.
+    :raises callfs.errors.BadRequest: this node does not have the requested backend.
     """
     return INLINE if may_be_inline(context, upload) else blob_placement(context, upload)
 
 
 def may_be_inline(context: FileContext, upload: Upload) -> bool:
-    """Whether a new file may become so small that the metadata store keeps its bytes."""
+    """Return whether a new file may be stored inline, provided that it turns out to be small enough."""
     limit_bytes = context.settings.inline_max_size
     if not limit_bytes or upload.backend is not None or upload.asks_for_coding:
         return False
@@ -30,10 +30,10 @@ def may_be_inline(context: FileContext, upload: Upload) -> bool:
 
 def blob_placement(context: FileContext, upload: Upload) -> Placement:
     """
-    Where the bytes of a new file go that isn't small.
+    Return the placement for a new file that is not stored inline.
 
-    :raises callfs.errors.BadRequest: this node has no such backend, or doesn't code files.
-    :raises callfs.errors.ServiceUnavailable: it doesn't code files yet.
+    :raises callfs.errors.BadRequest: this node does not have the requested backend, or erasure coding is disabled.
+    :raises callfs.errors.ServiceUnavailable: the cluster does not support erasure coding yet.
     """
     if is_coded(context, upload):
         return coded_placement(context, upload.coding or Coding())
@@ -42,31 +42,36 @@ def blob_placement(context: FileContext, upload: Upload) -> Placement:
 
 
 def is_coded(context: FileContext, upload: Upload) -> bool:
-    """Whether a new file that isn't small goes into shards, or the client asks for it."""
+    """Return whether a new file that is not inline is to be erasure-coded, either on request or automatically."""
     return upload.asks_for_coding or _is_coded_unasked(context, upload)
 
 
 def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
     """
-    How new content in shards is cut.
+    Return the shard layout for new erasure-coded content.
 
-    :raises callfs.errors.BadRequest: this node doesn't code files, or not into so many shards.
-    :raises callfs.errors.ServiceUnavailable: it doesn't code files yet.
+    :raises callfs.errors.BadRequest: erasure coding is disabled, or too many shards are requested.
+    :raises callfs.errors.ServiceUnavailable: the cluster does not support erasure coding yet.
     """
     settings = context.settings.erasure
     if not settings.enabled:
-        raise BadRequest("erasure coding isn't available on this server: leave its options out")
+        raise BadRequest("erasure coding isn't available on this server; omit the erasure coding options")
     if not context.metadata.keeps_shards:
-        raise ServiceUnavailable("erasure coding begins when all nodes of the cluster know of it")
+        raise ServiceUnavailable("erasure coding is unavailable until all nodes of the cluster are upgraded")
     data_shards = coding.data_shards or settings.data_shards
     parity_shards = coding.parity_shards or settings.parity_shards
     if data_shards + parity_shards > MOST_SHARDS:
-        raise BadRequest(f"data_shards and parity_shards may be at most {MOST_SHARDS} together")
+        raise BadRequest(f"the sum of data_shards and parity_shards must be at most {MOST_SHARDS}")
     return ErasurePlacement(data_shards, parity_shards, fitting_chunk_size(data_shards, settings.chunk_size))
 
 
 def _is_coded_unasked(context: FileContext, upload: Upload) -> bool:
-    """Content of unknown length is taken for long; what is too long for shards goes on a backend as it is."""
+    """
+    Return whether a new file is erasure-coded without the client requesting it.
+
+    Content of unknown length is assumed to be large. Content too large for the shard layout is stored as a plain
+    blob.
+    """
     settings = context.settings.erasure
     if not settings.enabled or not settings.automatic or not context.metadata.keeps_shards:
         return False
@@ -84,9 +89,9 @@ def _known_size(upload: Upload) -> int | None:
 
 def placement_of_content(context: FileContext, existing: Inode | None, upload: Upload) -> Placement:
     """
-    Where the bytes go: a blob that is replaced stays where it is, on whichever node.
+    Return the placement for a write. Content that replaces a blob goes to that blob's location, on any node.
 
-    :raises callfs.errors.PeerUnavailable: it is in a backend that this node doesn't have.
+    :raises callfs.errors.PeerUnavailable: the existing blob is on a backend that this node does not have.
     """
     if existing is None or existing.blob is None or existing.blob.placement == INLINE:
         return new_file_placement(context, upload)

@@ -1,8 +1,8 @@
 """
-Decides which copy serves a read, where new bytes go, and how the copies of a file are arranged.
+Placement rules: which copy serves a read, where new content goes, and how a file's copies are arranged.
 
-The functions are pure: they take a blob and return it with other copies, or say which copy is missing. A file has
-at most one copy in each place.
+The functions are pure. They take a blob and return it with different copies, or report which copy is missing. A
+file has at most one copy per location.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from callfs.model import (
 LOCAL_BACKEND = "localfs"
 S3_BACKEND = "s3"
 INLINE_BACKEND = "inline"
-"""The metadata store itself, which has the bytes of small files; no request can ask for it."""
+"""The pseudo-backend for inline content in the metadata store. Requests cannot select it."""
 ERASURE_BACKEND = "erasure"
-"""Shards, which are blobs of the other backends."""
+"""The pseudo-backend for erasure-coded content, whose shards are blobs on the other backends."""
 METADATA_ONLY = "metadata"
 
 
 def backend_of(placement: Placement) -> str:
-    """The name of the backend that a placement belongs to, on whichever node."""
+    """Return the name of a placement's backend, regardless of the node."""
     match placement:
         case LocalPlacement():
             return LOCAL_BACKEND
@@ -50,15 +50,15 @@ def backend_of(placement: Placement) -> str:
 
 
 def backend_type(inode: Inode) -> str:
-    """What metrics call the place of an inode's bytes; ``metadata`` for a directory, which has none."""
+    """Return the backend label of an inode for metrics. Directories have no content and use ``metadata``."""
     return METADATA_ONLY if inode.blob is None else backend_of(inode.blob.placement)
 
 
 def owner_instance(placement: Placement, instance_id: str) -> str:
     """
-    The node that holds the bytes: what ``X-CallFS-Instance-ID`` says.
+    Return the node that holds the content, as reported in ``X-CallFS-Instance-ID``.
 
-    :param instance_id: the node that answers; it stands for storage that all nodes share.
+    :param instance_id: the responding node, which is returned for shared storage.
     """
     match placement:
         case LocalPlacement(owner):
@@ -70,12 +70,12 @@ def owner_instance(placement: Placement, instance_id: str) -> str:
 
 
 def is_local(placement: Placement, instance_id: str, backends: Container[str]) -> bool:
-    """Whether the bytes of a placement are in a backend of this node, shared ones included."""
+    """Return whether a placement is on one of this node's backends, including shared ones."""
     return owner_instance(placement, instance_id) == instance_id and backend_of(placement) in backends
 
 
 def is_reachable(placement: Placement, instance_id: str, backends: Container[str]) -> bool:
-    """Whether this node can get at the bytes of a placement: by itself, or by asking the node that holds them."""
+    """Return whether this node can access a placement, either directly or through the node that holds it."""
     match placement:
         case LocalPlacement(owner):
             return owner != instance_id or LOCAL_BACKEND in backends
@@ -89,43 +89,44 @@ def is_reachable(placement: Placement, instance_id: str, backends: Container[str
 
 def sources(blob: BlobRef, instance_id: str, backends: Container[str]) -> tuple[BlobRef, ...]:
     """
-    The copies that this node can read, in the order in which they are to be tried: what is on its own disk, then
-    the first copy, then replicas.
+    Return the copies that this node can read, in order of preference.
 
-    :param instance_id: this node.
+    A copy on this node's disk comes first, then the primary copy, then the replicas.
+
+    :param instance_id: this node's ID.
     :param backends: the names of this node's backends.
     """
-    whole = blob.copies() or (blob,)  # what is in shards is read as one
+    whole = blob.copies() or (blob,)  # erasure-coded content is read as a single source
     reachable = [copy for copy in whole if is_reachable(copy.placement, instance_id, backends)]
     return tuple(sorted(reachable, key=lambda copy: copy.placement != LocalPlacement(instance_id)))
 
 
 def placement_for(backend: str, instance_id: str) -> BlobPlacement:
-    """Where bytes are that this node stores in one of its backends."""
+    """Return the placement of content that the given node stores on one of its backends."""
     return S3Placement() if backend == S3_BACKEND else LocalPlacement(instance_id)
 
 
 def copy_at(blob: BlobRef, placement: Placement) -> BlobRef | None:
-    """The copy in a place; ``None`` when there is none."""
+    """Return the copy in the given location, or ``None`` if there is none."""
     return next((without_replicas(copy) for copy in blob.copies() if copy.placement == placement), None)
 
 
 def without_replicas(copy: BlobRef) -> BlobRef:
-    """A copy by itself, without the replicas that it has as a first copy."""
+    """Return a copy without the replicas that it lists as a primary."""
     return msgspec.structs.replace(copy, replicas=())
 
 
 def with_copies(copies: Sequence[BlobRef]) -> BlobRef:
-    """These copies, the first one first."""
+    """Return a blob whose primary is the first of ``copies`` and whose replicas are the rest."""
     first, *others = (without_replicas(copy) for copy in copies)
     return msgspec.structs.replace(first, replicas=tuple(others))
 
 
 def without(blob: BlobRef, blob_id: str) -> BlobRef | None:
     """
-    All copies, or shards, but one; ``None`` where the others don't have the content.
+    Return the blob without one copy or shard, or ``None`` if the rest cannot provide the content.
 
-    Of the other copies the first is the first copy.
+    The first remaining copy becomes the primary.
     """
     match blob.placement:
         case LocalPlacement() | S3Placement() | InlinePlacement():
@@ -140,17 +141,17 @@ def without(blob: BlobRef, blob_id: str) -> BlobRef | None:
 
 
 def with_replica(blob: BlobRef, copy: BlobRef) -> BlobRef:
-    """One copy more, instead of any that is in the same place."""
+    """Return the blob with an additional replica, which replaces any replica in the same location."""
     others = [other for other in blob.replicas if other.placement != copy.placement]
     return with_copies([blob, *others, copy])
 
 
 def moved(blob: BlobRef, copy: BlobRef, replica_backend: str | None) -> BlobRef:
     """
-    ``copy`` as the first copy instead of the one that was; replicas in other places stay.
+    Return the blob with ``copy`` as its new primary. Replicas in other locations are kept.
 
-    :param replica_backend: where second copies go. When the first copy leaves that backend it stays as the second
-        one, which otherwise would have to be made anew.
+    :param replica_backend: the backend for replicas. A primary that leaves this backend is kept as the replica,
+        which would otherwise have to be recreated.
     """
     if isinstance(copy.placement, ErasurePlacement):
         return copy
@@ -164,9 +165,9 @@ def moved(blob: BlobRef, copy: BlobRef, replica_backend: str | None) -> BlobRef:
 
 def replace_copy_at(blob: BlobRef, copy: BlobRef, leaving: Placement) -> BlobRef:
     """
-    ``copy`` instead of the one in the place ``leaving``, first if that was the first.
+    Return the blob with ``copy`` replacing the copy at ``leaving``, as the primary if that was the primary.
 
-    :param copy: new, or one that the file has elsewhere; nothing is in two places then.
+    :param copy: a new copy, or one that the file already has in another location. It is listed only once.
     """
     stay = [other for other in blob.copies() if other.placement not in (leaving, copy.placement)]
     is_first = blob.placement in (leaving, copy.placement)
@@ -175,11 +176,12 @@ def replace_copy_at(blob: BlobRef, copy: BlobRef, leaving: Placement) -> BlobRef
 
 def replica_order(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
     """
-    The second copy that a blob lacks; ``None`` when it lacks none.
+    Return the task that creates a blob's missing replica, or ``None`` if no replica is missing.
 
-    The node that holds the first copy makes it, because it has the bytes; of shared storage, the node that gets it.
+    The task is assigned to the node that holds the primary copy, because it has the content. If the primary is on
+    shared storage, the task is assigned to the node that receives the replica.
 
-    :param instance_id: the node on whose disk a second copy goes that is to be on a local disk.
+    :param instance_id: the node whose disk receives the replica if the replica backend is local.
     """
     if replica_backend is None or not _lacks_replica(blob, replica_backend):
         return None
@@ -188,9 +190,9 @@ def replica_order(blob: BlobRef, replica_backend: str | None, instance_id: str) 
 
 def order_for_new(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
     """
-    What new content still lacks: shards that couldn't be written, or the second copy; ``None`` when nothing.
+    Return the task that completes new content with its replica or unwritten shards, or ``None`` if it is complete.
 
-    :param instance_id: the node that has written it.
+    :param instance_id: the node that wrote the content.
     """
     if isinstance(blob.placement, ErasurePlacement):
         is_whole = len(blob.shards) == blob.placement.total_shards
@@ -199,12 +201,12 @@ def order_for_new(blob: BlobRef, replica_backend: str | None, instance_id: str) 
 
 
 def _lacks_replica(blob: BlobRef, replica_backend: str) -> bool:
-    """There should be none where the first copy is on such a backend itself."""
+    """Return whether a blob needs a replica. It needs none if its primary copy is on the replica backend."""
     match blob.placement:
         case LocalPlacement() | S3Placement():
             return all(backend_of(copy.placement) != replica_backend for copy in blob.copies())
         case InlinePlacement() | ErasurePlacement():
-            # The bytes go with their name, or the shards are what stands in for copies.
+            # Inline content is stored with the metadata, and shards take the place of replicas.
             return False
         case _:
             assert_never(blob.placement)
@@ -212,19 +214,19 @@ def _lacks_replica(blob: BlobRef, replica_backend: str) -> bool:
 
 def move_target(blob: BlobRef, backend: str | None, instance: str | None, instance_id: str) -> Placement | None:
     """
-    Where the first copy has to go so that a move gets what it asks for; ``None`` when it is right where it is.
+    Return the new location of the primary copy for a move, or ``None`` if it need not be relocated.
 
-    What is on shared storage is at every instance, so with such a backend the instance makes no difference; without
-    a backend an instance stands for its own disk.
+    Shared storage is available on every node, so the instance is ignored for a shared backend. An instance without
+    a backend means that instance's local disk.
 
-    :param backend: the backend that is asked for; ``None``: any.
-    :param instance: the node that is asked for; ``None``: any.
-    :param instance_id: the node that takes what may be on any node's disk.
+    :param backend: the requested backend, or ``None`` for any.
+    :param instance: the requested node, or ``None`` for any.
+    :param instance_id: the node to use if any node's disk is acceptable.
     """
     if backend is None and instance is None:
         return None
     if backend is None and isinstance(blob.placement, ErasurePlacement):
-        return None  # shards are on many nodes: to have the bytes on one takes saying so
+        return None  # shards span nodes; moving them to one node requires an explicit backend
     if backend in (None, LOCAL_BACKEND):
         if instance is None and backend_of(blob.placement) == LOCAL_BACKEND:
             return None
@@ -236,7 +238,9 @@ def move_target(blob: BlobRef, backend: str | None, instance: str | None, instan
 
 
 def recoded(blob: BlobRef, wanted: ErasurePlacement) -> ErasurePlacement | None:
-    """``wanted`` for content that has other numbers of shards, or none; ``None`` when there is nothing to do."""
+    """
+    Return ``wanted`` if the content has different shard counts or is not erasure-coded, and ``None`` otherwise.
+    """
     now = blob.placement
     if isinstance(now, ErasurePlacement) and (now.data_shards, now.parity_shards) == (
         wanted.data_shards,

@@ -1,7 +1,7 @@
 """
-Looks files up and opens their bytes: the nearest copy first, and another one when that fails.
+File lookup and reading. The nearest copy is tried first, with failover to the others.
 
-All copies of a blob have the same bytes, so a reader can change over between any two reads.
+All copies of a blob are identical, so a reader can fail over between any two reads.
 """
 
 from __future__ import annotations
@@ -37,33 +37,33 @@ _log = Logger()
 
 
 class Unreadable(Exception):
-    """No copy of a blob that this node knows of can be read; ``reason`` is for the operator."""
+    """No known copy of a blob is readable from this node. ``reason`` is a message for the operator."""
 
-    def __init__(self, reason: str = "no copy of its bytes can be read just now") -> None:
+    def __init__(self, reason: str = "no copy of the content is currently readable") -> None:
         super().__init__(reason)
         self.reason = reason
 
 
 class Gone(Unreadable):
-    """Every copy is missing: the file may have got other content meanwhile; otherwise its bytes are lost."""
+    """Every copy is missing. Either the file's content has just been replaced, or it is lost."""
 
     def __init__(self) -> None:
-        super().__init__("its bytes are lost: every copy is missing")
+        super().__init__("the content is lost: every copy is missing")
 
 
 def readable_copies(context: StorageContext, blob: BlobRef) -> tuple[BlobRef, ...]:
-    """The copies that this node can read, in the order in which they are to be tried."""
+    """Return the copies that this node can read, in order of preference."""
     return sources(blob, context.settings.instance_id, context.backends)
 
 
 async def open_blob(context: StorageContext, path: str, blob: BlobRef) -> IBlobReader:
     """
-    Open the first copy that can be opened.
+    Open the first available copy of a blob.
 
-    :param path: of the file that has the blob, for the log.
-    :return: a reader that goes over to another copy where there is one.
-    :raises Gone: every copy is known to be missing.
-    :raises Unreadable: within ``file_op_timeout`` in all, none could be opened.
+    :param path: the file's path, for logging.
+    :return: a reader that fails over to the remaining copies, if there are any.
+    :raises AllCopiesMissing: every copy is known to be missing.
+    :raises Unreadable: no copy could be opened within a total of ``file_op_timeout``.
     """
     if not blob.replicas:
         try:
@@ -75,13 +75,13 @@ async def open_blob(context: StorageContext, path: str, blob: BlobRef) -> IBlobR
     copies = _Copies(context, path, readable_copies(context, blob))
     reader = await copies.next_reader()
     if reader is None:
-        # A copy out of this node's reach may well be there: only when all are missing the blob is gone.
+        # A copy that this node cannot reach may still exist, so the blob is lost only if all copies are missing.
         raise Gone if copies.missing == len(blob.copies()) else Unreadable
     return FailoverReader(reader, copies) if copies.left else reader
 
 
 class _Copies:
-    """The copies of a blob that were not tried yet."""
+    """The copies of a blob that have not been tried yet."""
 
     def __init__(self, context: StorageContext, path: str, copies: Sequence[BlobRef]) -> None:
         self._context = context
@@ -91,9 +91,9 @@ class _Copies:
 
     async def next_reader(self) -> IBlobReader | None:
         """
-        The next copy that can be opened; ``None`` when none is left.
+        Open the next available copy, or return ``None`` if none remains.
 
-        The time is shared out among those that are left, so that a node that is silent leaves the last its chance.
+        The timeout is divided among the remaining copies, so that an unresponsive node leaves time for the others.
         """
         clock = self._context.clock
         deadline = clock.seconds() + self._context.settings.file_op_timeout_seconds
@@ -109,17 +109,17 @@ class _Copies:
         return None
 
     def within_time(self, reading: Deferred[bytes]) -> Deferred[bytes]:
-        """Give a read up when it takes too long, as long as there is another copy to go over to."""
+        """Apply a timeout to a read if there is another copy to fail over to."""
         if reading.called or not self.left:
             return reading
         seconds, clock = self._context.settings.file_op_timeout_seconds, self._context.clock
-        return with_timeout(reading, seconds, clock, lambda: PeerUnavailable("its bytes don't come"))
+        return with_timeout(reading, seconds, clock, lambda: PeerUnavailable("the read timed out"))
 
     def lost(self, copy_failed: PeerUnavailable) -> None:
-        """Say that a reader goes over to another copy."""
+        """Log and count a failover to another copy."""
         self._context.metrics.error("engine", "copy_changed")
         _log.warn(
-            "a copy of {path} failed while it was read: {reason}; going on with another one",
+            "reading a copy of {path} failed: {reason}; failing over to another copy",
             event="copy_changed",
             path=self._path,
             reason=copy_failed.message,
@@ -129,12 +129,12 @@ class _Copies:
 @implementer(ISocketReader)
 class FailoverReader:
     """
-    A reader that goes on with another copy when the one it has fails, as long as there are others.
+    A reader that fails over to another copy for as long as copies remain.
 
-    That counts for a connection that was handed over, too: what it didn't bring is read, and so comes from where it
-    can be had.
+    Failover also covers a detached socket: the caller fetches whatever the socket did not deliver with
+    :meth:`read`, which uses any available copy.
 
-    Readers that failed are closed with the rest, at the end: reads on them may be under way still.
+    Failed readers are only closed at the end, with the others, because reads on them may still be in flight.
     """
 
     def __init__(self, reader: IBlobReader, copies: _Copies) -> None:
@@ -158,7 +158,7 @@ class FailoverReader:
         return self._reader.fileno()
 
     def detach_socket(self, offset: int, length: int) -> DetachedSocket | None:
-        """See :meth:`ISocketReader.detach_socket`: where the copy that is being read can."""
+        """Detach the current copy's socket, if it supports that. See :meth:`ISocketReader.detach_socket`."""
         reader = self._reader
         return reader.detach_socket(offset, length) if ISocketReader.providedBy(reader) else None
 
@@ -170,7 +170,7 @@ class FailoverReader:
 
     @returns_deferred
     async def _change(self, failed: IBlobReader, error: PeerUnavailable) -> None:
-        """Go over to another copy unless a read beside this one has done so."""
+        """Fail over to another copy, unless a concurrent read has already done so."""
         if self._reader is not failed:
             return
         reader = None if self._closed else await self._copies.next_reader()
@@ -186,18 +186,18 @@ class FailoverReader:
 
 async def open_copy(context: StorageContext, path: str, copy: BlobRef, limit_seconds: float) -> IBlobReader:
     """
-    Open one copy.
+    Open one copy of a blob.
 
-    :param path: of the file that has it, for the log.
-    :param limit_seconds: how long the backend or node that has it is waited for.
-    :raises callfs.backends.interfaces.BlobMissing: it isn't there.
-    :raises callfs.errors.PeerUnavailable: it can't be told in time, or it has another size than the content.
+    :param path: the file's path, for logging.
+    :param timeout_seconds: how long to wait for the backend or node that holds the copy.
+    :raises callfs.backends.interfaces.BlobMissing: the copy does not exist.
+    :raises callfs.errors.PeerUnavailable: the backend did not respond in time, or the copy has the wrong size.
     """
     opening = _opening(context, path, copy)
     if not is_settled(opening):
         claim = release_if_cancelled(opening, lambda reader: reader.close())
         opening = with_timeout(
-            claim, limit_seconds, context.clock, lambda: PeerUnavailable("the backend doesn't answer")
+            claim, limit_seconds, context.clock, lambda: PeerUnavailable("the backend is not responding")
         )
     reader = await opening
     if reader.size == copy.size:
@@ -205,14 +205,14 @@ async def open_copy(context: StorageContext, path: str, copy: BlobRef, limit_sec
     reader.close()
     context.metrics.error("engine", "blob_size_mismatch")
     _log.critical(
-        "the blob {blob_id} of {path} has {found} bytes instead of {expected}",
+        "blob {blob_id} of {path} has {found} bytes instead of {expected}",
         event="blob_size_mismatch",
         path=path,
         blob_id=copy.id,
         found=reader.size,
         expected=copy.size,
     )
-    raise PeerUnavailable(f"the bytes of {path} aren't as they were stored")
+    raise PeerUnavailable(f"the content of {path} is corrupt")
 
 
 def _opening(context: StorageContext, path: str, copy: BlobRef) -> Deferred[IBlobReader]:
@@ -234,39 +234,39 @@ async def _open_elsewhere(context: StorageContext, copy: BlobRef) -> IBlobReader
 
 
 LOOKUPS = 8
-"""How often a file may change between the look at its inode and the opening of its blob, in a row."""
+"""Maximum number of consecutive times that a file may change between looking up its inode and opening its blob."""
 
 
 async def stat(context: FileContext, principal: Principal, path: str, directory_expected: bool = False) -> Inode:
     """
-    The inode at ``path``.
+    Return the inode at ``path``.
 
-    :raises callfs.errors.FileNotFound: nothing is there.
-    :raises callfs.errors.NotADirectory: ``directory_expected`` and it is a file.
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
     """
     inode = await context.metadata.get(path, principal)
     if inode is None:
-        raise FileNotFound(f"there is nothing at {path}")
+        raise FileNotFound(f"{path} does not exist")
     _check_readable(context, principal, inode, directory_expected)
     return inode
 
 
 def _check_readable(context: FileContext, principal: Principal, inode: Inode, directory_expected: bool) -> None:
     if context.metadata.enforces_mode and not may_read(principal, inode):
-        raise PermissionDenied(f"{inode.path} may not be read by {principal.user}")
+        raise PermissionDenied(f"{principal.user} is not allowed to read {inode.path}")
     if directory_expected and not inode.is_directory:
-        raise NotADirectory(f"{inode.path} is a file; a trailing slash names a directory")
+        raise NotADirectory(f"{inode.path} is a file, but a trailing slash indicates a directory")
 
 
 async def open_file(
     context: FileContext, principal: Principal, path: str, directory_expected: bool = False
 ) -> OpenFile:
-    """Open a file for reading; see :meth:`callfs.fs.filesystem.Filesystem.open`."""
+    """Open a file for reading. See :meth:`callfs.fs.filesystem.Filesystem.open`."""
 
     async def find() -> StoredFile:
         found = await context.metadata.get_with_content(path, principal)
         if found is None:
-            raise FileNotFound(f"there is nothing at {path}")
+            raise FileNotFound(f"{path} does not exist")
         _check_readable(context, principal, found.inode, directory_expected)
         return found
 
@@ -277,13 +277,13 @@ async def open_file(
 
 async def open_found(context: FileContext, find: Callable[[], Awaitable[StoredFile]]) -> OpenFile:
     """
-    Open the file that ``find`` finds; when its copies went elsewhere before the first byte, find it again.
+    Open the file that ``find`` returns. Repeat the lookup if its copies change before the first byte is read.
 
-    :param find: looks the inode up, and may bring the bytes along that the store has of it; what it raises is
-        passed on.
-    :raises callfs.errors.NotAFile: it found a directory.
-    :raises callfs.errors.PeerUnavailable: the bytes can't be read just now. Never "not found": the file is there.
-    :raises callfs.errors.ContentLost: whatever had them says that they are gone.
+    :param find: a function that looks up the inode and may also return its inline content. Its errors propagate.
+    :raises callfs.errors.NotAFile: the inode is a directory.
+    :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable. This is never reported as "not
+        found", because the file exists.
+    :raises callfs.errors.ContentLost: every holder of the content reports it missing.
     """
     found = await find()
     for _ in range(LOOKUPS):
@@ -298,16 +298,16 @@ async def open_found(context: FileContext, find: Callable[[], Awaitable[StoredFi
         if found.inode.blob == blob:
             report_unreadable(context, found.inode.path, blob, failure)
             if isinstance(failure, Gone):
-                raise ContentLost(f"the bytes of {found.inode.path} are lost")
-            raise PeerUnavailable(f"the bytes of {found.inode.path} can't be read just now")
+                raise ContentLost(f"the content of {found.inode.path} is lost")
+            raise PeerUnavailable(f"the content of {found.inode.path} is temporarily unavailable")
     raise PeerUnavailable(f"{found.inode.path} is being replaced faster than it can be opened")
 
 
 def content(inode: Inode) -> BlobRef:
     """
-    The content of a file.
+    Return the blob of a file.
 
-    :raises callfs.errors.NotAFile: it is a directory.
+    :raises callfs.errors.NotAFile: the inode is a directory.
     """
     if inode.blob is None:
         raise NotAFile(f"{inode.path} is a directory")
@@ -316,22 +316,22 @@ def content(inode: Inode) -> BlobRef:
 
 def report_unreadable(context: StorageContext, path: str, blob: BlobRef, failure: Unreadable) -> None:
     """
-    Log why the bytes of a file can't be read; that they are lost is counted, too: nothing worse can happen.
+    Log why a file's content is unreadable. Lost content is the most severe failure and is also counted.
 
-    :param blob: the file still has it.
+    :param blob: the blob, which the file must still reference.
     """
     if isinstance(failure, Gone):
         context.metrics.error("engine", "blob_missing")
         _log.critical(
-            "the bytes of {path} are lost: every copy of blob {blob_id} is missing. Restore the file from a "
-            "backup, or remove it: 'callfs fsck --remove-lost' finds all such files",
+            "the content of {path} is lost: every copy of blob {blob_id} is missing. Restore the file from a "
+            "backup, or remove it; 'callfs fsck --remove-lost' finds all such files",
             event="blob_missing",
             path=path,
             blob_id=blob.id,
         )
     else:
         _log.warn(
-            "the bytes of {path} (blob {blob_id}) can't be read: {reason}",
+            "the content of {path} (blob {blob_id}) cannot be read: {reason}",
             event="file_unreadable",
             path=path,
             blob_id=blob.id,

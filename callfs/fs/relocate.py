@@ -1,9 +1,9 @@
 """
-Relocates the bytes of a file, or of all files in a tree, to another backend or node; their paths stay.
+Relocation of the content of a file, or of all files in a tree, to another backend or node. Paths do not change.
 
-For each file: copy, verify, then switch to the new copy with one compare-and-set. The file is readable at every
-moment, and an interruption leaves an orphan blob at worst. The first file that can't be relocated ends the request;
-the same request, repeated, goes on with the rest.
+Each file is copied, verified, and then switched to the new copy with one compare-and-set. The file stays readable
+throughout, and an interruption leaves at worst an orphaned blob. The first file that cannot be relocated fails the
+request. Repeating the request resumes with the remaining files.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ from callfs.permissions import owns
 from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
 
 ATTEMPTS = 8
-"""How often a file may get other content while it is being copied, in a row."""
+"""Maximum number of consecutive times that a file's content may change while it is being copied."""
 
 
 @dataclass(frozen=True)
 class RelocationPlan:
     """
-    Where a file needs a copy, and how its copies are arranged then.
+    The location in which a file needs a copy, and the resulting arrangement of its copies.
 
-    :param target: where there has to be a copy.
-    :param place: from the blob as it is, and the copy that is at ``target``, to the blob as it shall be.
+    :param target: the location that must have a copy.
+    :param arrange: a function that takes the current blob and the copy at ``target`` and returns the new blob.
     """
 
     target: Placement
@@ -61,8 +61,8 @@ class RelocationResult:
     """
     The result of relocating one file.
 
-    :param inode: the file as it is; ``None`` when it is gone.
-    :param copied_bytes: bytes that travelled and are named now; ``None`` when nothing had to be done.
+    :param inode: the file's current inode, or ``None`` if it was removed.
+    :param copied_bytes: the number of bytes copied and published, or ``None`` if there was nothing to do.
     """
 
     inode: Inode | None
@@ -77,17 +77,18 @@ async def relocate_copies(
     order: Callable[[BlobRef], ReplicationTask | None],
 ) -> RelocationResult:
     """
-    Give a file the arrangement that ``plan`` asks for.
+    Rearrange a file's copies as ``plan`` specifies.
 
-    A copy that is at the target already is used when it is intact. Content that is replaced meanwhile is looked at
-    again, a file that is removed meanwhile is left alone.
+    An existing copy at the target is reused if it is intact. If the content is replaced concurrently, the
+    relocation starts over. If the file is removed concurrently, it is skipped.
 
-    :param plan: what the blob lacks; ``None``: nothing. It is asked again when the file has changed.
-    :param order: the second copy that is to be made of the new arrangement.
-    :raises callfs.errors.PermissionDenied: the file belongs to another by now.
-    :raises callfs.errors.Conflict: its content is replaced faster than it can be copied.
-    :raises callfs.fs.read.Unreadable: no copy of it can be read.
-    :raises callfs.errors.CallFSError: as :func:`callfs.fs.copy_blob.copy_blob` and the metadata store.
+    :param plan: a function that returns the plan for a blob, or ``None`` if there is nothing to do. It is called
+        again if the file changes.
+    :param task_for: a function that returns the replication task to queue for the new arrangement.
+    :raises callfs.errors.PermissionDenied: the file now belongs to another user.
+    :raises callfs.errors.Conflict: the content is replaced faster than it can be copied.
+    :raises callfs.fs.read.Unreadable: no copy is readable.
+    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.copy_blob.copy_blob` and the metadata store.
     """
     found: Inode | None = inode
     for _ in range(ATTEMPTS):
@@ -99,7 +100,7 @@ async def relocate_copies(
         try:
             copy, made = await _copy_at_target(context, found.path, blob, wanted.target)
         except Unreadable as failure:
-            # The bytes of what is replaced or relocated meanwhile go at once: look at the file as it is now.
+            # A concurrent replacement or relocation deletes the old blob immediately, so reload the inode.
             found = await context.metadata.get_by_id(inode.id)
             if found is not None and found.blob is not None and found.blob.ids() == blob.ids():
                 report_unreadable(context, found.path, blob, failure)
@@ -112,17 +113,17 @@ async def relocate_copies(
         if switched is not None:
             return RelocationResult(switched, copy.blob.size if made else 0)
         found = await context.metadata.get_by_id(inode.id)
-    raise Conflict(f"the content of {inode.path} is replaced faster than it can be copied")
+    raise Conflict(f"the content of {inode.path} is being replaced faster than it can be copied")
 
 
 async def queue_replication(
     context: StorageContext, principal: Principal, inode: Inode, order: ReplicationTask | None
 ) -> bool:
     """
-    Queue a second copy of a file, instead of what is queued for it, and leave its copies as they are.
+    Replace a file's queued replication task without changing its copies.
 
-    :param order: ``None``: there is nothing to be made.
-    :return: whether it is still the file that it was.
+    :param task: the new task, or ``None`` if there is nothing to replicate.
+    :return: whether the file was still unchanged.
     """
     if inode.blob is None:
         return False
@@ -133,7 +134,7 @@ async def queue_replication(
 async def _copy_at_target(
     context: StorageContext, path: str, blob: BlobRef, target: Placement
 ) -> tuple[NewContent, bool]:
-    """The copy at the target, and whether it had to be made: one that was there may not be trusted unread."""
+    """Return the copy at the target and whether it was newly created. An existing copy is verified first."""
     existing = copy_at(blob, target)
     if existing is not None and await is_intact(context, path, existing):
         return NewContent(existing), False
@@ -150,9 +151,9 @@ async def switch_copies(
     made: NewContent | None,
 ) -> Inode | None:
     """
-    Name the new arrangement; ``None`` when the file isn't as it was.
+    Publish a new arrangement of copies and return the inode, or ``None`` if the file has changed.
 
-    :param made: a copy that goes again when the command is refused.
+    :param new_copy: the newly created copy, which is deleted if the command is rejected.
     """
     assert inode.blob is not None
     at = context.now()
@@ -182,26 +183,26 @@ async def switch_copies(
 
 
 _PASSES = 3
-"""How often a tree is looked through for what was added or changed behind the look before."""
+"""Maximum number of passes over a tree. Each pass picks up files added or changed during the previous one."""
 
 
 async def check_target(context: FileContext, request: MoveRequest) -> None:
     """
-    Check that the place a move asks for exists.
+    Check that the target of a relocation exists.
 
-    :raises callfs.errors.BadRequest: the backend or the instance isn't known, or the node has no such backend.
+    :raises callfs.errors.BadRequest: the backend or instance is unknown, or the node does not have the backend.
     :raises callfs.errors.Conflict: the instance is being drained.
     """
     here = context.settings.instance_id
     await find_home(context)
     if request.instance is not None:
         if request.instance not in await context.peers.known():
-            raise BadRequest(f"there is no instance {request.instance!r}")
+            raise BadRequest(f"unknown instance {request.instance!r}")
         if request.instance in await draining_nodes(context):
-            raise Conflict(f"the instance {request.instance} is being drained: name another one")
+            raise Conflict(f"instance {request.instance} is being drained; choose another instance")
     if request.backend == ERASURE_BACKEND:
         if request.instance is not None:
-            raise BadRequest("shards go to all nodes: leave the instance out")
+            raise BadRequest("shards are spread over all nodes; omit the instance")
         coded_placement(context, Coding())
     elif request.backend not in (None, LOCAL_BACKEND):
         context.known_backend(request.backend)
@@ -211,9 +212,9 @@ async def check_target(context: FileContext, request: MoveRequest) -> None:
 
 class Relocation:
     """
-    Relocates what a move asks to have on another backend or node.
+    The relocation of a file or tree to the backend or node that a move request specifies.
 
-    :param source: what is moved.
+    :param source: the file or directory being moved.
     """
 
     def __init__(self, context: FileContext, principal: Principal, source: Inode, request: MoveRequest) -> None:
@@ -224,9 +225,9 @@ class Relocation:
 
     async def needed(self) -> bool:
         """
-        Whether any bytes have to travel.
+        Return whether any content must be relocated.
 
-        :raises callfs.errors.PermissionDenied: bytes of a file that belongs to another would have to.
+        :raises callfs.errors.PermissionDenied: another user's file would have to be relocated.
         """
         needed = False
         async for page in self._pages():
@@ -238,17 +239,17 @@ class Relocation:
         return needed
 
     def _check_owner(self, inode: Inode) -> None:
-        """Refuse to touch another's file, without its name: the folder that it is in may be closed."""
+        """Reject another user's file. The error omits its path, because its directory may be unreadable."""
         if not owns(self._principal, inode.owner):
-            what = "" if inode.id == self._source.id else "something in "
+            what = "" if inode.id == self._source.id else "an entry in "
             raise PermissionDenied(f"{what}{self._source.path} belongs to another user")
 
     async def run(self) -> None:
         """
-        Relocate all.
+        Relocate all files.
 
-        :raises callfs.errors.PeerUnavailable: the bytes of a file can't be read, or the place can't be reached.
-        :raises callfs.errors.CallFSError: as :func:`callfs.fs.relocate.relocate_copies`.
+        :raises callfs.errors.PeerUnavailable: a file's content is unreadable, or the target is unreachable.
+        :raises callfs.errors.CallFSError: as for :func:`callfs.fs.relocate.relocate_copies`.
         """
         for _ in range(_PASSES):
             relocated = 0
@@ -260,7 +261,7 @@ class Relocation:
                 return
 
     async def _pages(self) -> AsyncGenerator[Sequence[Inode], None]:
-        """The source, then everything below it."""
+        """Yield the source and then all its descendants, in pages."""
         source = await self._context.metadata.get_by_id(self._source.id)
         if source is None:
             return
@@ -280,7 +281,7 @@ class Relocation:
         return RelocationPlan(target, lambda blob, copy: moved(blob, copy, settings.replica_backend))
 
     def _coded(self, blob: BlobRef) -> Placement | None:
-        """The shards for a file; in a directory one that is too long for them stands in no other's way."""
+        """Return the shard layout to convert a file to. In a tree, files too large for the layout are skipped."""
         wanted = coded_placement(self._context, Coding())
         if self._source.is_directory and blob.size > longest_content(wanted):
             return None
@@ -299,14 +300,16 @@ class Relocation:
                 lambda blob: order_for_new(blob, settings.replica_backend, context.home_id),
             )
         except Unreadable:
-            raise PeerUnavailable(f"the bytes of {inode.path} can't be read just now") from None
+            raise PeerUnavailable(f"the content of {inode.path} is temporarily unavailable") from None
         if relocated.copied_bytes is not None:
             context.on_garbage_queued()
             context.on_replication_queued()
 
 
 async def in_waves(inodes: Sequence[Inode], act: Callable[[Inode], Deferred[None]]) -> None:
-    """Act on all, a few at a time; when one fails those beside it come to their end, and its error is raised."""
+    """
+    Apply ``action`` to all inodes in concurrent batches. On failure, let the batch finish and raise the error.
+    """
     for start in range(0, len(inodes), MAX_CONCURRENT):
         wave = DeferredList([act(inode) for inode in inodes[start : start + MAX_CONCURRENT]], consumeErrors=True)
         for succeeded, outcome in await wave:

@@ -1,4 +1,4 @@
-"""Finds places for the shards of coded content, and reaches them on this node and on others."""
+"""Selection of locations for shards, and access to shards on this node and on its peers."""
 
 from __future__ import annotations
 
@@ -29,19 +29,18 @@ async def places_for_shards(
     context: StorageContext, content_id: str, instances: Sequence[str] = ()
 ) -> list[BlobPlacement]:
     """
-    The places that can take shards, in the order of preference.
+    Return the locations that can receive shards, in order of preference.
 
-    Nodes that are being drained are among them only where there are no others.
+    Draining nodes are included only if no other node is available.
 
-    :param content_id: the order of the other nodes follows from it.
-    :param instances: only these nodes.
-    :raises callfs.errors.BadRequest: one of ``instances`` isn't known, or has no disk, or shards are in no node's
-        disk.
-    :raises callfs.errors.PeerUnavailable: none of them gives signs of life.
+    :param content_id: the ID that determines the order of the other nodes.
+    :param instances: if not empty, the only nodes to consider.
+    :raises callfs.errors.BadRequest: one of ``instances`` is unknown or has no disk, or shards are stored in S3.
+    :raises callfs.errors.PeerUnavailable: none of the nodes has a recent heartbeat.
     """
     if context.settings.erasure.shard_backend == S3_BACKEND:
         if instances:
-            raise BadRequest("shards are kept in S3 here, on no node: leave the instances out")
+            raise BadRequest("this server stores shards in S3, not on nodes; omit the instances")
         return [S3Placement()]
     here = context.settings.instance_id
     registered = {node.id: node.last_seen_at for node in await context.metadata.instances() if node.root_id}
@@ -49,7 +48,7 @@ async def places_for_shards(
         registered[here] = context.now()
     for instance in instances:
         if instance not in registered:
-            raise BadRequest(f"there is no instance {instance!r} that has a disk for shards")
+            raise BadRequest(f"instance {instance!r} is unknown or has no disk for shards")
     silent_since = context.now() - microseconds(ALIVE_SECONDS)
     alive = [
         node
@@ -57,14 +56,14 @@ async def places_for_shards(
         if seen_at >= silent_since and (not instances or node in instances)
     ]
     if not alive:
-        raise PeerUnavailable("none of the nodes for the shards gives signs of life")
+        raise PeerUnavailable("none of the nodes for the shards has sent a recent heartbeat")
     draining = await draining_nodes(context)
     staying = [node for node in alive if node not in draining]
     return [LocalPlacement(node) for node in node_order(content_id, here, staying or alive)]
 
 
 class ShardPlaces:
-    """See :class:`callfs.fs.erasure.interfaces.ShardStorage`."""
+    """The :class:`callfs.fs.erasure.interfaces.ShardStorage` that uses this node's backends and its peers."""
 
     def __init__(self, context: StorageContext) -> None:
         self._context = context
@@ -85,7 +84,7 @@ class ShardPlaces:
             await (await self._context.blobs_at(shard.placement)).delete(shard.id)
         except Exception as error:
             self._context.metrics.error("engine", "discard_failed")
-            text = "shard {blob_id}, which will have no name, could not be deleted and is left to the sweep"
+            text = "unpublished shard {blob_id} could not be deleted; the orphan sweep will remove it"
             log_failed(_log, text, error, event="discard_failed", blob_id=shard.id)
 
     @returns_deferred
@@ -104,21 +103,21 @@ class ShardPlaces:
             deferred,
             context.settings.file_op_timeout_seconds,
             context.clock,
-            lambda: PeerUnavailable("the place of a shard doesn't answer"),
+            lambda: PeerUnavailable("the storage for a shard is not responding"),
         )
 
 
 async def open_shard(context: StorageContext, shard: Shard) -> IBlobReader:
     """
-    Open one shard by itself.
+    Open a single shard.
 
-    :raises callfs.errors.PeerUnavailable: it can't be read just now, or it isn't there as it was stored.
+    :raises callfs.errors.PeerUnavailable: the shard is temporarily unreadable, missing or damaged.
     """
     try:
         reader = await ShardPlaces(context).open(shard, 0)
     except BlobMissing:
-        raise PeerUnavailable("the shard is missing until it is repaired: take another one") from None
+        raise PeerUnavailable("the shard is missing until it is repaired; use another shard") from None
     if reader.size != shard.size:
         reader.close()
-        raise PeerUnavailable("the shard is damaged until it is repaired: take another one")
+        raise PeerUnavailable("the shard is damaged until it is repaired; use another shard")
     return reader

@@ -1,4 +1,4 @@
-"""Reads the bytes of small files, which are in the metadata store."""
+"""Access to inline content, which the metadata store holds for small files."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from callfs.runtime.deferreds import returns_deferred
 @returns_deferred
 async def open_small_content(metadata: IMetadataStore, blob_id: str) -> IBlobReader:
     """
-    Open the bytes that the metadata store has of a file.
+    Open a file's inline content.
 
-    :raises callfs.backends.interfaces.BlobMissing: it has none of this id (any more).
-    :raises callfs.errors.MetadataUnavailable: it doesn't answer.
+    :raises callfs.backends.interfaces.BlobMissing: the store has no content with this ID.
+    :raises callfs.errors.MetadataUnavailable: the store is unavailable.
     """
     content = await metadata.get_content(blob_id)
     if content is None:

@@ -14,7 +14,7 @@ from callfs.model import NO_PRECONDITIONS, Inode, Link, Preconditions
 
 @dataclass(frozen=True)
 class ExpectedDigest:
-    """A digest that the client announced: ``algorithm`` as ``hashlib`` calls it."""
+    """A digest declared by the client. ``algorithm`` is a ``hashlib`` name."""
 
     algorithm: str
     value: bytes
@@ -23,11 +23,12 @@ class ExpectedDigest:
 @dataclass(frozen=True, kw_only=True)
 class Coding:
     """
-    What a client says of keeping a new file in shards.
+    A client's erasure coding options for a new file.
 
-    :param wanted: whether it shall be.
-    :param data_shards: ``None`` the configured default; ``parity_shards`` likewise.
-    :param instances: the nodes for the shards; empty: any.
+    :param wanted: whether to erasure-code the file.
+    :param data_shards: the number of data shards, or ``None`` for the configured default.
+    :param parity_shards: the number of parity shards, or ``None`` for the configured default.
+    :param instances: the nodes that may hold shards. If empty, any node may.
     """
 
     wanted: bool = True
@@ -41,17 +42,17 @@ NOT_CODED = Coding(wanted=False)
 
 class Upload(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The content of a file that is being written, and what the client says of it.
+    The content of a file being written, and the client's options for it.
 
-    :param body: the bytes, where they are in memory already; else what brings them. Its first step is taken only
-        when access and preconditions are decided. It raises what :class:`callfs.web.messages.Body` says; nothing is
-        stored then.
-    :param declared_size: bytes, when known beforehand.
-    :param max_size: over it the upload fails with ``PayloadTooLarge``.
-    :param headers: further ones that are kept with the file.
-    :param backend: for a new file: where its bytes shall go; ``None`` the configured default.
-    :param mode: of a new file; ``None`` the usual one.
-    :param coding: for a new file: whether it shall be kept in shards, and how; ``None`` as configured.
+    :param body: the content, as bytes if it is already in memory and otherwise as an iterator. Iteration starts
+        only after access and preconditions have been checked. The iterator raises the errors documented in
+        :class:`callfs.web.messages.Body`, in which case nothing is stored.
+    :param declared_size: the size in bytes, if known in advance.
+    :param max_size: the size above which the upload fails with ``PayloadTooLarge``.
+    :param headers: additional headers to store with the file.
+    :param backend: the backend for a new file, or ``None`` for the configured default.
+    :param mode: the mode of a new file, or ``None`` for the default.
+    :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
     """
 
     body: bytes | AsyncIterator[bytes]
@@ -67,11 +68,11 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def asks_for_coding(self) -> bool:
-        """Whether the client wants a new file in shards."""
+        """Whether the client requests erasure coding for a new file."""
         return self.coding is not None and self.coding.wanted
 
     def pieces(self) -> AsyncIterator[bytes]:
-        """The bytes, none of the pieces empty."""
+        """Return an iterator over the body in non-empty chunks."""
         return _piece(self.body) if isinstance(self.body, bytes) else self.body
 
 
@@ -81,7 +82,7 @@ async def _piece(data: bytes) -> AsyncIterator[bytes]:
 
 
 class OpenFile(msgspec.Struct, frozen=True):
-    """A file and a reader of its bytes, which the caller closes."""
+    """A file's inode and a reader for its content. The caller must close the reader."""
 
     inode: Inode
     reader: IBlobReader
@@ -89,7 +90,9 @@ class OpenFile(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, kw_only=True)
 class MoveRequest:
-    """What a PATCH asks; ``destination`` equal to ``source`` changes attributes or placement alone."""
+    """
+    The changes requested by a PATCH. If ``destination`` equals ``source``, only attributes or placement change.
+    """
 
     source: str
     destination: str
@@ -106,9 +109,9 @@ class MoveRequest:
 @dataclass(frozen=True)
 class Page:
     """
-    A page of a listing, in bytewise order of the paths.
+    One page of a listing, in bytewise path order.
 
-    :param after: where the next page begins, to be handed back; ``None`` at the end.
+    :param after: the cursor for the next page, or ``None`` on the last page.
     """
 
     directory: Inode
@@ -119,9 +122,9 @@ class Page:
 @dataclass(frozen=True)
 class IssuedLink:
     """
-    A new link.
+    A newly issued link.
 
-    :param expires_at: an instant.
+    :param expires_at: the expiry timestamp.
     """
 
     token: str
@@ -131,10 +134,10 @@ class IssuedLink:
 @dataclass(frozen=True)
 class FoundLink:
     """
-    A link that may be used now, as far as its time and its uses go.
+    A link that has not expired and has uses left.
 
-    :param inode: what it is for, as it is called now.
-    :param random: of its token.
+    :param inode: the link's target, with its current path.
+    :param random: the random part of the link's token.
     """
 
     link: Link

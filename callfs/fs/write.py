@@ -1,9 +1,9 @@
 """
-Writes files: decides when the headers are there, stores the body as a blob, and names it with one command.
+File writes: validate the request from its headers, store the body as a blob, and publish it with one command.
 
-The command decides everything again, for the state in which the bytes have arrived. A body that came together with
-the headers takes the short way: one job in the backend, and the command alone decides. Small content makes no blob:
-the command carries it into the metadata store.
+The command repeats all checks against the state at the time the body has arrived. A body that arrives together with
+its headers takes a fast path, with one backend job and no checks other than the command's. Small content needs no
+blob, because the command stores it inline.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ def create_file(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None = None
 ) -> Awaitable[Written]:
     """
-    A new file; see :meth:`callfs.fs.filesystem.Filesystem.create_file`.
+    Create a file. See :meth:`callfs.fs.filesystem.Filesystem.create_file`.
 
-    :param content_id: what the entity tag says; ``None`` for content that is new.
+    :param content_id: the entity tag, or ``None`` to generate one for new content.
     """
 
     async def decide() -> Placement:
@@ -71,7 +71,7 @@ def create_file(
 def creation(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
 ) -> Callable[[BlobRef], CreateFile]:
-    """From a blob to the command that makes a new file of it."""
+    """Return a function that builds the command to create a file from a blob."""
 
     def command(blob: BlobRef) -> CreateFile:
         ids = context.new_ids(path)
@@ -94,7 +94,7 @@ def creation(
 
 
 def _order(context: FileContext, blob: BlobRef) -> ReplicationTask | None:
-    """What is to be queued with new content."""
+    """Return the replication task to queue with new content, if any."""
     if context.settings.replica_backend is None and not blob.shards:
         return None
     order = order_for_new(blob, context.settings.replica_backend, context.home_id)
@@ -106,7 +106,7 @@ def put_file(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None = None
 ) -> Awaitable[Written]:
     """
-    A new file or new content; see :meth:`callfs.fs.filesystem.Filesystem.put_file`.
+    Create or replace a file. See :meth:`callfs.fs.filesystem.Filesystem.put_file`.
 
     :param content_id: as for :func:`create_file`.
     """
@@ -121,7 +121,7 @@ def put_file(
 def replacement(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
 ) -> Callable[[BlobRef], PutFile]:
-    """From a blob to the command that makes it the content of a file, new or not."""
+    """Return a function that builds the command to make a blob the content of a new or existing file."""
 
     def command(blob: BlobRef) -> PutFile:
         at = context.now()
@@ -153,14 +153,14 @@ async def _write(
     command: Callable[[BlobRef], PublishCommand],
 ) -> Written:
     """
-    Decide and store.
+    Validate a write and store its content.
 
-    With a body that is there already the command decides alone, which saves asking the store twice. Whatever fails
-    then is decided over again in the usual order, for two reasons: what is wrong with the request comes before what
-    happens to its bytes, and the bytes may belong elsewhere. A conflict is never the last word on such a guess: the
-    file may have been elsewhere then, and have come here since.
+    If the body is already in memory, the placement is guessed and only the command validates the write, which saves
+    a query to the store. If that attempt fails, the write is validated again in the usual order, for two reasons:
+    request errors take precedence over storage errors, and the content may belong in another location. A conflict
+    after a guess is never final, because the file may since have been relocated to the guessed location.
 
-    :param decide: the decision before the body; it says where the bytes belong.
+    :param decide: the check that precedes the body. It returns the placement of the content.
     """
     write = _Write(context, path, upload, command)
     is_inline = may_be_inline(context, upload)
@@ -196,17 +196,17 @@ async def _write(
 
 def _is_guess_cheap(context: FileContext, upload: Upload) -> bool:
     """
-    Whether little is lost with the blob when the command is refused that comes before any question.
+    Return whether it is worth storing the blob before any checks, at the risk that the command is rejected.
 
-    With preconditions a refusal is nothing unusual, and would cost a blob each time: they are decided before. So is
-    what goes elsewhere than to this node's disk: there a question costs little beside the blob, and a wrong guess
-    would wait in vain for storage that the file may have nothing to do with.
+    Writes with preconditions are checked first, because they are often rejected and each rejection would waste a
+    blob. Writes to remote storage are also checked first. For them a query is cheap compared with the blob, and a
+    wrong guess would wait needlessly for storage that the file may not even use.
     """
     return upload.preconditions == NO_PRECONDITIONS and not _goes_far(context, upload)
 
 
 def _goes_far(context: FileContext, upload: Upload) -> bool:
-    """Whether a new file, or the second copy that it has to have at once, goes elsewhere than to this disk."""
+    """Return whether a new file or its synchronous replica goes anywhere other than this node's disk."""
     settings = context.settings
     if settings.require_replica_success and settings.replica_backend is not None:
         return True
@@ -215,10 +215,10 @@ def _goes_far(context: FileContext, upload: Upload) -> bool:
 
 class _Write(msgspec.Struct, frozen=True):
     """
-    Stores a body and publishes it. From the end of the body on nothing can interrupt that.
+    One write, which stores a body and publishes it. It cannot be interrupted once the body is complete.
 
-    :param command: from the blob to the command that names it.
-    :param follows: see :func:`callfs.fs.commit.publish_content`.
+    :param command: a function that builds the publishing command for a blob.
+    :param follow_relocation: see :func:`callfs.fs.commit.publish_content`.
     """
 
     context: FileContext
@@ -228,7 +228,7 @@ class _Write(msgspec.Struct, frozen=True):
     follows: bool = True
 
     def store(self, placement: Placement) -> Awaitable[Written]:
-        """Store the content in a place, and in a second one if the write has to make the second copy itself."""
+        """Store the content in a location, and also in the replica's location if replication is synchronous."""
         next_blob_is_for(None if isinstance(placement, ErasurePlacement) else self.path)
         context, body = self.context, self.upload.body
         if placement == INLINE:
@@ -240,7 +240,7 @@ class _Write(msgspec.Struct, frozen=True):
         return self._stream(placements)
 
     async def _collect(self) -> Written:
-        """Store content that is on its way with its name; what turns out not to be small becomes a blob."""
+        """Buffer a streamed body and store it inline, or as a blob if it turns out to be too large."""
         context, upload = self.context, self.upload
         pieces = upload.pieces()
         begin = await self._beginning(pieces, context.settings.inline_max_size)
@@ -249,7 +249,7 @@ class _Write(msgspec.Struct, frozen=True):
         return await self._with_body(_joined(begin, pieces)).store(blob_placement(context, upload))
 
     async def _beginning(self, pieces: AsyncIterator[bytes], limit_bytes: int) -> bytes:
-        """All of a body, or what is there of it once that is more than the limit."""
+        """Read until the body ends or exceeds the limit, and return what was read."""
         collected = bytearray()
         self.context.metrics.upload_started()
         try:
@@ -265,7 +265,7 @@ class _Write(msgspec.Struct, frozen=True):
         return replace(self, upload=replace(self.upload, body=body))
 
     async def _put_inline(self, data: bytes) -> Written:
-        """Store small content by the command that names it."""
+        """Store content inline, as part of the command that publishes it."""
         context = self.context
         hashers = self._hashed(data)
         blob_id = new_blob_id(context.now(), context.token_bytes)
@@ -276,14 +276,14 @@ class _Write(msgspec.Struct, frozen=True):
         except ContentMoved:
             if not self.follows:
                 raise
-        # The file has become a blob meanwhile, and stays one.
+        # The file has become a blob in the meantime, and must remain one.
         placement = placement_of_content(context, await context.metadata.get(self.path), self.upload)
         if placement == INLINE:
             placement = blob_placement(context, self.upload)
         return await self._with_body(data).store(placement)
 
     async def _put_small(self, placement: Placement, backend: IBlobBackend, data: bytes) -> Written:
-        """Store a body that is in memory: one job of the backend, then one command."""
+        """Store an in-memory body with one backend job and one command."""
         context = self.context
         hashers = self._hashed(data)
         blob_id = new_small_blob_id(context.now(), context.token_bytes)
@@ -295,7 +295,7 @@ class _Write(msgspec.Struct, frozen=True):
         return await publish_content(context, self.path, NewContent(blob), self.command, self.follows)
 
     async def _stream(self, placements: Sequence[Placement]) -> Written:
-        """Stream the body into a staged blob in each place."""
+        """Stream the body into a staged blob in each location."""
         context, upload = self.context, self.upload
         hashers = self._hashers()
         instances = upload.coding.instances if upload.coding else ()
@@ -327,7 +327,7 @@ class _Write(msgspec.Struct, frozen=True):
         return await publish_content(self.context, self.path, content, self.command, self.follows)
 
     async def _keep_if_right(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
-        """Check that a committed blob is what was sent; one that isn't doesn't stay."""
+        """Verify that a committed blob matches what was sent, and delete it if it does not."""
         try:
             self.context.failpoint("write.committed")
             self._verify(blob, size, hashers)
@@ -336,7 +336,7 @@ class _Write(msgspec.Struct, frozen=True):
             raise
 
     def _hashed(self, data: bytes) -> dict[str, Hasher]:
-        """Check a whole body's length, and compute the announced digests."""
+        """Check the length of a complete body and compute the declared digests."""
         self._check_size(len(data))
         hashers = self._hashers() if self.upload.digests else {}
         for hasher in hashers.values():
@@ -345,7 +345,7 @@ class _Write(msgspec.Struct, frozen=True):
         return hashers
 
     def _hashers(self) -> dict[str, Hasher]:
-        """What computes the announced digests; every backend computes SHA-256 anyway."""
+        """Return hashers for the declared digests, except for SHA-256, which every backend computes anyway."""
         return {
             digest.algorithm: hashlib.new(digest.algorithm, usedforsecurity=False)
             for digest in self.upload.digests
@@ -357,19 +357,19 @@ class _Write(msgspec.Struct, frozen=True):
             raise too_large(self.upload)
         declared = self.upload.declared_size
         if declared is not None and size != declared:
-            raise BadRequest(f"the body has {size} bytes, {declared} were announced")
+            raise BadRequest(f"the body has {size} bytes, but {declared} were declared")
 
     def _verify(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
         if blob.size != size:
-            raise InternalError(f"{size} bytes came in and {blob.size} were stored")
+            raise InternalError(f"{size} bytes were received, but {blob.size} were stored")
         for digest in self.upload.digests:
             hasher = hashers.get(digest.algorithm)
             if digest.value != (blob.sha256 if hasher is None else hasher.digest()):
-                raise ChecksumMismatch(f"the body's {digest.algorithm} digest isn't the one that was announced")
+                raise ChecksumMismatch(f"the body's {digest.algorithm} digest does not match the declared digest")
 
 
 async def _joined(begin: bytes, pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """A body of which the beginning was read already."""
+    """Yield the already consumed start of a body, followed by the rest."""
     yield begin
     async for piece in pieces:
         yield piece

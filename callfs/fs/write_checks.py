@@ -1,4 +1,4 @@
-"""Decides, when the headers are there, whether a write is allowed. The command decides it again."""
+"""Checks that run on the headers of a write, before its body is read. The command repeats them."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from callfs.model import Inode, Principal
 from callfs.permissions import may_add_child, may_write, visible
 
 DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
-"""What a client may announce, as ``hashlib`` calls it."""
+"""The digest algorithms that a client may declare, by ``hashlib`` name."""
 
 
 async def check_create(context: FileContext, principal: Principal, path: str, upload: Upload) -> None:
     """
-    Decide, before the body, whether a file may be created.
+    Check that a file may be created, before reading the body.
 
-    :raises callfs.errors.CallFSError: what :class:`callfs.metadata.commands.CreateFile` and the upload's limits
-        would be refused with.
+    :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.CreateFile` would be rejected, or the upload
+        violates its limits.
     """
     existing, deepest = await _surroundings(context, principal, path)
     if existing is not None:
@@ -32,11 +32,11 @@ async def check_create(context: FileContext, principal: Principal, path: str, up
 
 async def check_put(context: FileContext, principal: Principal, path: str, upload: Upload) -> Inode | None:
     """
-    Decide, before the body, whether a file may be created or replaced.
+    Check that a file may be created or replaced, before reading the body.
 
-    :return: the file that would be replaced.
-    :raises callfs.errors.CallFSError: what :class:`callfs.metadata.commands.PutFile` and the upload's limits
-        would be refused with.
+    :return: the file that would be replaced, if any.
+    :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected, or the upload
+        violates its limits.
     """
     existing, deepest = await _surroundings(context, principal, path)
     if existing is None:
@@ -44,7 +44,7 @@ async def check_put(context: FileContext, principal: Principal, path: str, uploa
     elif existing.is_directory:
         raise NotAFile(f"{path} is a directory")
     elif not may_write(principal, existing):
-        raise PermissionDenied(f"{path} may not be written by {principal.user}")
+        raise PermissionDenied(f"{principal.user} is not allowed to write {path}")
     check_preconditions(existing, upload.preconditions)
     check_upload(context, upload)
     return existing
@@ -52,10 +52,10 @@ async def check_put(context: FileContext, principal: Principal, path: str, uploa
 
 def check_upload(context: FileContext, upload: Upload) -> None:
     """
-    Check what an upload says of itself.
+    Validate an upload's declared backend, size and digests.
 
-    :raises callfs.errors.BadRequest: the backend isn't there, or a digest can't be verified here.
-    :raises callfs.errors.PayloadTooLarge: it announces more than is allowed.
+    :raises callfs.errors.BadRequest: the backend is unknown, or a digest algorithm is not supported.
+    :raises callfs.errors.PayloadTooLarge: the declared size exceeds the limit.
     """
     if upload.backend is not None:
         context.known_backend(upload.backend)
@@ -63,16 +63,16 @@ def check_upload(context: FileContext, upload: Upload) -> None:
         raise too_large(upload)
     for digest in upload.digests:
         if digest.algorithm not in DIGEST_ALGORITHMS:
-            raise BadRequest(f"digests by {digest.algorithm!r} can't be verified here")
+            raise BadRequest(f"unsupported digest algorithm {digest.algorithm!r}")
 
 
 def too_large(upload: Upload) -> PayloadTooLarge:
-    """The refusal of a body that is over the limit."""
-    return PayloadTooLarge(f"the body is longer than the {upload.max_size} bytes that are allowed")
+    """Return the error for a body that exceeds the size limit."""
+    return PayloadTooLarge(f"the body exceeds the limit of {upload.max_size} bytes")
 
 
 async def _surroundings(context: FileContext, principal: Principal, path: str) -> tuple[Inode | None, Inode]:
-    """What is at ``path``, and the deepest of it and its ancestors that exists, as the principal sees it."""
+    """Return the inode at ``path``, if any, and the deepest inode along the path that the principal can see."""
     chain = await context.metadata.get_chain(path)
     await find_home(context, chain[0])
     deepest = (visible(principal, chain) if context.metadata.enforces_mode else chain)[-1]
@@ -81,6 +81,6 @@ async def _surroundings(context: FileContext, principal: Principal, path: str) -
 
 def _check_parent(context: FileContext, principal: Principal, deepest: Inode) -> None:
     if not deepest.is_directory:
-        raise ParentNotADirectory(f"{deepest.path} is a file, so nothing can be below it")
+        raise ParentNotADirectory(f"{deepest.path} is a file, not a directory")
     if context.metadata.enforces_mode and not may_add_child(principal, deepest):
-        raise PermissionDenied(f"nothing may be put into {deepest.path} by {principal.user}")
+        raise PermissionDenied(f"{principal.user} is not allowed to create entries in {deepest.path}")
