@@ -1,6 +1,6 @@
 """
-Copies on the server.
+Server-side copies.
 
 - ``copy_file``: copies a file to another path
-- ``unfinished``: gives copies of folders a place to come to be in
+- ``unfinished``: provides temporary directories for directory copies in progress
 """

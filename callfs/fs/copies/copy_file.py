@@ -1,4 +1,4 @@
-"""Copies files on the server: within a backend that can, else by streaming the content into a new file."""
+"""Server-side file copies, done natively by the backend if possible and otherwise by streaming the content."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def copy_file(
     """
     See :meth:`callfs.fs.filesystem.Filesystem.copy_file`.
 
-    The copy is what the source was at one moment; its digest is the one that the copy has to have.
+    The copy has the content that the source had at one point in time, and must match the source's digest.
     """
     copied = await _copied_in_place(context, principal, source, path, preconditions, backend, coding, replace)
     if copied is not None:
@@ -58,12 +58,12 @@ async def _copied_in_place(
     coding: Coding | None,
     replace: bool,
 ) -> Written | None:
-    """Let the backend copy where one has the source and shall have the copy; ``None`` where it can't."""
+    """Copy natively if source and destination share a backend that supports it. Otherwise return ``None``."""
     inode = await stat(context, principal, source)
     blob = content(inode)
     upload = _upload(inode, b"", preconditions, backend, coding)
     if replace:
-        # What is replaced stays where it is.
+        # A replaced file keeps its placement.
         place = placement_of_content(context, await check_put(context, principal, path, upload), upload)
     else:
         await find_home(context)
@@ -113,7 +113,7 @@ async def _streamed(
             return await write(context, principal, path, upload, inode.content_id)
     except ChecksumMismatch:
         report_damage(context.metrics, inode.path, content(inode))
-        raise PeerUnavailable(f"the bytes of {inode.path} aren't as they were stored") from None
+        raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
 
 
 def _upload(
@@ -135,6 +135,6 @@ def _upload(
         preconditions=preconditions,
         backend=backend,
         coding=coding,
-        # Nobody reads a copy who may not read the source.
+        # The copy must not be readable by users who cannot read the source.
         mode=None if mode == FILE_MODE else mode,
     )

@@ -1,4 +1,4 @@
-"""Gives copies a folder to come to be in, which goes with them if they fail."""
+"""Temporary directories in which copies are assembled. A failed copy is removed with its directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from callfs.model import Preconditions, Principal
 from callfs.runtime.deferreds import returns_deferred
 
 LIFE_SECONDS = 600.0
-"""After so long without a sign of life a copy counts as given up."""
+"""Time without a lease renewal after which a copy counts as abandoned."""
 RENEWED_EVERY_SECONDS = 60.0
 
 _PREFIX = ".copy-"
@@ -28,15 +28,15 @@ _CLOSED = 0o700
 
 
 def is_hidden(path: str) -> bool:
-    """Whether a folder still has the name that it was made with; a user's own may begin like it."""
+    """Return whether a directory still has its generated name. A user's directory may have the same prefix."""
     return _NAME.fullmatch(paths.name(path)) is not None
 
 
 class HiddenFolder:
     """
-    A folder in which a copy comes to be.
+    A temporary directory in which a copy is assembled.
 
-    :ivar path: beside the copy's place.
+    :ivar path: the directory's path, next to the destination of the copy.
     """
 
     def __init__(self, context: FileContext, path: str, inode_id: str) -> None:
@@ -46,30 +46,31 @@ class HiddenFolder:
 
     async def check(self) -> None:
         """
-        Make sure, once all is in it, that it was the same folder all the time.
+        Check that the directory was not removed or replaced. Call this once the copy is complete.
 
-        :raises callfs.errors.ServiceUnavailable: this node stood still for so long that another has cleaned up.
+        :raises callfs.errors.ServiceUnavailable: this node stalled for so long that another node removed the
+            directory.
         """
         inode = await self._context.metadata.get(self.path)
         if inode is None or inode.id != self._inode_id:
-            raise ServiceUnavailable("the copy was interrupted for too long; begin again")
+            raise ServiceUnavailable("the copy was interrupted for too long; start it again")
 
     @returns_deferred
     async def renew(self) -> None:
-        """Give a sign of life; should it fail, there is time for others."""
+        """Renew the lease. Failures are ignored, because the lease outlasts several renewals."""
         with suppress(CallFSError):
             await self.note(self._context.now() + microseconds(LIFE_SECONDS))
 
     async def note(self, ends_at: int) -> None:
-        """See :class:`callfs.metadata.decisions.unfinished_copies.NoteCopy`."""
+        """Record the lease. See :class:`callfs.metadata.decisions.unfinished_copies.NoteCopy`."""
         context = self._context
-        # In a raft cluster this begins when all nodes know it.
+        # A Raft cluster enables this command only when all nodes support it.
         if context.metadata.knows_copies:
             await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self._inode_id, ends_at=ends_at))
 
 
 class UnfinishedCopies:
-    """Makes folders for copies."""
+    """A factory of temporary directories for copies."""
 
     def __init__(self, context: FileContext) -> None:
         self._context = context
@@ -77,11 +78,12 @@ class UnfinishedCopies:
     @asynccontextmanager
     async def folder(self, principal: Principal, parent: str, known: Preconditions) -> AsyncIterator[HiddenFolder]:
         """
-        A folder that is closed to others. What is at its path in the end goes.
+        Create a directory that other users cannot read, and remove whatever is at its path on exit.
 
-        It is noted before it is there and while this process lives: by that the janitor knows what a dead one left.
+        The lease is recorded before the directory is created and is renewed while this process runs. The janitor
+        uses expired leases to find the directories of dead processes.
 
-        :param known: the locks that the client knows of.
+        :param preconditions: the lock tokens that the client submitted.
         """
         context = self._context
         inode_id = context.new_inode_id()
@@ -102,7 +104,7 @@ class UnfinishedCopies:
         finally:
             renewal.stop()
             await ended
-            # What can't be removed now stays noted.
+            # If the removal fails, the lease stays recorded and the janitor cleans up later.
             with suppress(CallFSError):
                 with suppress(FileNotFound):
                     await namespace.remove(context, principal, folder.path, True, False, known)
