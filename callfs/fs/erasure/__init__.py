@@ -1,15 +1,15 @@
 """
-Erasure coding: content as k data shards and m parity shards, of which any k give it back.
+Erasure coding: content is stored as k data shards and m parity shards, any k of which can reconstruct it.
 
-- ``stripes``: how content is cut into stripes and chunks, and the checksums of the chunks
-- ``codec``: computes parity, and data from parity; the one module that knows zfec
-- ``placement``: which node gets which shard, and how many nodes may be lost
-- ``interfaces``: what the rest needs of the file system
-- ``staged_shards``: shards under way to their places
+- ``stripes``: the division of content into stripes and chunks, and the chunk checksums
+- ``codec``: encoding and decoding; the only module that uses zfec
+- ``placement``: the assignment of shards to nodes, and the number of node failures tolerated
+- ``interfaces``: the services that this package needs from the file system layer
+- ``staged_shards``: shards that are being written
 - ``upload``: writes content as shards
-- ``shard_source``: one shard as it is read, and what is known of its state
-- ``stripe_reader``: brings the chunks of a stripe, from parity where data is missing
+- ``shard_source``: reads one shard and tracks its health
+- ``stripe_reader``: fetches the chunks of a stripe, falling back to parity if data is missing
 - ``reader``: reads content from any k of its shards
-- ``damage_reports``: remembers which damage was reported of late
-- ``rebuild``: makes missing shards anew
+- ``damage_reports``: deduplicates reports of damaged shards
+- ``rebuild``: rebuilds missing shards
 """

@@ -1,8 +1,8 @@
 """
-Computes parity chunks from data chunks, and data chunks from any k chunks.
+Erasure encoding of data chunks into parity chunks, and decoding of data chunks from any k chunks.
 
-zfec defines what the parity of some data is; no other module imports it. It lets other threads run meanwhile, so
-call these functions in a thread.
+zfec defines the parity format, and no other module imports it. It releases the GIL while it computes, so call these
+functions in a thread.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Protocol, cast
 
 
 class _Coder(Protocol):
-    """What ``zfec.Encoder`` and ``zfec.Decoder`` make."""
+    """The interface of ``zfec.Encoder`` and ``zfec.Decoder`` objects."""
 
     def encode(self, blocks: Sequence[bytes], numbers: Sequence[int]) -> list[bytes]: ...
 
@@ -24,9 +24,9 @@ def encode(data: Sequence[bytes], total: int, wanted: Sequence[int]) -> list[byt
     """
     Compute chunks of a stripe from its data chunks.
 
-    :param data: the k data chunks, of one length.
-    :param total: k and m together.
-    :param wanted: the indexes of the chunks to return: data from 0, parity from k.
+    :param data: the k data chunks, all of the same length.
+    :param total: the total number of shards, k + m.
+    :param wanted: the indexes of the chunks to return. Data chunks start at 0 and parity chunks at k.
     """
     return _encoder(len(data), total).encode(tuple(data), tuple(wanted))
 
@@ -35,7 +35,7 @@ def decode(chunks: Mapping[int, bytes], data_shards: int, total: int) -> list[by
     """
     Return the data chunks of a stripe.
 
-    :param chunks: at least k chunks of one length, by their indexes.
+    :param chunks: at least k chunks of the same length, keyed by index.
     """
     if all(index in chunks for index in range(data_shards)):
         return [chunks[index] for index in range(data_shards)]
@@ -43,7 +43,7 @@ def decode(chunks: Mapping[int, bytes], data_shards: int, total: int) -> list[by
     return _decoder(data_shards, total).decode(tuple(chunks[index] for index in indexes), tuple(indexes))
 
 
-# Loaded when the first file is coded: most commands, and many nodes, never need it.
+# zfec is imported on first use, because most commands and many nodes never need it.
 @lru_cache(maxsize=32)
 def _encoder(data_shards: int, total: int) -> _Coder:
     import zfec

@@ -1,11 +1,11 @@
-"""Remembers which damage was reported of late: many readers of one damaged shard are one report."""
+"""Deduplication of damage reports, so that many readers of one damaged shard produce a single report."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 AGAIN_SECONDS = 60.0
-"""What is damaged still is reported again after so long."""
+"""Time after which a shard that is still damaged is reported again."""
 
 
 class DamageReports:
@@ -16,9 +16,9 @@ class DamageReports:
 
     def new(self, shard_ids: Iterable[str], seconds: float) -> list[str]:
         """
-        Those that are to be reported now.
+        Return the shards that have not been reported recently, and mark them as reported.
 
-        :param seconds: of a clock that never goes back.
+        :param seconds: the current time of a monotonic clock.
         """
         while self._reported and next(iter(self._reported.values())) <= seconds - AGAIN_SECONDS:
             del self._reported[next(iter(self._reported))]

@@ -1,4 +1,4 @@
-"""What erasure coding needs of the file system, and what it gives back to it."""
+"""The services that erasure coding needs from the file system layer, and the result that it returns."""
 
 from __future__ import annotations
 
@@ -15,45 +15,45 @@ T = TypeVar("T")
 
 
 class Jobs(Protocol):
-    """Runs functions that take long, in threads."""
+    """A runner that executes slow functions in threads."""
 
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
-        """Run a function, and return its result."""
+        """Run a function and return its result."""
 
 
 class ShardStorage(Protocol):
-    """The places for shards, on this node and on others."""
+    """Storage for shards, on this node and on its peers."""
 
     def new_ids(self, count: int) -> list[str]:
-        """New ids for shards of one content."""
+        """Return new IDs for the shards of one upload."""
 
     def stage(self, shard_id: str, placement: BlobPlacement, declared_size: int | None) -> Deferred[IStagedBlob]:
         """
-        Begin a shard.
+        Stage a shard.
 
-        :raises callfs.errors.InsufficientStorage: the place has no room.
-        :raises callfs.errors.PeerUnavailable: it can't be reached.
+        :raises callfs.errors.InsufficientStorage: the location has too little free space.
+        :raises callfs.errors.PeerUnavailable: the location is unreachable.
         """
 
     def open(self, shard: Shard, offset: int) -> Deferred[IBlobReader]:
         """
         Open a shard.
 
-        :param offset: where reading will begin.
-        :raises callfs.backends.interfaces.BlobMissing: its holder doesn't have it.
-        :raises callfs.errors.PeerUnavailable: it can't be told just now.
+        :param offset: the position of the first read.
+        :raises callfs.backends.interfaces.BlobMissing: the shard's backend does not have it.
+        :raises callfs.errors.PeerUnavailable: the shard's backend is temporarily unavailable.
         """
 
     def delete(self, shard: Shard) -> Deferred[None]:
-        """Delete a committed shard that will never have a name. Never fails."""
+        """Delete a committed shard that will never be published. This never fails."""
 
 
 class CodedBlob(CommittedBlob, frozen=True):
     """
-    What a commit made durable as shards.
+    The result of committing erasure-coded content.
 
-    :param shards: those that are, by their index.
-    :param checksums: of all chunks, stripe after stripe.
+    :param shards: the durable shards, ordered by index.
+    :param checksums: the checksums of all chunks, in stripe order.
     """
 
     shards: tuple[Shard, ...]

@@ -1,4 +1,4 @@
-"""Decides which place gets which shard, and says how many nodes may be lost."""
+"""Assignment of shards to locations, and calculation of the number of node failures that a file tolerates."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from callfs.model import BlobPlacement, LocalPlacement, Shard
 
 def node_order(content_id: str, here: str, nodes: Iterable[str]) -> tuple[str, ...]:
     """
-    The nodes in the order in which they get shards: ``here`` first, if it is one of them.
+    Return the nodes in the order in which they receive shards, starting with ``own_id`` if it is among them.
 
-    The rest follows from the id of the content, so that each node gets its share of the larger first round.
+    The order of the other nodes is derived from the content ID. If the shards do not divide evenly, each node thus
+    gets an extra shard equally often.
     """
 
     def rank(node: str) -> tuple[bool, bytes]:
@@ -26,10 +27,10 @@ def spread(
     indexes: Iterable[int], places: Sequence[BlobPlacement], taken: Iterable[BlobPlacement] = ()
 ) -> Mapping[int, BlobPlacement]:
     """
-    Give each shard a place: always that with the fewest of them, and of equal ones the first.
+    Assign each shard to the location with the fewest shards, preferring earlier locations in a tie.
 
-    :param places: at least one.
-    :param taken: the places of the shards that the content has already.
+    :param placements: the candidate locations, at least one.
+    :param taken: the locations of the content's existing shards.
     """
     counts = Counter(dict.fromkeys(places, 0))
     counts.update(place for place in taken if place in counts)
@@ -43,9 +44,9 @@ def spread(
 
 def surplus(place: BlobPlacement, shards: Sequence[Shard], places: Sequence[BlobPlacement]) -> Sequence[Shard]:
     """
-    The shards that should leave a place, because another one has at least two fewer.
+    Return the shards that should leave a location because another location has at least two fewer.
 
-    :param places: those that can take shards; at least one.
+    :param placements: the locations that can receive shards, at least one.
     """
     counts = Counter(dict.fromkeys(places, 0))
     counts.update(shard.placement for shard in shards if shard.placement in counts)
@@ -60,9 +61,9 @@ def surplus(place: BlobPlacement, shards: Sequence[Shard], places: Sequence[Blob
 
 def tolerance(shards: Sequence[Shard], data_shards: int) -> int | None:
     """
-    How many nodes, in the worst case, can be lost so that enough shards are left.
+    Return the number of nodes that can fail, in the worst case, while enough shards remain.
 
-    :return: ``None`` where no shard is on a node's disk.
+    :return: the number of nodes, or ``None`` if no shard is on a node's disk.
     """
     by_node = Counter(shard.placement for shard in shards if isinstance(shard.placement, LocalPlacement))
     if not by_node:

@@ -1,4 +1,4 @@
-"""Reads content from any k of its shards."""
+"""The erasure-coded read path, which reads content from any k of its shards."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from callfs.runtime.deferreds import returns_deferred
 
 PATIENCE_SECONDS = 0.3
 S3_PATIENCE_SECONDS = 2.0
-"""Later a chunk is made from parity instead, if there is enough."""
+"""Time to wait for a chunk before also reading parity to reconstruct it, if enough shards are available."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class CodedContent:
     """
-    Content in shards.
+    A description of erasure-coded content.
 
-    :param size: bytes of the content.
-    :param shards: those that exist.
-    :param checksums: of all chunks, stripe after stripe.
+    :param size: the size of the content in bytes.
+    :param shards: the existing shards.
+    :param checksums: the checksums of all chunks, in stripe order.
     """
 
     placement: ErasurePlacement
@@ -43,12 +43,12 @@ class CodedContent:
 @dataclass(frozen=True, kw_only=True)
 class ShardAccess:
     """
-    How shards are read.
+    The dependencies and callbacks for reading shards.
 
-    :param damaged: told which shards are missing or damaged, once of each.
-    :param lost: told that too many are gone for certain.
-    :param look_up: brings the shards that the content has by now, or ``None`` when its file is gone or has other
-        content. Without it the shards are those that are known.
+    :param on_damaged: called with the shards that are missing or damaged, once per shard.
+    :param on_lost: called when too many shards are permanently lost.
+    :param look_up: a function that returns the content's current shards, or ``None`` if the file was removed or
+        replaced. If omitted, only the initially known shards are used.
     """
 
     storage: ShardStorage
@@ -61,7 +61,7 @@ class ShardAccess:
 
 
 class StripeReader:
-    """Reads the data chunks of stripes, one stripe at a time."""
+    """A reader for the data chunks of one stripe at a time."""
 
     def __init__(self, access: ShardAccess, content: CodedContent) -> None:
         self.stripes = Stripes(content.placement, content.size)
@@ -73,12 +73,12 @@ class StripeReader:
 
     async def data(self, stripe: int, wanted: Collection[int]) -> Mapping[int, bytes]:
         """
-        Read data chunks.
+        Read data chunks of a stripe.
 
-        :param wanted: their indexes.
-        :return: these, and perhaps more.
-        :raises callfs.errors.ContentLost: their holders say of too many shards that they are gone.
-        :raises callfs.errors.InsufficientShards: too few shards can be read just now.
+        :param wanted: the indexes of the chunks.
+        :return: the requested chunks and possibly others, keyed by index.
+        :raises callfs.errors.ContentLost: the backends report too many shards missing.
+        :raises callfs.errors.InsufficientShards: too few shards are currently readable.
         """
         try:
             chunks = await self._fetched(stripe, wanted)
@@ -95,7 +95,7 @@ class StripeReader:
         return dict(enumerate(decoded))
 
     def close(self) -> None:
-        """End reading."""
+        """Close all shards."""
         for source in self._sources:
             source.close()
 
@@ -118,12 +118,12 @@ class StripeReader:
             self._access.damaged(damaged)
 
     async def _renew(self) -> None:
-        """Go on with the shards that the content has by now: it may have been repaired or moved."""
-        # Without a look-up a shard is tried once more all the same: a bad sector spoils only its own stripe.
+        """Switch to the content's current shards, which may have been repaired or relocated."""
+        # Retry the known shards even without a lookup function, because a bad sector affects only one stripe.
         known = [source.shard for source in self._sources]
         shards = known if self._access.look_up is None else await self._access.look_up()
         if shards is None:
-            raise InsufficientShards("the file was replaced or removed while it was read")
+            raise InsufficientShards("the file was replaced or removed while it was being read")
         gone = {source.shard.id for source in self._sources if source.usability is Usability.MISSING}
         self.close()
         self._sources = [self._source(shard) for shard in shards if shard.id not in gone]
@@ -135,15 +135,17 @@ class StripeReader:
         there = [source for source in self._sources if source.usability is not Usability.MISSING]
         if len(there) < self._placement.data_shards:
             self._access.lost()
-            return ContentLost("the bytes of the file are lost: too many of its shards are gone")
-        return InsufficientShards("too few shards of the file can be read just now")
+            return ContentLost("the file's content is lost: too many shards are missing")
+        return InsufficientShards("too few of the file's shards are currently readable")
 
 
 @implementer(ILazyReader)
 class CodedReader:
     """
-    Reads coded content. A read that goes on where the last one ended brings whole stripes, the next one ahead; any
-    other brings only the chunks that it needs.
+    A reader for erasure-coded content.
+
+    A sequential read fetches whole stripes and prefetches the next one. Any other read fetches only the chunks that
+    it needs.
     """
 
     def __init__(self, access: ShardAccess, content: CodedContent) -> None:
@@ -159,7 +161,7 @@ class CodedReader:
 
     @returns_deferred
     async def read(self, offset: int, length: int) -> bytes:
-        """See :meth:`IBlobReader.read`; errors of :meth:`StripeReader.data`."""
+        """See :meth:`IBlobReader.read`. Raises the errors of :meth:`StripeReader.read_chunks`."""
         end = min(offset + length, self.size)
         pieces: list[bytes] = []
         await self._lock.acquire()
@@ -178,13 +180,13 @@ class CodedReader:
 
     @returns_deferred
     async def prepare(self, offset: int, length: int) -> None:
-        """See :meth:`ILazyReader.prepare`: the first stripe is kept for the reads."""
+        """Fetch the first stripe and cache it for later reads. See :meth:`ILazyReader.prepare`."""
         rest_of_stripe = self._stripes.full_length - offset % self._stripes.full_length
         await self.read(offset, min(length, rest_of_stripe))
         self._position = offset if length > rest_of_stripe else -1
 
     def fileno(self) -> int | None:
-        """See :meth:`IBlobReader.fileno`: there are many files."""
+        """Return ``None``, because the content spans several files. See :meth:`IBlobReader.fileno`."""
         return None
 
     def close(self) -> None:
@@ -195,7 +197,7 @@ class CodedReader:
             self._chunks = {}
 
     async def _section(self, stripe: int, start: int, end: int, goes_on: bool) -> list[bytes]:
-        """Bytes ``start`` to ``end`` of a stripe's content, in pieces."""
+        """Return bytes ``start`` to ``end`` of a stripe's content, as a list of slices."""
         indexes = self._stripes.chunks_of(stripe, start, end)
         if stripe != self._stripe:
             self._stripe, self._chunks = stripe, {}

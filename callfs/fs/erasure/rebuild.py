@@ -1,4 +1,4 @@
-"""Makes missing shards anew, from any k whose chunks are intact."""
+"""Rebuilding of missing shards from any k shards with intact chunks."""
 
 from __future__ import annotations
 
@@ -16,15 +16,18 @@ async def rebuild(
     access: ShardAccess, content: CodedContent, indexes: Sequence[int], places: Sequence[BlobPlacement]
 ) -> tuple[Shard, ...]:
     """
-    Make shards of some content anew. A place that fails is left out, and another one gets what it should have had.
+    Rebuild shards. If a location fails, its shards go to the remaining locations.
 
-    :param content: with the shards that there are.
-    :param indexes: of the shards to make.
-    :param places: for them, in the order of preference; each goes where the fewest of the content's shards are.
-    :return: the new shards, durable, which nothing names yet; some may be missing. When this fails, none remains.
-    :raises callfs.errors.ContentLost: too many shards are gone.
-    :raises callfs.errors.InsufficientShards: too few can be read just now, or no place takes a new one.
-    :raises callfs.errors.InsufficientStorage: no place has room.
+    :param content: the content, with its existing shards.
+    :param indexes: the indexes of the shards to rebuild.
+    :param placements: the candidate locations, in order of preference. Each shard goes to the location with the
+        fewest shards of this content.
+    :return: the new shards, durable but unpublished. Some requested shards may be absent. A failure leaves no new
+        shards behind.
+    :raises callfs.errors.ContentLost: too many shards are lost.
+    :raises callfs.errors.InsufficientShards: too few shards are currently readable, or no location accepts a new
+        one.
+    :raises callfs.errors.InsufficientStorage: no location has enough free space.
     """
     made: list[Shard] = []
     usable = list(places)
@@ -72,10 +75,10 @@ async def _attempt(
 def _made(
     content: CodedContent, stripe: int, data: Mapping[int, bytes], indexes: Sequence[int]
 ) -> Mapping[int, bytes]:
-    """In a thread: the chunks of a stripe that were asked for."""
+    """Compute and verify the requested chunks of a stripe. This runs in a thread."""
     total = content.placement.total_shards
     chunks = encode([data[index] for index in range(content.placement.data_shards)], total, indexes)
     known = ChunkChecksums(content.checksums, total)
     if not all(known.is_intact(chunk, stripe, index) for index, chunk in zip(indexes, chunks, strict=True)):
-        raise PeerUnavailable("the shards of the file don't give back what was stored")
+        raise PeerUnavailable("the data reconstructed from the file's shards does not match its checksums")
     return dict(zip(indexes, chunks, strict=True))

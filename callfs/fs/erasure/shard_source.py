@@ -1,4 +1,4 @@
-"""One shard as it is read, and what is known of its state."""
+"""The reader for a single shard, which also tracks the shard's health."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from callfs.model import Shard
 from callfs.runtime.deferreds import returns_deferred
 
 _INLINE_BYTES = 256 * 1024
-"""So little is verified sooner than a thread is woken."""
+"""Maximum size of a chunk that is verified in the reactor thread, which is faster than waking another thread."""
 
 
 class Usability(enum.IntEnum):
-    """How willingly a shard is read: one that is ``UNREACHABLE`` or ``MISSING`` isn't."""
+    """The health of a shard, best first. ``UNREACHABLE`` and ``MISSING`` shards are not read."""
 
     GOOD = 0
     SLOW = 1
@@ -28,14 +28,14 @@ class Usability(enum.IntEnum):
 
 
 class ChunkLost(Exception):
-    """A chunk can't be had from its shard; the source's state says why."""
+    """A chunk cannot be read from its shard. The source's health gives the reason."""
 
 
 class ShardSource:
     """
-    Reads chunks of one shard; opens it for the first one.
+    A reader for the chunks of one shard, which it opens on the first read.
 
-    :ivar usability: what has been found out.
+    :ivar health: the shard's health, as observed so far.
     """
 
     def __init__(
@@ -53,9 +53,9 @@ class ShardSource:
     @returns_deferred
     async def chunk(self, stripe: int) -> bytes:
         """
-        Read a stripe's chunk, and verify it. One call at a time.
+        Read and verify this shard's chunk of a stripe. Calls must not overlap.
 
-        :raises ChunkLost: it can't be had.
+        :raises ChunkUnavailable: the chunk is unreadable or corrupt.
         """
         offset, length = self._stripes.chunk_offset(stripe), self._stripes.chunk_length(stripe)
         try:
@@ -69,7 +69,7 @@ class ShardSource:
         raise self._lost(Usability.DAMAGED)
 
     def close(self) -> None:
-        """End reading."""
+        """Close the shard."""
         self._closed = True
         reader, self._reader = self._reader, None
         if reader is not None:

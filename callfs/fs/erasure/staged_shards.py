@@ -1,4 +1,4 @@
-"""Shards under way, each to a place of its own. One that fails is given up, and the others go on."""
+"""Shards that are being written, each to its own location. A failed shard is dropped and the others continue."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ _log = Logger()
 
 class StagedShards:
     """
-    Writes shards side by side. One call at a time; it ends with :meth:`commit` or :meth:`abort`.
+    A set of shards that are written in parallel.
 
-    :param needed: with fewer shards than that nothing goes on.
-    :ivar failed_places: where a shard couldn't be staged, written or made durable.
+    Calls must not overlap, and the last call must be :meth:`commit` or :meth:`abort`.
+
+    :param needed: the minimum number of shards. The write fails if fewer remain.
+    :ivar failed_placements: the locations in which a shard could not be staged, written or committed.
     """
 
     def __init__(self, storage: ShardStorage, needed: int) -> None:
@@ -43,13 +45,13 @@ class StagedShards:
         declared_size: int | None = None,
     ) -> None:
         """
-        Stage shards, each where the fewest are. A place that takes none is passed over.
+        Stage each shard in the location with the fewest shards, skipping locations that fail.
 
-        :param places: in the order of preference.
-        :param taken: where the content has shards already.
-        :param declared_size: bytes of each shard, when known.
-        :raises callfs.errors.InsufficientStorage: too few could be staged for lack of room.
-        :raises callfs.errors.InsufficientShards: too few could be staged.
+        :param placements: the candidate locations, in order of preference.
+        :param taken: the locations of the content's existing shards.
+        :param declared_size: the size of each shard in bytes, if known.
+        :raises callfs.errors.InsufficientStorage: too few shards could be staged because of a lack of space.
+        :raises callfs.errors.InsufficientShards: too few shards could be staged.
         """
         missing, usable = list(indexes), list(places)
         while missing and usable:
@@ -72,10 +74,10 @@ class StagedShards:
     @returns_deferred
     async def write(self, chunks: Mapping[int, bytes]) -> None:
         """
-        Append to each shard its own bytes.
+        Append to each shard the chunk with its index.
 
-        :raises callfs.errors.InsufficientStorage: too few shards are left, for lack of room.
-        :raises callfs.errors.InsufficientShards: too few shards are left.
+        :raises callfs.errors.InsufficientStorage: too few shards remain because of a lack of space.
+        :raises callfs.errors.InsufficientShards: too few shards remain.
         """
         indexes = list(self._staged)
         outcomes = await _ended([self._staged[index][2].write(chunks[index]) for index in indexes])
@@ -85,11 +87,11 @@ class StagedShards:
     @returns_deferred
     async def commit(self) -> tuple[Shard, ...]:
         """
-        Make the shards durable. Should it fail, none stays.
+        Make the shards durable. A failure leaves no shards behind.
 
-        :return: those that are, by their index.
-        :raises callfs.errors.InsufficientStorage: too few are, for lack of room.
-        :raises callfs.errors.InsufficientShards: too few are.
+        :return: the durable shards, ordered by index.
+        :raises callfs.errors.InsufficientStorage: too few shards are durable because of a lack of space.
+        :raises callfs.errors.InsufficientShards: too few shards are durable.
         """
         indexes = sorted(self._staged)
         outcomes = await _ended([self._staged[index][2].commit() for index in indexes])
@@ -107,14 +109,14 @@ class StagedShards:
 
     @returns_deferred
     async def abort(self) -> None:
-        """Forget what isn't committed; never fails."""
+        """Discard everything that is not committed. This never fails."""
         staged, self._staged = self._staged, {}
         await _ended([each.abort() for _, _, each in staged.values()])
 
     def _insufficient(self) -> CallFSError:
         if any(isinstance(failure, InsufficientStorage) for failure in self._failures):
-            return InsufficientStorage("there is no room for as many shards as the file needs")
-        return InsufficientShards("too few nodes can take shards of the file just now")
+            return InsufficientStorage("there is not enough free space for the file's shards")
+        return InsufficientShards("too few nodes are currently available to store the file's shards")
 
     async def _give_up(self, outcomes: Mapping[int, Any]) -> None:
         for index, outcome in outcomes.items():
@@ -145,5 +147,5 @@ class StagedShards:
 
 
 async def _ended(work: Sequence[Deferred[Any]]) -> list[Any]:
-    """The result or failure of each, when all have ended."""
+    """Wait for all Deferreds and return the result or failure of each."""
     return [outcome for _, outcome in await DeferredList(work, consumeErrors=True)]

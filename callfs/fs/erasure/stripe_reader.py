@@ -1,7 +1,7 @@
 """
-Brings the chunks of a stripe: those that are asked for, or, where one is missing, wrong or late, any k.
+Fetching of a stripe's chunks: the requested ones or, if one is missing, corrupt or slow, any k.
 
-Slowness alone fails no read: a late shard is only left for the last.
+Slowness alone never fails a read. A slow shard is only given a lower priority.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from callfs.runtime.deferreds import Signal
 
 
 class TooFewChunks(Exception):
-    """Fewer than k chunks of a stripe can be had."""
+    """Fewer than k chunks of a stripe are available."""
 
 
 class StripeFetch:
     """
-    Reads chunks of one stripe, once.
+    A single fetch of the chunks of one stripe.
 
-    :param sources: of all shards there are.
-    :param wanted: the indexes of the data chunks that are asked for.
-    :param needed: any so many chunks do as well.
-    :param patience_seconds: later a chunk is late.
+    :param sources: the sources of all existing shards.
+    :param wanted: the indexes of the requested data chunks.
+    :param needed: the number of arbitrary chunks that is enough to decode the stripe.
+    :param hedge_delay_seconds: the time after which a read counts as slow and other shards are read as well.
     """
 
     def __init__(
@@ -54,9 +54,9 @@ class StripeFetch:
 
     async def chunks(self) -> Mapping[int, bytes]:
         """
-        The chunks that are asked for, or any k; perhaps more.
+        Return at least the requested chunks, or at least k arbitrary chunks.
 
-        :raises TooFewChunks: neither can be had.
+        :raises TooFewChunks: neither set is available.
         """
         self._timer = self._clock.callLater(self._patience_seconds, self._too_late)
         try:
@@ -86,12 +86,12 @@ class StripeFetch:
         return len(self._chunks) >= self._needed or self._wanted <= self._chunks.keys()
 
     def _begin(self) -> None:
-        """Set as many reads going as can bring what is missing, if none is late or fails."""
+        """Start just enough reads to obtain the missing chunks, assuming that none is slow or fails."""
         while self._left and not self._is_enough() and not self._may_suffice():
             source = self._left.pop()
             if source.usability < Usability.UNREACHABLE:
                 reading = source.chunk(self._stripe)
-                self._under_way[source] = reading  # before the callbacks, which may be called at once
+                self._under_way[source] = reading  # before adding callbacks, which may run immediately
                 reading.addCallbacks(self._arrived, self._failed, (source,), {}, (source,), {})
 
     def _may_suffice(self) -> bool:
@@ -113,8 +113,8 @@ class StripeFetch:
         self._changed.fire()
 
     def _too_late(self) -> None:
-        """Don't wait for these alone any longer. Those without which it goes are left for the last from now on."""
+        """Mark the in-flight reads as slow and start others. Shards that prove unnecessary get a lower priority."""
         self._late.update(self._under_way)
-        if self._left:  # what is read instead may be late as well
+        if self._left:  # the additional reads may also be slow
             self._timer = self._clock.callLater(self._patience_seconds, self._too_late)
         self._changed.fire()

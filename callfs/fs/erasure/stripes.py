@@ -1,8 +1,8 @@
 """
-Cuts content into stripes, and each stripe into a chunk for each data shard.
+Division of content into stripes, and of each stripe into one chunk per data shard.
 
-All chunks but those of the last stripe are ``chunk_size`` long. The last stripe has what is left, divided equally
-and filled up with zeros.
+Chunks are ``chunk_size`` bytes long, except in the last stripe. That stripe holds the remainder, divided equally
+and padded with zeros.
 """
 
 from __future__ import annotations
@@ -19,57 +19,57 @@ _CHUNK_STEP_BYTES = 4096
 
 
 def fitting_chunk_size(data_shards: int, wanted_bytes: int) -> int:
-    """The chunk size for new content: what is configured, or less where a stripe would become too long."""
+    """Return the chunk size for new content: the configured size, reduced if a stripe would be too large."""
     fitting = min(wanted_bytes, MOST_STRIPE_BYTES // data_shards)
     return max(fitting // _CHUNK_STEP_BYTES, 1) * _CHUNK_STEP_BYTES
 
 
 def longest_content(placement: ErasurePlacement) -> int:
-    """How many bytes content in such shards may have at most."""
+    """Return the maximum content size in bytes for a shard layout."""
     stripes = MOST_CHECKSUM_BYTES // (CHECKSUM_BYTES * placement.total_shards)
     return stripes * placement.data_shards * placement.chunk_size
 
 
 class Stripes(msgspec.Struct, frozen=True):
-    """The stripes of content of ``size`` bytes."""
+    """The stripe geometry for content of ``size`` bytes."""
 
     placement: ErasurePlacement
     size: int
 
     @property
     def full_length(self) -> int:
-        """Bytes of content in each stripe but the last."""
+        """The number of content bytes in every stripe except the last."""
         return self.placement.data_shards * self.placement.chunk_size
 
     @property
     def count(self) -> int:
-        """How many there are; none for empty content."""
+        """The number of stripes, which is 0 for empty content."""
         return -(-self.size // self.full_length)
 
     @property
     def shard_size(self) -> int:
-        """Bytes of each shard."""
+        """The size of each shard in bytes."""
         full, rest = divmod(self.size, self.full_length)
         return full * self.placement.chunk_size + -(-rest // self.placement.data_shards)
 
     def length(self, stripe: int) -> int:
-        """Bytes of content in a stripe."""
+        """Return the number of content bytes in a stripe."""
         return max(0, min(self.full_length, self.size - stripe * self.full_length))
 
     def chunk_offset(self, stripe: int) -> int:
-        """Where a stripe's chunk begins in each shard."""
+        """Return the offset of a stripe's chunk within each shard."""
         return stripe * self.placement.chunk_size
 
     def chunk_length(self, stripe: int) -> int:
-        """Bytes of each of a stripe's chunks."""
+        """Return the length of each of a stripe's chunks."""
         return -(-self.length(stripe) // self.placement.data_shards)
 
     def chunks_of(self, stripe: int, start: int, end: int) -> range:
         """
-        The data chunks that have some bytes of a stripe's content.
+        Return the indexes of the data chunks that overlap a byte range of a stripe.
 
-        :param start: of the bytes, counted from the stripe's beginning.
-        :param end: exclusive.
+        :param start: the start of the range, relative to the start of the stripe.
+        :param end: the exclusive end of the range.
         """
         length = self.chunk_length(stripe)
         return range(start // length, -(-end // length)) if start < end else range(0)
@@ -77,9 +77,9 @@ class Stripes(msgspec.Struct, frozen=True):
 
 class Cutter:
     """
-    Cuts content into its data chunks, with no more than one copy of it.
+    A splitter of content into data chunks that copies the content at most once.
 
-    :param pieces: the content, in pieces of any length.
+    :param buffers: the content, as buffers of any length.
     """
 
     def __init__(self, pieces: Sequence[bytes]) -> None:
@@ -87,13 +87,13 @@ class Cutter:
         self.size = sum(map(len, pieces))
 
     def stripe(self, placement: ErasurePlacement) -> list[bytes]:
-        """The data chunks of the next stripe: a whole one, or what is left."""
+        """Return the data chunks of the next stripe, which is partial at the end of the content."""
         content_bytes = min(self.size, placement.data_shards * placement.chunk_size)
         length = -(-content_bytes // placement.data_shards)
         return [self._chunk(length) for _ in range(placement.data_shards)]
 
     def _chunk(self, length: int) -> bytes:
-        """So many bytes, filled up with zeros where the content has ended."""
+        """Return the next ``length`` bytes, padded with zeros beyond the end of the content."""
         parts: list[memoryview | bytes] = []
         missing = length
         while missing and self._left:
@@ -108,15 +108,15 @@ class Cutter:
 
 
 def checksums(chunks: Sequence[bytes]) -> bytes:
-    """The checksums of a stripe's chunks, one after the other."""
+    """Return the concatenated checksums of a stripe's chunks."""
     return b"".join(zlib.crc32(chunk).to_bytes(CHECKSUM_BYTES) for chunk in chunks)
 
 
 class ChunkChecksums:
     """
-    The checksums of all chunks of some content.
+    The checksums of all chunks of a file.
 
-    :param known: stripe after stripe, and in each by the index of the shard.
+    :param packed: the concatenated checksums, ordered by stripe and then by shard index.
     """
 
     def __init__(self, known: bytes, total_shards: int) -> None:
@@ -124,6 +124,6 @@ class ChunkChecksums:
         self._total_shards = total_shards
 
     def is_intact(self, chunk: bytes, stripe: int, index: int) -> bool:
-        """Whether a chunk is what was stored."""
+        """Return whether a chunk matches its checksum."""
         start = (stripe * self._total_shards + index) * CHECKSUM_BYTES
         return zlib.crc32(chunk).to_bytes(CHECKSUM_BYTES) == self._known[start : start + CHECKSUM_BYTES]

@@ -1,4 +1,4 @@
-"""Writes content as shards: gathers stripes, codes them in a thread, and sends all shards side by side."""
+"""The erasure-coded write path: buffer stripes, encode them in a thread, and send all shards in parallel."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from callfs.model import ErasurePlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, shielded
 
 _PORTION_BYTES = 1024 * 1024
-"""So much is coded by one job at least, where there is so much: short stripes go together."""
+"""Target amount of content per encoding job. Small stripes are batched up to this size."""
 
 MakeWhole = Callable[[CodedBlob], Deferred[CodedBlob]]
-"""Makes shards anew that were lost on the way, so that enough are durable; or deletes all, and fails."""
+"""A function that rebuilds shards lost during an upload until enough are durable, or deletes all and fails."""
 
 
 class StripeCoder:
     """
-    Codes content stripe by stripe. Its methods take long, and only one runs at a time.
+    An encoder that processes content stripe by stripe. Its methods are slow, and calls must not overlap.
 
-    :param hashers: fed with the content.
+    :param hashers: hashers to feed the content to.
     """
 
     def __init__(self, placement: ErasurePlacement, hashers: Sequence[Hasher]) -> None:
@@ -40,9 +40,9 @@ class StripeCoder:
 
     def code(self, pieces: Sequence[bytes]) -> Mapping[int, bytes]:
         """
-        Code some stripes, all of them whole, unless it is the end of the content.
+        Encode stripes, which must be complete except at the end of the content.
 
-        :return: what comes next in each shard, by its index.
+        :return: the bytes to append to each shard, keyed by shard index.
         """
         total = self._placement.total_shards
         chunks: list[list[bytes]] = [[] for _ in range(total)]
@@ -60,19 +60,19 @@ class StripeCoder:
         return {index: shard[0] if len(shard) == 1 else b"".join(shard) for index, shard in enumerate(chunks)}
 
     def result(self, shards: tuple[Shard, ...]) -> CodedBlob:
-        """What was coded, as it is committed."""
+        """Return the commit result for the encoded content."""
         return CodedBlob(self.size, self._sha256.digest(), shards, bytes(self._checksums))
 
 
 @implementer(IStagedBlob)
 class CodedUpload:
     """
-    Content under way to its shards. One portion is coded and sent while the next one gathers.
+    A staged blob that is written as shards. One batch is encoded and sent while the next is buffered.
 
-    :param staged: all shards, staged.
-    :param hashers: fed with the content besides SHA-256.
-    :param make_whole: called with what is durable, before the commit has succeeded.
-    :param ended: called once, when the content is committed or gone.
+    :param staged: the staged shards.
+    :param hashers: hashers to feed the content to, in addition to SHA-256.
+    :param ensure_min_shards: called with the durable shards before the commit succeeds.
+    :param on_finished: called once, when the content has been committed or aborted.
     """
 
     def __init__(
@@ -101,9 +101,9 @@ class CodedUpload:
 
     def write(self, data: bytes) -> Deferred[None]:
         """
-        See :meth:`IStagedBlob.write`. A fault shows at the next call.
+        See :meth:`IStagedBlob.write`. A failure is reported by the next call.
 
-        :raises callfs.errors.PayloadTooLarge: content in such shards can't be so long.
+        :raises callfs.errors.PayloadTooLarge: the content exceeds the maximum size for this shard layout.
         """
         if self._gathered + len(data) < self._portion_bytes and self._failure is None and not self._spent:
             self._gather(data)
@@ -111,7 +111,7 @@ class CodedUpload:
         return self._write(data)
 
     def commit(self) -> Deferred[CommittedBlob]:
-        """See :meth:`IStagedBlob.commit`: a :class:`CodedBlob`; shields itself."""
+        """Commit, shielded from cancellation, and return a :class:`CodedBlob`. See :meth:`IStagedBlob.commit`."""
         return shielded(self._commit())
 
     def abort(self) -> Deferred[None]:
@@ -136,7 +136,7 @@ class CodedUpload:
         self._size += len(data)
 
     def _send(self) -> None:
-        """Set what has gathered on its way; a failure is remembered for the next call."""
+        """Start encoding and sending the buffered content. A failure is stored for the next call."""
         pieces, self._pieces, self._gathered = self._pieces, [], 0
         self._sending = self._coded_and_sent(pieces)
 
@@ -148,7 +148,7 @@ class CodedUpload:
             self._failure = error
 
     async def _sent(self) -> None:
-        """Wait until what was set on its way has arrived."""
+        """Wait until the batch in flight has been written."""
         await shielded(self._sending)
         self._check_usable()
 
@@ -190,4 +190,4 @@ class CodedUpload:
         if self._spent:
             raise ValueError("this blob was committed or aborted")
         if self._size > self._most_bytes:
-            raise PayloadTooLarge(f"in such shards a file can have at most {self._most_bytes} bytes")
+            raise PayloadTooLarge(f"the maximum file size for this shard layout is {self._most_bytes} bytes")
