@@ -1,9 +1,9 @@
 """
-Links: who has one needs no key.
+Share links, which grant access without an API key.
 
-- ``tokens.py``: makes and checks the tokens
-- ``links.py``: issues a link, finds it, and uses it up
-- ``shared.py``: links with terms: a number of uses, a password, a folder; a user's own
-- ``use.py``: a transfer, which counts once it has got to its end
-- ``passwords.py``: what is kept of a password
+- ``tokens.py``: creates and verifies tokens
+- ``links.py``: issues, looks up and redeems links
+- ``shared.py``: links with a use limit, a password or a directory as target; listing and revocation
+- ``use.py``: tracks a transfer, which counts as a use only if it completes
+- ``passwords.py``: password hashing
 """

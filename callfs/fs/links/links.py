@@ -1,4 +1,4 @@
-"""Issues, finds and redeems links."""
+"""Functions that issue, look up and redeem links."""
 
 from __future__ import annotations
 
@@ -73,9 +73,9 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
 
 async def _check_readable(context: FileContext, link: Link, inode: Inode) -> None:
     """
-    Check that a file wasn't closed to the link's maker since: its owner can't take back another's link.
+    Check that the link's creator can still read the file, because its owner cannot revoke another user's link.
 
-    What is in a folder is read by the maker's rights anyway.
+    Directory links need no such check, because their contents are read with the creator's permissions.
     """
     maker = Principal(link.created_by, link.terms.as_admin or link.created_by == ROOT_USER)
     if link.terms.kind is not LinkKind.FILE or not context.metadata.enforces_mode or owns(maker, inode.owner):
@@ -86,7 +86,7 @@ async def _check_readable(context: FileContext, link: Link, inode: Inode) -> Non
             if visible(maker, chain)[-1] is chain[-1] and may_read(maker, chain[-1]):
                 return
             break
-        inode = await _linked(context, link)  # it was renamed between the two looks
+        inode = await _linked(context, link)  # it was renamed between the two lookups
     raise LinkNotFound(NOT_FOUND)
 
 

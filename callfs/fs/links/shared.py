@@ -1,4 +1,4 @@
-"""Links with terms: how often they may be used, a password, a folder to download or to upload into."""
+"""Links with custom terms: a use limit, a password, or a directory to download or upload into."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from callfs.metadata.decisions.link_uses import RevokeLink
 from callfs.model import PLAIN, Inode, Link, LinkTerms, Principal
 
 PAGE = 1000
-_OLDER = "this will work once all nodes have the same version of CallFS"
+_OLDER = "this feature is unavailable until all nodes run the same version of CallFS"
 
 
 class SharedLinks:
     """
-    Issues, finds, lists and revokes links, and counts their uses.
+    A service that issues, finds, lists and revokes links, and counts their uses.
 
-    :param tokens: shared with the other links of this node.
+    :param tokens: the token signer, shared with this node's single-use links.
     """
 
     def __init__(self, context: FileContext, tokens: LinkTokens) -> None:
@@ -34,7 +34,7 @@ class SharedLinks:
 
     @property
     def counts_uses(self) -> bool:
-        """Whether uses can be claimed; not yet where nodes of older versions take part."""
+        """Whether uses can be claimed. They cannot while the cluster includes nodes of an older version."""
         return self._context.metadata.keeps_link_terms
 
     async def issue(
@@ -48,12 +48,11 @@ class SharedLinks:
         """
         Issue a link.
 
-        :param terms: without password.
-        :raises callfs.errors.FileNotFound: nothing is there.
-        :raises callfs.errors.NotAFile: a directory is there, and the link is for a file.
-        :raises callfs.errors.NotADirectory: the other way round.
-        :raises callfs.errors.ServiceUnavailable: nodes of an older version take part still, which wouldn't keep to
-            the terms.
+        :param terms: the link's terms, without the password.
+        :raises callfs.errors.FileNotFound: the path does not exist.
+        :raises callfs.errors.NotAFile: the link is for a file, but the path is a directory.
+        :raises callfs.errors.NotADirectory: the link is for a directory, but the path is a file.
+        :raises callfs.errors.ServiceUnavailable: the cluster includes older nodes that would not enforce the terms.
         """
         context = self._context
         if password is not None:
@@ -66,41 +65,43 @@ class SharedLinks:
 
     async def find(self, token: str) -> FoundLink:
         """
-        Find a link, which stays unused; errors as :meth:`callfs.fs.filesystem.Filesystem.look_up_link`.
+        Find a link without consuming it.
+
+        Raises the errors of :meth:`callfs.fs.filesystem.Filesystem.look_up_link`.
         """
         return await links.find(self._context, self._tokens, token)
 
     async def takes_password(self, found: FoundLink, password: str) -> bool:
-        """Whether this is the link's password."""
+        """Return whether the password is correct, or the link has none."""
         kept = found.link.terms.password
         return kept is None or await self._context.jobs.run(passwords.is_right, password, kept)
 
     def unlocked(self, found: FoundLink) -> str:
-        """What a browser keeps once it has sent the password."""
+        """Return the token that a browser stores after it has submitted the password."""
         return self._tokens.unlocked(found.random, found.link)
 
     def is_unlocked(self, found: FoundLink, kept: str | None) -> bool:
-        """Whether the link has no password, or the browser has sent it before."""
+        """Return whether the link has no password, or the browser has presented a valid unlock token."""
         if found.link.terms.password is None:
             return True
         return kept is not None and self._tokens.is_unlocked(found.random, found.link, kept)
 
     def check_free(self, found: FoundLink) -> None:
         """
-        See whether a transfer could begin now.
+        Check that a transfer could start now.
 
-        :raises callfs.errors.LinkUsed: others take all uses that are left.
+        :raises callfs.errors.LinkUsed: other transfers have claimed all remaining uses.
         """
         terms, now = found.link.terms, self._context.now()
         if terms.uses + sum(claim.until_at > now for claim in terms.claims) >= terms.max_uses:
-            raise LinkUsed("the link is being used just now")
+            raise LinkUsed("the link is currently in use")
 
     async def begin_use(self, found: FoundLink) -> LinkUse:
         """
         Claim one of the link's uses for a transfer.
 
-        :raises callfs.errors.LinkUsed: all are gone or claimed.
-        :raises callfs.errors.CallFSError: as :class:`callfs.metadata.decisions.link_uses.ClaimLink` says.
+        :raises callfs.errors.LinkUsed: all uses are consumed or claimed.
+        :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.decisions.link_uses.ClaimLink`.
         """
         use = LinkUse(self._context, found.link.token_hash)
         await use.begin()
@@ -108,9 +109,9 @@ class SharedLinks:
 
     async def open(self, token: str) -> tuple[OpenFile, LinkUse]:
         """
-        Open the link's file, then claim a use: what can't be read just now costs none.
+        Open the link's file, then claim a use. A temporarily unreadable file therefore does not cost a use.
 
-        Errors as :meth:`callfs.fs.filesystem.Filesystem.redeem_link`.
+        Raises the errors of :meth:`callfs.fs.filesystem.Filesystem.redeem_link`.
         """
         context = self._context
         opened = await links.open_linked(context, self._tokens, token)
@@ -126,7 +127,7 @@ class SharedLinks:
         return opened, use
 
     async def of_user(self, user: str) -> Sequence[tuple[Link, Inode]]:
-        """All links of a user that may still be used, by their expiry, with what they are for."""
+        """Return a user's usable links with their targets, ordered by expiry."""
         found: list[tuple[Link, Inode]] = []
         metadata, now = self._context.metadata, self._context.now()
         after = (now, b"")
@@ -142,18 +143,18 @@ class SharedLinks:
 
     async def revoke(self, principal: Principal, link_id: str) -> str | None:
         """
-        Take a link back.
+        Revoke a link.
 
-        :param link_id: of :func:`link_id`.
-        :return: the path of what it was for, if that is still there.
-        :raises callfs.errors.LinkNotFound: there is none of this user.
+        :param link_id: the ID returned by :func:`link_id`.
+        :return: the path of the link's target, if it still exists.
+        :raises callfs.errors.LinkNotFound: the user has no link with this ID.
         """
         if not self.counts_uses:
             raise ServiceUnavailable(_OLDER, 60.0)
         try:
             token_hash = bytes.fromhex(link_id)
         except ValueError:
-            raise LinkNotFound("there is no such link of yours") from None
+            raise LinkNotFound("you have no link with this ID") from None
         metadata = self._context.metadata
         link = await metadata.get_link(token_hash)
         inode = None if link is None else await metadata.get_by_id(link.inode_id)
@@ -162,5 +163,5 @@ class SharedLinks:
 
 
 def link_id(link: Link) -> str:
-    """What names a link to its maker; nobody can use the link with it."""
+    """Return the ID by which a link's creator refers to it. The ID does not grant access."""
     return link.token_hash.hex()

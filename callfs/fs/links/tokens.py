@@ -1,10 +1,12 @@
 """
-Makes and checks the tokens of links.
+Creation and verification of link tokens.
 
-A token is 16 random bytes and an HMAC-SHA256 over them, the file's id and the expiry, both base64url, joined by a
-dot. For a link with terms of its own the message has one more sign: nodes that know nothing of terms find it
-forged, rather than give the file away without them. The store knows the hash of the random part alone, so a copy of
-the store makes no valid token, and without the secret no token can be made for a row that is there.
+A token has two base64url parts joined by a dot: 16 random bytes, and an HMAC-SHA256 over those bytes, the inode ID
+and the expiry. For a link with custom terms, the signed message has one extra character. Older nodes that do not
+support terms therefore reject the token as forged, instead of serving the file without enforcing the terms.
+
+The store holds only the hash of the random part, so a copy of the store yields no valid tokens. Without the secret,
+no token can be created for an existing row either.
 """
 
 from __future__ import annotations
@@ -27,53 +29,55 @@ _PASSWORD = b"the password of a link\0"
 
 class LinkTokens:
     """
-    Makes and checks tokens.
+    A signer and verifier of link tokens.
 
-    :param secrets: the first signs, all are accepted.
+    :param secrets: the secrets. The first signs new tokens, and all are accepted for verification.
     """
 
     def __init__(self, secrets: Sequence[bytes]) -> None:
         self._secrets = _usable(secrets)
 
     def replace_secrets(self, secrets: Sequence[bytes]) -> None:
-        """Use other secrets from now on; a token of one that isn't among them is unknown then."""
+        """Replace the secrets. Tokens signed with a secret that is no longer listed become unknown."""
         self._secrets = _usable(secrets)
 
     def new_random(self, token_bytes: TokenBytes) -> bytes:
-        """The random part of a new token."""
+        """Return the random part of a new token."""
         return token_bytes(RANDOM_BYTES)
 
     def token(self, random: bytes, link: Link) -> str:
-        """The token of a link."""
+        """Return the token of a link."""
         return f"{_encoded(random)}.{_encoded(_signature(self._secrets[0], random, link))}"
 
     def is_authentic(self, random: bytes, signature: bytes, link: Link) -> bool:
-        """Whether one of the secrets has signed; each is tried, each comparison takes constant time."""
+        """
+        Return whether any secret produced the signature. All secrets are tried, with constant-time comparisons.
+        """
         matches = [hmac.compare_digest(_signature(secret, random, link), signature) for secret in self._secrets]
         return any(matches)
 
     def unlocked(self, random: bytes, link: Link) -> str:
-        """What a browser keeps once it has sent a link's password; it ends with the link."""
+        """Return the token that a browser stores after submitting a link's password. It expires with the link."""
         return _encoded(hmac.digest(self._secrets[0], _PASSWORD + random + link.token_hash, "sha256"))
 
     def is_unlocked(self, random: bytes, link: Link, kept: str) -> bool:
-        """Whether a browser has sent the password before."""
+        """Return whether the presented unlock token is valid for the link."""
         return hmac.compare_digest(self.unlocked(random, link).encode(), kept.encode())
 
 
 def parse_token(token: str) -> tuple[bytes, bytes]:
     """
-    Take a token apart.
+    Parse a token.
 
     :return: the random part and the signature.
-    :raises callfs.errors.LinkNotFound: it has another form. There is one spelling of a token, without padding.
+    :raises callfs.errors.LinkNotFound: the token is malformed. Only the canonical, unpadded encoding is accepted.
     """
     random, _, signature = token.partition(".")
     return _decoded(random, RANDOM_BYTES), _decoded(signature, _SIGNATURE_BYTES)
 
 
 def token_hash(random: bytes) -> bytes:
-    """What the store knows of a token."""
+    """Return the hash under which the store records a token."""
     return hashlib.sha256(random).digest()
 
 
@@ -84,7 +88,7 @@ def _usable(secrets: Sequence[bytes]) -> tuple[bytes, ...]:
 
 
 def _signature(secret: bytes, random: bytes, link: Link) -> bytes:
-    """Every part has a fixed length or its own type of byte, so that no two links share a message."""
+    """Sign a link. Each field has a fixed length or a distinct character set, so no two links share a message."""
     message = random + link.inode_id.encode("ascii") + b"." + str(link.expires_at).encode("ascii")
     return hmac.digest(secret, message if link.terms.is_plain else message + b"+", "sha256")
 
@@ -94,7 +98,7 @@ def _encoded(data: bytes) -> str:
 
 
 def _decoded(text: str, size: int) -> bytes:
-    """Python's decoder skips what it doesn't know and ignores spare bits: encoding again tells."""
+    """Decode base64url strictly. Python skips unknown characters and ignores spare bits, so re-encode to check."""
     try:
         data = urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
     except ValueError:

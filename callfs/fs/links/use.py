@@ -1,9 +1,12 @@
 """
-Counts the transfers of links: a transfer claims a use, renews the claim while it goes on, and counts at its end.
+Accounting of link transfers. A transfer claims a use, renews the claim while it runs, and counts on completion.
 
-What broke off is free again: at once where this node saw it, and after :data:`CLAIM_SECONDS` where the node died. A
-client whose line went dead comes back on a new one, while the old one still looks open: so a transfer that has
-stood still for :data:`STALL_SECONDS` says so in its claim, and ends when another one has taken that over.
+The claim of an interrupted transfer is released immediately if this node notices the interruption, and after
+:data:`CLAIM_SECONDS` if the node has died.
+
+A client whose connection died may reconnect while the old connection still appears open. A transfer that has made
+no progress for :data:`STALL_SECONDS` therefore marks its claim as stalled, and is aborted if another transfer takes
+the claim over.
 """
 
 from __future__ import annotations
@@ -32,20 +35,20 @@ _log = Logger()
 
 
 class Transfer(Protocol):
-    """What brings the bytes to the client."""
+    """The transport that delivers the content to the client."""
 
     def taken_bytes(self) -> int:
-        """Grows as long as the client's system takes something."""
+        """Return a byte count that increases as long as the client's system accepts data."""
 
     def cut(self) -> None:
-        """End it."""
+        """Abort the transfer."""
 
 
 class LinkUse:
     """
-    One transfer of a link.
+    One transfer through a link.
 
-    :param token_hash: names the link.
+    :param token_hash: the hash that identifies the link.
     """
 
     def __init__(self, context: FileContext, token_hash: bytes) -> None:
@@ -64,7 +67,7 @@ class LinkUse:
         """
         Claim a use.
 
-        :raises callfs.errors.CallFSError: as :class:`callfs.metadata.decisions.link_uses.ClaimLink` says.
+        :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.decisions.link_uses.ClaimLink`.
         """
         claiming = self._context.background.shield(self._turn.run(self._claim))
         try:
@@ -84,7 +87,7 @@ class LinkUse:
         await self._context.metadata.apply(ClaimLink(at=now, token_hash=self._token_hash, claim=claim))
 
     def watch(self, transfer: Transfer) -> None:
-        """Look from now on whether the transfer moves."""
+        """Start monitoring the transfer's progress."""
         self._transfer = transfer
         self._taken, self._moved_at = transfer.taken_bytes(), self._context.clock.seconds()
 
@@ -99,7 +102,7 @@ class LinkUse:
         if self._transfer is None or taken != self._taken:
             self._taken, self._moved_at = taken, now
         is_stalled = now - self._moved_at >= STALL_SECONDS
-        # One that has stood still may have been taken over: it asks each time.
+        # A stalled transfer may have been taken over, so it renews its claim on every poll to find out.
         if is_stalled or self._is_stalled or now - self._renewed_at >= RENEWAL_SECONDS:
             self._is_stalled, self._renewed_at = is_stalled, now
             renewing = self._context.background.shield(self._turn.run(self._claim))
@@ -108,16 +111,20 @@ class LinkUse:
             self._look_later()
 
     def _not_renewed(self, failure: Failure) -> None:
-        """What the store can't do now the next look makes up for; a link that was taken back lets transfers end."""
+        """
+        Abort the transfer if its claim was taken over, and ignore other store errors.
+
+        The next poll retries a transient failure. If the link was revoked, its transfers are allowed to finish.
+        """
         failure.trap(CallFSError)
         if failure.check(LinkUsed) and self._transfer is not None:
             self._transfer.cut()
 
     def end(self, counts: bool) -> None:
         """
-        The transfer has ended; what is to be done about that goes on by itself.
+        End the transfer and settle its claim in the background.
 
-        :param counts: the client has all of it.
+        :param completed: whether the client received all content, so that the transfer counts as a use.
         """
         if self._ended:
             return
@@ -128,7 +135,7 @@ class LinkUse:
 
     @returns_deferred
     async def _settle(self, counts: bool) -> None:
-        """Tell the store, again where it doesn't answer: a second time changes nothing."""
+        """Settle the claim, retrying while the store is unavailable. The command is idempotent."""
         context = self._context
         for _ in range(_SETTLING_ATTEMPTS):
             command = SettleClaim(at=context.now(), token_hash=self._token_hash, claim_id=self._id, used=counts)
@@ -140,8 +147,8 @@ class LinkUse:
                 await deferLater(context.clock, 1.0)
             else:
                 return
-        raise MetadataUnavailable("the end of a link's transfer couldn't be noted")
+        raise MetadataUnavailable("the end of a link transfer could not be recorded")
 
 
 def _report(failure: Failure) -> None:
-    _log.failure("a link's transfer wasn't counted", failure, event="link_uncounted")
+    _log.failure("a link transfer could not be counted", failure, event="link_uncounted")
