@@ -1,20 +1,20 @@
 """
 Background jobs and repairs.
 
-- ``janitor``: runs the jobs that clean up
+- ``janitor``: schedules the cleanup jobs
 - ``garbage``: deletes the blobs in the garbage queue
-- ``abandoned_copies``: removes what is left of copies whose node has died
-- ``orphans``: finds blobs that no file has, and quarantines them
-- ``replication``: makes second copies
-- ``repair``, ``repair_orders``: make shards anew, and order it
-- ``shard_watch``, ``scrub``: notice lost shards, and bytes that have changed on the disk
-- ``bucket_census``: notices lost shards in S3
-- ``shard_scan``: looks through files in shards when an administrator asks
-- ``heartbeat``: registers the node with its peers
-- ``drain``: empties a node that is to be taken away
-- ``closed_nodes``: keeps new bytes away from it
+- ``abandoned_copies``: removes the remains of copies whose node has died
+- ``orphans``: finds and quarantines orphaned blobs
+- ``replication``: creates replicas
+- ``repair``, ``repair_queue``: rebuild shards, and queue such repairs
+- ``shard_monitor``, ``scrub``: detect lost shards and on-disk corruption
+- ``bucket_scan``: detects lost shards in S3
+- ``shard_scan``: checks erasure-coded files at an administrator's request
+- ``heartbeat``: registers the node so that its peers can find it
+- ``drain``: empties a node before it is decommissioned
+- ``drain_state``: keeps new content off draining nodes
 - ``fsck``: the consistency check
-- ``fsck_repair``: its repairs
-- ``whole_tree``: goes through trees of any depth
-- ``blob_inventory``: compares the blobs that files have with a backend's own list
+- ``fsck_repair``: repairs the problems that the consistency check finds
+- ``tree_walk``: traverses trees of any depth
+- ``blob_inventory``: compares the referenced blobs with a backend's listing
 """

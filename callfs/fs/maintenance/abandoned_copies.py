@@ -1,4 +1,4 @@
-"""Removes folders of copies whose node or worker has died."""
+"""Removal of the temporary directories of copies whose node or worker has died."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ _log = Logger()
 
 async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], garbage_delay: int) -> int:
     """
-    Remove the folders of copies that have given no sign of life for too long.
+    Remove the temporary directories of copies whose lease has expired.
 
-    Only those that are noted, by their ids, are looked at: a name alone says nothing. One that its user has given
-    another name is a folder like any other.
+    Only directories whose inode IDs are recorded in a lease are considered, because a name alone proves nothing. A
+    directory that its user has renamed is treated as an ordinary directory.
 
-    :param garbage_delay: how long bytes that aren't on a local disk outlive it, in microseconds.
-    :return: how many there were.
+    :param garbage_delay: how long blobs that are not on a local disk outlive the directory, in microseconds.
+    :return: the number of directories removed.
     """
     root = await metadata.get(paths.ROOT)
     removed = 0
@@ -46,8 +46,9 @@ async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], gar
             try:
                 await metadata.apply(removal)
             except (FileNotFound, ResourceLocked):
-                continue  # Another node was first, or a client has a lock there: the next turn finds out.
+                # Another node removed it first, or a client holds a lock on it. The next run checks again.
+                continue
             removed += 1
-            _log.info("removed {path}, which a broken copy had left", event="copy_removed", path=inode.path)
+            _log.info("removed {path}, left behind by an interrupted copy", event="copy_removed", path=inode.path)
         await metadata.apply(NoteCopy(at=now(), inode_id=inode_id, ends_at=0))
     return removed

@@ -1,8 +1,8 @@
 """
-Compares the blobs that files have with a backend's own list, instead of asking for each blob.
+Comparison of the referenced blobs with a backend's listing, which avoids one request per blob.
 
-The two lists have different orders, and neither need fit into memory: what is named is written to a temporary
-database, and every page of the backend's list strikes out what is there as it should be.
+The two lists are ordered differently, and neither has to fit in memory. The referenced blobs are written to a
+temporary database, and each page of the backend's listing removes the entries that it matches.
 """
 
 from __future__ import annotations
@@ -20,15 +20,18 @@ CACHE_KIB = 32 * 1024
 
 class Inventory:
     """
-    The blobs that haven't been seen yet. It works where it is called, and on the disk for temporary files (about 45
-    bytes for each blob) when it is large: not for a busy reactor. Any thread may call, one at a time.
+    The set of expected blobs that have not been seen yet.
 
-    :param cache_kib: so much memory it takes, in KiB.
+    The methods block, so do not call them in a busy reactor. Any thread may call them, one at a time. A large
+    inventory spills to a temporary file, at about 45 bytes per blob.
+
+    :param cache_kib: the memory to use, in KiB.
     """
 
     def __init__(self, cache_kib: int = CACHE_KIB) -> None:
         self._awaited = 0
-        # Without a name it is a temporary file of SQLite's own: in memory while it is small, gone with the process.
+        # An empty name opens a temporary SQLite database. It stays in memory while small and is deleted with the
+        # process.
         self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
         self._database.execute("PRAGMA journal_mode = OFF")
         self._database.execute("PRAGMA synchronous = OFF")
@@ -40,30 +43,30 @@ class Inventory:
 
     def expect(self, blobs: Iterable[BlobRef]) -> None:
         """
-        These should be there.
+        Add blobs that are expected to exist.
 
-        :raises callfs.errors.InsufficientStorage: there is no room for temporary files.
+        :raises callfs.errors.InsufficientStorage: there is no space for temporary files.
         """
         self._awaited += self._many("INSERT OR IGNORE INTO awaited VALUES (?, ?)", [(b.id, b.size) for b in blobs])
 
     def strike(self, listed: Iterable[BlobStat]) -> int:
         """
-        These are there; one of another size stays awaited.
+        Mark listed blobs as seen. A blob with an unexpected size remains missing.
 
-        :return: how many of them were awaited.
-        :raises callfs.errors.InsufficientStorage: there is no room for temporary files.
+        :return: the number of listed blobs that were expected.
+        :raises callfs.errors.InsufficientStorage: there is no space for temporary files.
         """
         struck = self._many("DELETE FROM awaited WHERE id = ? AND size = ?", [(b.id, b.size) for b in listed])
         self._awaited -= struck
         return struck
 
     def missing(self, after: str, limit: int) -> Sequence[str]:
-        """A page of the ids that are awaited still, in their order, those behind ``after``."""
+        """Return one sorted page of the IDs that have not been seen, starting after ``after``."""
         rows = self._database.execute("SELECT id FROM awaited WHERE id > ? ORDER BY id LIMIT ?", (after, limit))
         return [blob_id for (blob_id,) in rows]
 
     def close(self) -> None:
-        """Forget all."""
+        """Discard the inventory."""
         self._database.close()
 
     def _many(self, statement: str, rows: Sequence[tuple[str, int]]) -> int:
@@ -80,5 +83,6 @@ def _room() -> Iterator[None]:
         yield
     except sqlite3.OperationalError as error:
         raise InsufficientStorage(
-            f"what should be in the bucket doesn't fit into a temporary file ({error}); TMPDIR names another folder"
+            f"the list of blobs expected in the bucket does not fit in a temporary file ({error}); set TMPDIR to "
+            "another directory"
         ) from error

@@ -1,4 +1,4 @@
-"""Compares the shards that files have in S3 with the bucket's own list, and orders the repair of missing ones."""
+"""Comparison of the shards expected in S3 with the bucket listing. Missing shards are queued for repair."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ _log = Logger()
 
 class BucketCensus(PeriodicService):
     """
-    Takes the census of the bucket at an interval, on one node for all: of those that run, the first by its id.
+    A periodic scan of the bucket. Only the live node with the lowest ID performs it.
 
-    :param context: of this node; its store and backends are open.
+    :param context: this node's context, with its store and backends open.
     """
 
     def __init__(self, context: StorageContext, interval_seconds: float) -> None:
@@ -44,7 +44,7 @@ class BucketCensus(PeriodicService):
 
     def _failed(self, error: Exception) -> None:
         self._context.metrics.error("repair", type(error).__name__)
-        text = "comparing the shards in S3 with its list failed; it is tried again"
+        text = "the scan for missing shards in S3 failed; it will be retried"
         log_failed(_log, text, error, event="bucket_census_failed")
 
     async def _compare(self) -> None:
@@ -68,7 +68,8 @@ class BucketCensus(PeriodicService):
             if 2 * len(inventory) > expected_count:
                 context.metrics.error("repair", "most_of_the_bucket_missing")
                 _log.critical(
-                    "{count} of {all} blobs aren't in its list: nothing is made anew. Is it the right bucket?",
+                    "{count} of {all} blobs are missing from the bucket listing, so no shards will be rebuilt. "
+                    "Check that the correct bucket is configured",
                     event="most_of_the_bucket_missing",
                     count=len(inventory),
                     all=expected_count,
@@ -89,7 +90,9 @@ class BucketCensus(PeriodicService):
         return context.settings.instance_id == min([context.settings.instance_id, *alive])
 
     async def _order(self, blob_id: str) -> None:
-        """Have a shard made anew that its file still has, and that S3 says isn't there as it was."""
+        """
+        Queue the repair of a shard if its file still references it and S3 confirms that it is missing or damaged.
+        """
         context = self._context
         inode = await context.metadata.get_by_blob(blob_id)
         shards = () if inode is None or inode.blob is None else inode.blob.shards

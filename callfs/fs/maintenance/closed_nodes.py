@@ -1,4 +1,4 @@
-"""Keeps new bytes away from nodes that are being drained, as long as another node can take them."""
+"""Drain state, which keeps new content off draining nodes as long as another node can receive it."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from callfs.model import Inode
 from callfs.paths import ROOT
 
 LOOK_AGAIN_SECONDS = 1.0
-"""So long may a node not know yet that it is being drained."""
+"""Maximum age of the cached drain state."""
 
 
 async def mark_draining(context: StorageContext, instance_id: str, draining: bool) -> bool:
-    """Close a node to new bytes, or open it again; whether it wasn't so before."""
+    """Set or clear a node's draining flag, and return whether the flag changed."""
     if not context.metadata.marks_draining:
         return False
     command = MarkDraining(at=context.now(), instance_id=instance_id, draining=draining)
@@ -22,21 +22,21 @@ async def mark_draining(context: StorageContext, instance_id: str, draining: boo
 
 
 async def draining_nodes(context: StorageContext) -> frozenset[str]:
-    """The nodes that are closed to new bytes."""
+    """Return the nodes that are draining."""
     root = await context.metadata.get(ROOT)
     return frozenset() if root is None else draining_in(root)
 
 
 async def find_home(context: StorageContext, root: Inode | None = None) -> None:
     """
-    Find out which node's disk takes what this one stores anew: its own, unless it is being drained.
+    Update the choice of the node whose disk receives this node's new blobs.
 
-    Where no other node can take anything it is its own all the same.
+    This node uses its own disk unless it is draining and another node is available.
 
-    :param root: as it is now; without it the answer may be :data:`LOOK_AGAIN_SECONDS` old, as may be which other
-        node it is.
-    :raises callfs.errors.MetadataUnavailable: the store doesn't answer; what waited for it once more with its next
-        question would keep its client waiting for twice as long.
+    :param root: the current root inode. If omitted, the drain state may be up to :data:`DRAIN_STATE_TTL_SECONDS`
+        old. The choice of a substitute node may be that old in either case.
+    :raises callfs.errors.MetadataUnavailable: the store is unavailable. The error propagates because otherwise the
+        caller's next query would time out as well, doubling the client's wait.
     """
     home, seconds = context.home, context.clock.seconds()
     is_recent = seconds - home.known_since < LOOK_AGAIN_SECONDS
@@ -51,7 +51,7 @@ async def find_home(context: StorageContext, root: Inode | None = None) -> None:
 
 
 async def _stand_in(context: StorageContext, draining: frozenset[str]) -> str:
-    """Another node that runs and has a disk; each for a second, so that all get their part."""
+    """Return another live node that has a disk. The choice rotates every second to spread the load."""
     silent_since = context.now() - microseconds(ALIVE_SECONDS)
     others = sorted(
         node.id

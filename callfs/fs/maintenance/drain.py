@@ -1,8 +1,9 @@
 """
-Drains a node, so that it can be taken away: relocates every copy on its disk.
+Draining of a node before it is decommissioned: every copy on its disk is relocated.
 
-It goes in batches, by the ids of the blobs. A batch that breaks off is simply done again, and a whole pass after
-the last finds what came to the node meanwhile. The node itself need not be up for what can be read elsewhere.
+The drain proceeds in batches, ordered by blob ID. An interrupted batch can simply be repeated, and an additional
+full pass finds content that arrived in the meantime. The node does not need to be up if its content is readable
+elsewhere.
 """
 
 from __future__ import annotations
@@ -53,13 +54,13 @@ class DrainProgress:
     """
     The result of one batch.
 
-    :param moved: copies that are elsewhere now.
-    :param bytes: how much of it had to travel.
-    :param skipped: copies whose file was replaced or removed meanwhile.
-    :param failed: path and reason of each that is still there.
-    :param after: where the next batch begins, to be handed back; ``None`` at the end.
-    :param closing: whether the node was open to new bytes until now. It may take some for
-        :data:`callfs.fs.maintenance.closed_nodes.LOOK_AGAIN_SECONDS` still.
+    :param moved: the number of copies relocated.
+    :param bytes: the number of bytes transferred.
+    :param skipped: the number of copies whose file was concurrently replaced or removed.
+    :param failed: the path and failure reason of each copy that remains on the node.
+    :param after: the cursor for the next batch, or ``None`` after the last batch.
+    :param closing: whether this batch marked the node as draining. The node may still accept new content for
+        :data:`callfs.fs.maintenance.drain_state.DRAIN_STATE_TTL_SECONDS`.
     """
 
     moved: int
@@ -85,7 +86,7 @@ async def drain_batch(
     drain = _Drain(context, instance_id, _targets(context, known, draining, instance_id, target))
     page = await context.metadata.list_blobs(after, limit, instance_id)
     if not page and instance_id not in known:
-        raise BadRequest(f"nobody knows an instance {instance_id!r}")
+        raise BadRequest(f"unknown instance {instance_id!r}; 'callfs node list' shows the known ones")
     closing = instance_id not in draining and await mark_draining(context, instance_id, True)
     outcomes: list[_Outcome] = []
     for start in range(0, len(page), MAX_CONCURRENT):
@@ -114,7 +115,7 @@ async def drain_batch(
 
 async def forget_instance(context: FileContext, instance_id: str, although_alive: bool = False) -> int:
     if instance_id == context.settings.instance_id:
-        raise BadRequest("a node can't forget itself: ask another one")
+        raise BadRequest("a node can't forget itself; send the request to another node")
     if not although_alive:
         await _check_silent(context, instance_id)
     purged = await context.metadata.apply(ForgetInstance(at=context.now(), instance_id=instance_id))
@@ -123,10 +124,10 @@ async def forget_instance(context: FileContext, instance_id: str, although_alive
 
 async def _check_silent(context: FileContext, instance_id: str) -> None:
     """
-    A node that runs would be back with its next sign of life.
+    Check that a node has no recent heartbeat. A running node would register again with its next one.
 
-    The node's own clock dates that sign. One that is ahead makes a stopped node look alive for longer, and one that
-    is behind lets a running one be forgotten; then it comes back, and nothing is lost.
+    Heartbeats are timestamped by the node's own clock. If that clock is ahead, a stopped node looks alive for
+    longer. If it is behind, a running node can be forgotten, but it then registers again and nothing is lost.
     """
     last_seen = {instance.id: instance.last_seen_at for instance in await context.metadata.instances()}
     if instance_id not in last_seen:
@@ -134,8 +135,8 @@ async def _check_silent(context: FileContext, instance_id: str) -> None:
     silent_seconds = max(context.now() - last_seen[instance_id], 0) / microseconds(1)
     if silent_seconds < ALIVE_SECONDS:
         raise Conflict(
-            f"{instance_id} gave a sign of life {silent_seconds:.0f} s ago, and as long as its daemon runs it makes"
-            f" itself known again: stop it for good, and repeat this {ALIVE_SECONDS:.0f} s later, or force it"
+            f"{instance_id} sent a heartbeat {silent_seconds:.0f} s ago and will register again while its daemon "
+            f"is running; stop it permanently and retry after {ALIVE_SECONDS:.0f} s, or force the operation"
         )
 
 
@@ -146,26 +147,26 @@ def _targets(
     instance_id: str,
     target: BlobPlacement | None,
 ) -> Sequence[BlobPlacement]:
-    """The places that may take what the node has."""
+    """Return the locations that may receive the node's content."""
     if target is None:
         others = [LocalPlacement(other) for other in sorted(known) if other != instance_id]
         if not others:
-            raise BadRequest("no other instance is known that could take the files")
+            raise BadRequest("there is no other known instance to move the files to")
         return [other for other in others if other.instance_id not in draining] or others
     if not isinstance(target, LocalPlacement):
         context.known_backend(backend_of(target))
     elif target.instance_id == instance_id or target.instance_id not in known:
-        raise BadRequest(f"{target.instance_id!r} isn't another known instance")
+        raise BadRequest(f"the target {target.instance_id!r} must be another known instance")
     elif target.instance_id in draining:
-        raise BadRequest(f"{target.instance_id!r} is being drained, too")
+        raise BadRequest(f"the target {target.instance_id!r} is also being drained")
     return [target]
 
 
 class _Drain:
     """
-    The work on one node's copies.
+    The relocation of one node's copies.
 
-    :param targets: where they may go; each has its own first choice among them.
+    :param targets: the candidate locations. Each copy has its own first choice among them.
     """
 
     def __init__(self, context: FileContext, instance_id: str, targets: Sequence[BlobPlacement]) -> None:
@@ -177,7 +178,7 @@ class _Drain:
 
     @returns_deferred
     async def move_copy(self, copy: BlobRef, path: str) -> _Outcome:
-        """Move one copy away; it never fails, but may be cancelled."""
+        """Relocate one copy. Errors are returned in the outcome, and only cancellation is raised."""
         try:
             inode = await self._context.metadata.get_by_blob(copy.id)
             if inode is None:
@@ -191,10 +192,10 @@ class _Drain:
             return _Outcome(failed=(path, error.message))
         except Exception as error:
             _log.failure("{path} could not be relocated", event="drain_failed", path=path)
-            return _Outcome(failed=(path, f"an internal error: {type(error).__name__}"))
+            return _Outcome(failed=(path, f"internal error: {type(error).__name__}"))
 
     async def _move_file(self, inode: Inode) -> _Outcome:
-        """Try the targets one after the other, as long as it is they that fail."""
+        """Relocate a file's copy, trying the next target whenever a target is unreachable or full."""
         assert inode.blob is not None
         if isinstance(inode.blob.placement, ErasurePlacement):
             return await self._move_shards(inode, inode.blob)
@@ -214,9 +215,9 @@ class _Drain:
         return _Outcome()
 
     async def _move_shards(self, inode: Inode, blob: BlobRef) -> _Outcome:
-        """Make all shards that the file has on the node anew elsewhere; so the node needn't be up."""
+        """Rebuild all of the file's shards on this node elsewhere. The node does not need to be up for this."""
         if inode.id in self._in_shards:
-            return _Outcome()  # they go together
+            return _Outcome()  # a file's shards are all moved at once
         self._in_shards.add(inode.id)
         leaving = [shard for shard in blob.shards if shard.placement == self._leaving]
         living = await places_for_shards(self._context, blob.id)
@@ -225,7 +226,7 @@ class _Drain:
         return _Outcome(moved=made, bytes=made * leaving[0].size) if made else _Outcome()
 
     def _choice(self, blob: BlobRef) -> Sequence[BlobPlacement]:
-        """The targets in an order of the blob's own, those first that have no copy of it yet."""
+        """Return the targets in an order derived from the blob ID, starting with those that have no copy of it."""
         start = crc32(blob.id.encode()) % len(self._targets)
         in_order = [*self._targets[start:], *self._targets[:start]]
         return sorted(in_order, key=lambda target: copy_at(blob, target) is not None)
@@ -236,7 +237,7 @@ class _Drain:
         return RelocationPlan(target, lambda blob, copy: replace_copy_at(blob, copy, self._leaving))
 
     def _order(self, blob: BlobRef) -> ReplicationTask | None:
-        """The second copy that is missing then; never on the node that is being drained."""
+        """Return the task for a replica that the blob lacks. The replica is never placed on the draining node."""
         taker = self._context.home_id
         if taker == self._instance_id:
             takers = [target.instance_id for target in self._targets if isinstance(target, LocalPlacement)]
@@ -246,7 +247,7 @@ class _Drain:
         return replica_order(blob, self._context.settings.replica_backend, taker)
 
     async def reassign_replications(self) -> None:
-        """Second copies that the node was to make are made by another, for its own disk where they go to one."""
+        """Reassign the node's replication tasks to another node, which also receives any local replicas."""
         metadata = self._context.metadata
         while page := await metadata.replications(_END_OF_TIME, self._instance_id, _QUEUE_PAGE):
             handed = await gatherResults([self._reassign(entry) for entry in page], consumeErrors=True)

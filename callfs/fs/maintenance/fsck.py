@@ -1,8 +1,8 @@
 """
-Checks that the metadata store and the blobs agree.
+The consistency check between the metadata store and the blobs.
 
-It reads and changes nothing, and works beside a running daemon: what is merely under way (staged files, queued
-garbage, blobs within their grace period, a file that is replaced or removed while it is looked at) is no finding.
+The check is read-only and can run alongside a daemon. It does not report operations in progress: staged files,
+queued garbage, blobs within their grace period, and files that are replaced or removed during the check.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ from callfs.runtime.deferreds import MAX_CONCURRENT
 
 PAGE = 500
 LIST_PAGE = 1000
-"""Blobs in one request for a backend's list: S3 gives no more."""
+"""Number of blobs per backend listing request. This is the maximum that S3 returns."""
 PIECE_BYTES = 1 << 20
 
 GRACE_SECONDS = 3600.0
-"""A blob younger than this may belong to an upload that is under way."""
+"""Age below which a blob may belong to an upload in progress."""
 
 
 class FindingKind(enum.Enum):
@@ -49,7 +49,9 @@ class FindingKind(enum.Enum):
     WRONG_SIZE = "wrong_size"
     WRONG_CHECKSUM = "wrong_checksum"
     DAMAGED_SHARD = "damaged_shard"
-    """Of wrong content, but what is intact of it is still needed: other shards may be damaged elsewhere."""
+    """
+    A corrupt shard whose intact chunks are still needed, because other shards may be damaged in other stripes.
+    """
     UNREADABLE_BLOB = "unreadable_blob"
     UNNAMED_BLOB = "unnamed_blob"
     STORE = "store"
@@ -58,11 +60,11 @@ class FindingKind(enum.Enum):
 @dataclass(frozen=True, kw_only=True)
 class Finding:
     """
-    Something that is wrong.
+    A problem found by the check.
 
-    :param detail: one sentence for the operator.
-    :param path: of the file that has the blob; ``None`` where there is none.
-    :param blob_id: the blob; ``None`` for what is wrong in the store itself.
+    :param detail: a one-sentence description for the operator.
+    :param path: the path of the file that references the blob, or ``None`` if there is none.
+    :param blob_id: the blob, or ``None`` for a problem in the store itself.
     :param backend: the name of the backend that has, or should have, the blob.
     """
 
@@ -76,10 +78,10 @@ class Finding:
 @dataclass(frozen=True)
 class Progress:
     """
-    How far the check is.
+    The progress of the check.
 
-    :param checked: blobs so far.
-    :param total: of how many, as far as it is known.
+    :param checked: the number of blobs checked so far.
+    :param total: the total number of blobs, if known.
     """
 
     checked: int
@@ -91,14 +93,15 @@ Report = AsyncGenerator[Finding | Progress, None]
 
 class ConsistencyCheck:
     """
-    Checks the metadata store and the backends of one node.
+    A consistency check of the metadata store and one node's backends.
 
-    :param metadata: open, read-only is enough.
-    :param backends: this node's, by name.
-    :param instance_id: this node; of a local disk it judges its own blobs alone.
-    :param now: the wall clock, an instant.
-    :param deep: read every byte and compare the SHA-256, hashing where it is called: not for a busy reactor.
-    :param grace_seconds: blobs younger than this are not judged.
+    :param metadata: an open metadata store. Read-only access is enough.
+    :param backends: this node's backends, by name.
+    :param instance_id: this node's ID. Blobs on other nodes' disks are not checked.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param deep: whether to read all content and verify its SHA-256. Hashing runs in the calling thread, so do not
+        use this in a busy reactor.
+    :param grace_seconds: the age below which blobs are not reported as orphaned.
     """
 
     def __init__(
@@ -120,20 +123,20 @@ class ConsistencyCheck:
         self._set_aside: dict[str, frozenset[str]] = {}
 
     async def store(self) -> Report:
-        """Check the store itself: its file, and what CallFS relies on in it. It takes a while, without progress."""
+        """Check the store's own integrity and CallFS's invariants in it. This is slow and reports no progress."""
         for detail in await self._metadata.verify():
             yield Finding(kind=FindingKind.STORE, detail=detail)
 
     async def files(self) -> Report:
         """
-        Check every file: is its blob there, is it as long, and with ``deep`` the same, as it should be?
+        Check that every file's blob exists and has the right size and, with ``deep``, the right digest.
 
-        Small files are read in the metadata store; what other nodes have on their disks is for them to check. What
-        is in S3 and isn't read is looked for in its list, a thousand at once; only what isn't there as it should be
-        costs a request of its own.
+        Inline content is read from the metadata store. Blobs on other nodes' disks are left to those nodes. Without
+        ``deep``, blobs in S3 are compared with the bucket listing, a thousand at a time, and only mismatches cost
+        an individual request.
 
-        :raises callfs.errors.CallFSError: the store doesn't answer, or S3 doesn't give its list; or there is no
-            room for temporary files.
+        :raises callfs.errors.CallFSError: the store is unavailable, the bucket cannot be listed, or there is no
+            space for temporary files.
         """
         total = (await self._metadata.statistics()).files
         checked, after = 0, ""
@@ -155,14 +158,14 @@ class ConsistencyCheck:
                 yield step
 
     async def _compared(self, inventory: Inventory, checked: int, total: int) -> Report:
-        """Compare what files have in S3 with the bucket's list."""
+        """Compare the blobs expected in S3 with the bucket listing."""
         if len(inventory):
             async for page in pages(self._backends[S3_BACKEND], LIST_PAGE):
                 checked += inventory.strike(page)
                 yield Progress(checked, max(checked, total))
         after = ""
         while ids := inventory.missing(after, MAX_CONCURRENT):
-            # The list is younger than what was expected: what was relocated or removed meanwhile isn't in it.
+            # The listing is newer than the inventory, so it omits blobs that were since relocated or removed.
             for finding in await self._findings(await self._still_named(ids)):
                 yield finding
             checked += len(ids)
@@ -171,23 +174,25 @@ class ConsistencyCheck:
         yield Progress(checked, checked)
 
     def _is_listed(self, blob: BlobRef) -> bool:
-        """Whether a list says all that is asked about it, and cheaper than it does."""
+        """
+        Return whether the bucket listing is enough to check a blob, which is cheaper than an individual request.
+        """
         own = is_local(blob.placement, self._instance_id, self._backends)
         return own and not self._deep and isinstance(blob.placement, S3Placement)
 
     async def _findings(self, blobs: Sequence[BlobRef]) -> list[Finding]:
-        """Check each of these by itself."""
+        """Check each blob individually and return the findings."""
         findings: list[Finding] = []
         for blob, found in zip(blobs, await self._check_blobs(blobs), strict=True):
-            # What was renamed meanwhile is found where it is now; replaced or removed is no finding.
+            # Report a renamed file under its current path, and do not report a replaced or removed one.
             current = None if found is None else await self._current_name(blob.id)
             if found is not None and current is not None:
                 kind, detail = found
                 if kind is FindingKind.WRONG_CHECKSUM and await self._is_shard(blob.id):
                     kind = FindingKind.DAMAGED_SHARD
-                    detail += ": it is a shard, and is to be repaired; what is intact of it is still used"
+                    detail += ": it is a shard that needs repair; its intact chunks are still used"
                 elif kind is not FindingKind.UNREADABLE_BLOB and await self._has_enough_others(blob.id):
-                    detail += ": it is a shard, and is to be repaired from the others"
+                    detail += ": it is a shard that can be rebuilt from the others"
                 backend = backend_of(blob.placement)
                 findings.append(
                     Finding(kind=kind, detail=detail, path=current[1], blob_id=blob.id, backend=backend)
@@ -200,16 +205,16 @@ class ConsistencyCheck:
         return blob is not None and any(shard.id == blob_id for shard in blob.shards)
 
     async def _has_enough_others(self, blob_id: str) -> bool:
-        """Whether a blob is a shard that can be made from the others of its file."""
+        """Return whether a blob is a shard that can be rebuilt from its file's other shards."""
         inode = await self._metadata.get_by_blob(blob_id)
         blob = None if inode is None else inode.blob
         return blob is not None and bool(blob.shards) and without(blob, blob_id) is not None
 
     async def look_again(self, finding: Finding) -> Finding | None:
         """
-        Check the blob of a finding once more, before something is done that can't be undone.
+        Check the blob of a finding again, before an irreversible repair.
 
-        :return: what is wrong now; ``None`` if nothing is, or the blob has no name any more.
+        :return: the current finding, or ``None`` if the blob is healthy or no longer referenced.
         """
         named = None if finding.blob_id is None else await self._current_name(finding.blob_id)
         findings = [] if named is None else await self._findings([named[0]])
@@ -217,9 +222,9 @@ class ConsistencyCheck:
 
     async def blobs(self) -> Report:
         """
-        Check every blob of this node's backends: does a file have it?
+        Check that every blob on this node's backends is referenced by a file.
 
-        Its progress counts the shards of one upload as one blob.
+        Progress reports count the shards of one upload as one blob.
         """
         for name, backend in self._backends.items():
             checked = UploadCount()
@@ -228,7 +233,7 @@ class ConsistencyCheck:
                 for blob_id in await self._unnamed([b.id for b in page if is_old(b, before_at)], backend):
                     yield Finding(
                         kind=FindingKind.UNNAMED_BLOB,
-                        detail=f"blob {blob_id} has no name",
+                        detail=f"blob {blob_id} is not referenced by any file",
                         blob_id=blob_id,
                         backend=name,
                     )
@@ -236,7 +241,7 @@ class ConsistencyCheck:
                 yield Progress(checked.uploads)
 
     async def _unnamed(self, blob_ids: Sequence[str], backend: IBlobBackend) -> list[str]:
-        """Those of ``blob_ids`` that no inode names, no garbage row holds, and that aren't condemned."""
+        """Return the IDs that are not referenced by an inode, not in the garbage queue, and not condemned."""
         unnamed = await unnamed_blobs(blob_ids, backend, self._metadata)
         return [blob_id for blob_id in unnamed if not await self._is_condemned(blob_id)]
 
@@ -249,15 +254,15 @@ class ConsistencyCheck:
         return [each[0] for each in named if each is not None]
 
     async def _current_name(self, blob_id: str) -> tuple[BlobRef, str] | None:
-        """The blob, with the path of the file that has it."""
+        """Return the blob and the path of the file that references it, or ``None`` if no file does."""
         for blob, path in await self._metadata.list_blobs(*_neighbours(blob_id)):
-            # What was removed with its directory has no path, and is about to be deleted.
+            # A blob in a removed tree has no path and is about to be deleted.
             if blob.id == blob_id and path:
                 return blob, path
         return None
 
     async def _check_blobs(self, blobs: Sequence[BlobRef]) -> list[tuple[FindingKind, str] | None]:
-        """Side by side: what isn't on a disk of this node costs a request each."""
+        """Check blobs concurrently, because each blob that is not on this node's disk costs a request."""
         checks = [Deferred.fromCoroutine(self._check_blob(blob)) for blob in blobs]
         try:
             return await gatherResults(checks, consumeErrors=True)
@@ -272,24 +277,31 @@ class ConsistencyCheck:
             size, sha256 = await self._measure(self._backends.get(backend), blob)
         except BlobMissing:
             if await self._is_set_aside(backend, blob):
-                return FindingKind.SET_ASIDE_BLOB, f"blob {blob.id} is set aside: a start or a repair puts it back"
+                return (
+                    FindingKind.SET_ASIDE_BLOB,
+                    f"blob {blob.id} is quarantined; starting the daemon or running a repair restores it",
+                )
             return FindingKind.MISSING_BLOB, f"blob {blob.id} is missing"
         except CallFSError as error:
             return FindingKind.UNREADABLE_BLOB, f"blob {blob.id} can't be read: {error.message}"
         if size != blob.size:
-            return FindingKind.WRONG_SIZE, f"blob {blob.id} has {size} bytes and should have {blob.size}"
+            return FindingKind.WRONG_SIZE, f"blob {blob.id} has {size} bytes instead of {blob.size}"
         if sha256 != blob.sha256:
             return FindingKind.WRONG_CHECKSUM, f"the content of blob {blob.id} has changed"
         return None
 
     async def _is_set_aside(self, backend: str, blob: BlobRef) -> bool:
-        """The list is read once: nothing that has a name is set aside later."""
+        """
+        Return whether a blob is quarantined. The list is cached, because referenced blobs are never added to it.
+        """
         if backend in self._backends and backend not in self._set_aside:
             self._set_aside[backend] = await set_aside_ids(self._backends[backend])
         return blob.id in self._set_aside.get(backend, ())
 
     async def _measure(self, backend: IBlobBackend | None, blob: BlobRef) -> tuple[int, bytes]:
-        """Size and digest of what is there; the digest is only believed where not every byte is read."""
+        """
+        Return the size and digest of a stored blob. If the content is not read, the expected digest is assumed.
+        """
         if backend is None:
             reader = await open_small_content(self._metadata, blob.id)
         elif self._deep:
@@ -303,7 +315,7 @@ class ConsistencyCheck:
 
 
 def _neighbours(blob_id: str) -> tuple[str, int]:
-    """Start and length of a page that has the blob if it is there: all ids with the same beginning."""
+    """Return the cursor and size of a page that covers all IDs differing from ``blob_id`` in the last character."""
     return blob_id[:-1], 32
 
 

@@ -1,4 +1,4 @@
-"""Repairs what a consistency check has found. It writes to the store, and so needs the daemon stopped."""
+"""Repair of the findings of a consistency check. This writes to the store, so the daemon must be stopped."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from callfs.telemetry.metrics import Metrics
 
 
 class TooManyUnnamed(Exception):
-    """So many blobs look unnamed that the store is to be doubted; the message is for the operator."""
+    """So many blobs appear orphaned that the store itself is suspect. The message is for the operator."""
 
 
 class Removed(enum.Enum):
-    """What went of a file that had lost bytes."""
+    """The part of a file that was removed because its content was lost."""
 
     FILE = enum.auto()
     COPY = enum.auto()
@@ -40,12 +40,12 @@ class Removed(enum.Enum):
 
 class Repair:
     """
-    Repairs what a check has found. The daemon must be stopped: a store on SQLite has one writer.
+    The repairs for a check's findings. The daemon must be stopped, because a SQLite store has a single writer.
 
-    :param metadata: open for writing.
-    :param backends: this node's, by name.
-    :param now: the wall clock, an instant.
-    :param metrics: counts what is done.
+    :param metadata: a metadata store that is open for writing.
+    :param backends: this node's backends, by name.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param metrics: the metrics in which repairs are counted.
     """
 
     def __init__(
@@ -63,21 +63,21 @@ class Repair:
 
     async def set_aside(self, findings: Sequence[Finding], judged: int, force: bool = False) -> list[str]:
         """
-        Set unnamed blobs aside: out of sight, but on the disk until the daemon's janitor deletes them a week later.
+        Quarantine orphaned blobs. They stay on disk until the daemon's janitor deletes them a week later.
 
-        :param findings: of the kind ``UNNAMED_BLOB``.
-        :param judged: how many blobs were looked at, as :meth:`ConsistencyCheck.blobs` counts them.
-        :param force: do it though much looks unnamed.
-        :return: the ids of what was set aside; what has a name by now was left alone.
-        :raises TooManyUnnamed: more looks unnamed than crashes leave behind.
+        :param findings: findings of the kind ``UNNAMED_BLOB``.
+        :param examined: the number of blobs examined, as counted by :meth:`ConsistencyCheck.check_orphans`.
+        :param force: whether to proceed even if suspiciously many blobs appear orphaned.
+        :return: the IDs of the quarantined blobs. Blobs that have since become referenced are skipped.
+        :raises TooManyOrphans: more blobs appear orphaned than crashes could explain.
         """
         counted = UploadCount()
         counted.add(sorted(finding.blob_id or "" for finding in findings))
         unnamed = counted.uploads
         if check_orphan_ratio(judged, unnamed) is Verdict.ALARM and not force:
             raise TooManyUnnamed(
-                f"{unnamed} of {judged} blobs have no name: the metadata store may be empty, an old copy, or "
-                "another one. Nothing was changed"
+                f"{unnamed} of {judged} blobs are orphaned: the metadata store may be empty, outdated, or the "
+                "wrong one. Nothing was changed"
             )
         aside: list[str] = []
         for name, backend in self._backends.items():
@@ -90,9 +90,9 @@ class Repair:
 
     async def put_back(self) -> list[str]:
         """
-        Put back what is set aside and has a name, as the daemon does when it starts.
+        Restore the quarantined blobs that are referenced, as the daemon does at startup.
 
-        :return: the ids of what was put back.
+        :return: the IDs of the restored blobs.
         """
         ids: list[str] = []
         for backend in self._backends.values():
@@ -101,13 +101,14 @@ class Repair:
 
     async def remove_file(self, finding: Finding) -> Removed | None:
         """
-        Remove a file whose bytes are lost, if it is still the file that was found; of one that has other copies, or
-        enough other shards, only the name of the lost one goes, and a lost shard is queued to be made anew. For a
-        damaged shard nothing goes.
+        Remove a file whose content is lost, provided that it still references the blob of the finding.
 
-        :return: what was removed; ``None``: nothing.
-        :raises callfs.errors.BadRequest: it is so deep that a directory above it has to be moved further up before.
-        :raises callfs.errors.CallFSError: as :class:`callfs.metadata.commands.Remove` and
+        If the file has other copies or enough other shards, only the reference to the lost blob is removed, and a
+        lost shard is queued for a rebuild. Nothing is removed for a damaged shard.
+
+        :return: the part that was removed, or ``None`` if nothing was.
+        :raises callfs.errors.BadRequest: the file is nested so deeply that an ancestor must first be moved up.
+        :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.Remove` and
             :class:`callfs.metadata.commands.Relocate`.
         """
         if finding.blob_id is None or finding.kind is FindingKind.DAMAGED_SHARD:
@@ -129,7 +130,10 @@ class Repair:
             await self._metadata.apply(forget)
             return Removed.SHARD if inode.blob.shards else Removed.COPY
         if not is_nameable(inode.path):
-            raise BadRequest(f"{inode.path} lies too deep: move a directory above it further up, and repeat this")
+            raise BadRequest(
+                f"{inode.path} is nested too deeply; move one of its parent directories closer to the root and "
+                "retry"
+            )
         remove = Remove(
             at=at,
             principal=root,
@@ -141,7 +145,11 @@ class Repair:
         return Removed.FILE
 
     async def _order(self, blob: BlobRef, lost_id: str) -> ReplicationTask | None:
-        """The repair of a file in shards, by the node that had the lost one: without a name nobody misses it."""
+        """
+        Return the task that rebuilds a lost shard, assigned to the node that held it.
+
+        The task is necessary because no scan detects a missing shard once its reference has been removed.
+        """
         if not blob.shards or not self._metadata.queues_repairs:
             return None
         place = next(shard.placement for shard in blob.shards if shard.id == lost_id)

@@ -1,4 +1,4 @@
-"""Deletes the blobs in the garbage queue of one backend: first the blob, then its row, as often as it takes."""
+"""Garbage collection for one backend: delete each queued blob and then its row, retrying until both succeed."""
 
 from __future__ import annotations
 
@@ -20,34 +20,34 @@ _log = Logger()
 
 BATCH = 64
 MAX_FAILING = 2000
-"""With so many blobs that can't be deleted it is the backend that fails: nothing else is tried for a while."""
+"""Number of undeletable blobs at which the backend counts as failing, and deletion pauses until a retry is due."""
 
 FIRST_RETRY_SECONDS = 30.0
 LAST_RETRY_SECONDS = 3600.0
 
 
 class _Retry:
-    """A row whose blob couldn't be deleted: when to try it again."""
+    """The backoff state of a row whose blob could not be deleted."""
 
     def __init__(self) -> None:
         self.failures = 0
         self.due_seconds = 0.0
 
     def postpone(self, seconds: float) -> None:
-        """It failed once more, at the clock's ``seconds``."""
+        """Record another failure at clock time ``seconds`` and schedule the next attempt."""
         self.due_seconds = seconds + min(FIRST_RETRY_SECONDS * 2**self.failures, LAST_RETRY_SECONDS)
         self.failures += 1
 
 
 class GarbageQueue:
     """
-    Deletes what the garbage queue has for one backend.
+    The consumer of one backend's garbage queue.
 
-    A row goes only after its blob has gone durably, so nothing is forgotten, whenever the process ends; a blob that
-    is deleted again because its row couldn't be dropped is no error.
+    A row is dropped only after its blob is durably deleted, so a crash never leaks a blob. If the row cannot be
+    dropped, the blob is deleted again, which is not an error.
 
-    :param instance_id: this node; of a local disk it deletes its own rows alone.
-    :param stopping: asked between batches whether to leave off.
+    :param instance_id: this node's ID. For a local disk, only this node's rows are processed.
+    :param stopping: a function, called between batches, that returns whether to stop.
     """
 
     def __init__(
@@ -74,9 +74,9 @@ class GarbageQueue:
 
     async def drain(self) -> None:
         """
-        Delete all that is due.
+        Delete all blobs that are due.
 
-        :raises callfs.errors.MetadataUnavailable: the queue can't be read or written; what was deleted is deleted.
+        :raises callfs.errors.MetadataUnavailable: the queue cannot be read or written. Completed deletions stand.
         """
         while not self._stopping():
             batch = await self._due()
@@ -88,14 +88,14 @@ class GarbageQueue:
                 self._metrics.garbage_deleted(self._name, len(gone))
 
     async def _due(self) -> list[Garbage]:
-        """The oldest rows but those that wait for another try, which mustn't stand in the way of the others."""
+        """Return the oldest due rows, skipping those in backoff so that they do not block the others."""
         seconds = self._clock.seconds()
         if len(self._retries) >= MAX_FAILING and all(r.due_seconds > seconds for r in self._retries.values()):
             return []
         limit = BATCH + len(self._retries)
         page = await self._metadata.garbage(self._now(), self._name, self._instance_id, limit)
         if len(page) < limit:
-            # That was the whole queue: what another node has deleted meanwhile isn't waited for.
+            # This page is the whole queue, so drop the retry state of rows that another node has since deleted.
             self._retries = {row.id: self._retries[row.id] for row in page if row.id in self._retries}
         due = [row for row in page if row.id not in self._retries or self._retries[row.id].due_seconds <= seconds]
         return due[:BATCH]
@@ -106,7 +106,7 @@ class GarbageQueue:
             await self._backend.delete(row.blob.id)
         except Exception as error:
             self._metrics.garbage_failed(self._name)
-            text = "blob {blob_id} could not be deleted; it is tried again"
+            text = "blob {blob_id} could not be deleted; it will be retried"
             log_failed(_log, text, error, event="garbage_failed", blob_id=row.blob.id)
             self._retries.setdefault(row.id, _Retry()).postpone(self._clock.seconds())
             return False

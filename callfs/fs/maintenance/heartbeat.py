@@ -1,4 +1,4 @@
-"""Registers a node in the metadata store again and again, so that its peers know that it runs, and where."""
+"""Periodic registration of a node in the metadata store, which tells its peers that it is alive and where it is."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ from callfs.telemetry.metrics import Metrics
 
 HEARTBEAT_SECONDS = 15.0
 ALIVE_SECONDS = 4 * HEARTBEAT_SECONDS
-"""A node whose last sign of life isn't older is taken for one that runs."""
+"""Maximum heartbeat age at which a node counts as alive."""
 
 _log = Logger()
 
 
 class Heartbeat(Service):
     """
-    Registers a node in the metadata store as long as it runs.
+    A service that keeps a node registered in the metadata store while it runs.
 
-    A store that doesn't answer costs a sign of life and nothing else. That another root folder is registered under
-    this node's id by now means that two nodes have one id, as when a node that hung has been replaced meanwhile: it
-    is said loudly, and the node must not go on, because what it takes in would be looked for on the other one.
+    An unavailable store only costs a heartbeat. If a different data directory is registered under this node's ID,
+    two nodes share one ID, for example because a hung node was replaced. This is logged as critical and the node
+    must stop, because content that it stores would be looked for on the other node.
 
-    :param metadata: open.
-    :param root_id: the identity of the root folder; ``None`` without one.
+    :param metadata: an open metadata store.
+    :param root_id: the ID of the data directory, or ``None`` if there is none.
     :param api_endpoint: the base URL at which peers reach this node.
-    :param now: the wall clock, an instant.
-    :param clock: drives the turns.
-    :param has_root: whether the root folder is still there. Without it the node gives no sign of life, and so the
-        others take what it had for lost after a while.
-    :param displaced: told, with a message for the operator, that another root folder has this node's id by now.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param clock: the clock that schedules the heartbeats.
+    :param has_data_directory: a function that returns whether the data directory still exists. Without the
+        directory the node sends no heartbeats, so its peers eventually treat its content as lost.
+    :param on_displaced: called with a message for the operator if another data directory has taken this node's ID.
     """
 
     def __init__(
@@ -76,11 +76,11 @@ class Heartbeat(Service):
     @returns_deferred
     async def register(self) -> None:
         """
-        Write the node down once.
+        Register the node once.
 
-        :raises callfs.errors.Conflict: another root folder is registered under this id; or an import into the store
-            isn't finished.
-        :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+        :raises callfs.errors.Conflict: another data directory is registered under this ID, or an import into the
+            store is unfinished.
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable.
         """
         await self._metadata.apply(
             RegisterInstance(
@@ -92,26 +92,26 @@ class Heartbeat(Service):
         )
 
     def startService(self) -> None:
-        """Begin; the node has registered already, so the first turn comes an interval later."""
+        """Start the service. The node is already registered, so the first heartbeat is sent after one interval."""
         Service.startService(self)
         self._job.start()
 
     @returns_deferred
     async def stopService(self) -> None:
-        """End; fires when a heartbeat under way is over."""
+        """Stop the service and wait for any heartbeat in flight."""
         if self.running:
             Service.stopService(self)
             await self._job.stop()
 
     async def _beat(self) -> None:
         if self._has_root is not None and not await self._has_root():
-            raise ServiceUnavailable("its root folder isn't there: is its disk mounted?")
+            raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
         try:
             await self.register()
         except Conflict as error:
             self._metrics.error("presence", "instance_id_taken")
             _log.critical(
-                "{reason}. Two nodes must not have one instance_discovery.instance_id",
+                "{reason}. Each node must have a unique instance_discovery.instance_id",
                 event="instance_id_taken",
                 reason=error.message,
                 instance_id=self._instance_id,
@@ -121,16 +121,16 @@ class Heartbeat(Service):
 
     def _failed(self, error: Exception) -> None:
         if isinstance(error, Conflict):
-            return  # said already
+            return  # already logged
         self._metrics.error("presence", "heartbeat_failed")
-        log_failed(_log, "this node can't register just now", error, event="heartbeat_failed")
+        log_failed(_log, "this node could not send its heartbeat", error, event="heartbeat_failed")
 
     async def _give_way(self, reason: str) -> None:
-        """Say that the node can't go on, if that is certain; a refusal has other causes, too."""
+        """Report that the node must stop if its ID has definitely been taken. A conflict can have other causes."""
         try:
             registered = {instance.id: instance.root_id for instance in await self._metadata.instances()}
         except CallFSError:
-            return  # the next turn asks again
+            return  # the next heartbeat checks again
         if (
             self.running
             and self._root_id is not None

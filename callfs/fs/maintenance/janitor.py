@@ -1,4 +1,4 @@
-"""Runs the background jobs that clean up: garbage, spent links, abandoned stages and copies, orphan blobs."""
+"""Background cleanup of garbage, expired and used links, abandoned staged blobs and copies, and orphaned blobs."""
 
 from __future__ import annotations
 
@@ -31,24 +31,25 @@ T = TypeVar("T")
 
 _PURGE_LIMIT = 1000
 _STEP = 50
-"""So many files and directories are removed at once: the store's writer is held for less than 10 ms."""
+"""Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
 
 
 class Janitor(Service):
     """
-    Cleans up in the background, driven by the clock and by :meth:`kick`.
+    A service that runs the cleanup jobs, periodically and on :meth:`kick`.
 
-    Each kind of work on each backend is a job of its own, so that a backend that hangs holds up nothing else. A
-    node's own disk is looked after by that node alone. On shared storage all nodes delete garbage at once, which at
-    worst deletes a blob twice, and sweep one after the other, each with its own memory of the pass before.
+    Each kind of work on each backend is a separate job, so a hung backend blocks nothing else. Only the owning node
+    cleans a local disk. On shared storage, all nodes collect garbage concurrently, which at worst deletes a blob
+    twice. They sweep one at a time, each with its own record of its previous pass.
 
-    All state is in the store and on the disk but what the sweep saw in its last pass.
+    All state is in the store or on disk, except for the findings of the sweep's last pass.
 
-    :param metadata: open.
-    :param backends: this node's, by name.
-    :param locks: where the nodes take turns with what they share; ``None``: what is shared isn't swept.
-    :param now: the wall clock.
-    :param clock: drives the jobs.
+    :param metadata: an open metadata store.
+    :param backends: this node's backends, by name.
+    :param locks: the lock service that serializes sweeps of shared storage. If ``None``, shared storage is not
+        swept.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param clock: the clock that schedules the jobs.
     """
 
     def __init__(
@@ -84,7 +85,9 @@ class Janitor(Service):
         self._sweeps = [sweep for _, sweep in sweeps]
 
     def startService(self) -> None:
-        """Begin: garbage, and what has to be put back, at once; the rest at its first turn."""
+        """
+        Start the jobs. Garbage collection, restores and statistics run immediately, the rest after one interval.
+        """
         Service.startService(self)
         for job in (self._removed_trees, *self._garbage, *self._restores, self._statistics):
             job.start(at_once=True)
@@ -93,7 +96,7 @@ class Janitor(Service):
 
     @returns_deferred
     async def stopService(self) -> None:
-        """End; fires when the work under way has left off, so that store and backends can be closed then."""
+        """Stop the jobs and wait for work in progress, after which the store and backends can be closed."""
         if not self.running:
             return
         Service.stopService(self)
@@ -105,13 +108,13 @@ class Janitor(Service):
         await gatherResults(stopped)
 
     def backend_came(self) -> None:
-        """Do soon what there was to do at the start: a backend is there that couldn't be reached then."""
+        """Schedule the startup work again, because a backend that was unreachable at startup is now available."""
         self.kick()
         for job in self._restores:
             job.kick()
 
     def kick(self) -> None:
-        """Look soon whether there is garbage, or a removed tree. Many kicks are one."""
+        """Schedule a check for garbage and removed trees. Repeated calls are coalesced."""
         self._removed_trees.kick()
         for job in self._garbage:
             job.kick()
@@ -119,8 +122,8 @@ class Janitor(Service):
     def _job(self, name: str, work: Callable[[], Awaitable[None]], interval_seconds: float) -> PeriodicJob:
         def failed(error: Exception) -> None:
             self._metrics.error("janitor", type(error).__name__)
-            # A change that was made all the same is made again by the next run, and changes nothing then.
-            text = "the background job {work} failed; it is tried again"
+            # If the change was applied despite the error, the next run repeats it harmlessly.
+            text = "the background job {work} failed; it will be retried"
             log_failed(_log, text, error, event="janitor_failed", work=name)
 
         return PeriodicJob(
@@ -154,7 +157,7 @@ class Janitor(Service):
         return self._job(f"staging_{name}", remove_stale, self._settings.staging_interval_seconds)
 
     def _sweep_jobs(self, name: str, backend: IBlobBackend) -> tuple[PeriodicJob, PeriodicJob]:
-        """The job that restores what was quarantined by mistake, and the sweep."""
+        """Return the job that restores wrongly quarantined blobs, and the sweep job."""
         sweep = Sweep(
             backend=backend,
             metadata=self._metadata,
@@ -171,9 +174,10 @@ class Janitor(Service):
 
     def _in_turn(self, name: str, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
         """
-        Work that waits for its turn where storage is shared: other nodes, and other jobs of this one, want it too.
+        Wrap work on shared storage in the sweep lock, for which other nodes and this node's other jobs compete.
 
-        A wait of 0 isn't enough: jobs with one interval would meet each time, and the same one would always lose.
+        The job must wait for the lock. With a zero timeout, jobs with the same interval would collide on every run,
+        and the same job would always lose.
         """
         locks = self._locks
         if name == LOCAL_BACKEND or locks is None:
@@ -184,7 +188,7 @@ class Janitor(Service):
             try:
                 leases = await self._until_stop(turn)
             except CancelledError:
-                return  # the node stops
+                return  # the node is shutting down
             except ResourceLocked:
                 _log.info("another node is sweeping {backend}", event="sweep_left", backend=name)
                 raise LeftToAnotherNode from None
@@ -197,7 +201,7 @@ class Janitor(Service):
         return act
 
     async def _until_stop(self, awaited: Deferred[T]) -> T:
-        """Wait for what may take very long, and changes nothing: the node's stop cancels it."""
+        """Wait for a slow operation without side effects, and cancel it if the node stops."""
         self._awaited.add(awaited)
         try:
             return await awaited
@@ -212,11 +216,11 @@ class Janitor(Service):
 
     async def _take_apart(self) -> None:
         """
-        Take removed trees apart, in steps that leave the store to others for as long as they took it.
+        Purge removed trees in batches, pausing after each batch for as long as it occupied the store.
 
-        :raises callfs.errors.MetadataUnavailable: to be gone on with later.
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable. A later run resumes the purge.
         """
-        # In a raft cluster the newer rules begin when all nodes know them.
+        # A Raft cluster enables the newer rules only when all nodes support them.
         while self._metadata.rules > 1 and not self._removed_trees.should_stop():
             began_seconds, at = self._clock.seconds(), self._now()
             not_before_at = at + microseconds(self._settings.garbage_delay_seconds)

@@ -1,20 +1,20 @@
 """
-Finds orphan blobs, which no file has, and quarantines them; a week later they are deleted.
+The orphan sweep, which quarantines blobs that no file references and deletes them a week later.
 
-A crash between the commit of a blob and the command that names it leaves such a blob. The sweep is the only part of
-CallFS that deletes bytes without having been told to, so it doubts itself at each step:
+A crash between committing a blob and publishing it leaves an orphan. The sweep is the only part of CallFS that
+deletes content without being told to, so each step has a safeguard:
 
-- A blob is judged only when by its id and by its file it is older than the grace period: no upload is that slow
-  between commit and command.
-- Nothing happens to a blob unless two passes, at least the grace period apart, found it unnamed. What the first
-  pass saw is kept in memory: a restart delays a sweep and does nothing else.
-- Between seeing and acting stands a command. ``Condemn`` leaves out what has a name by then, and from then on no
-  command can give it one, however late it comes. Only what the command returns is touched.
-- Touching means setting aside; the bytes are there for another week, and go back when a store that names them
-  comes into use.
-- When more than 1 % looks unnamed, it is the store that is wrong (empty, another's, an old copy): then the pass
-  does nothing at all, deletes nothing that was set aside before, and, unless few blobs are meant, says so loudly.
-  The shards of one upload count as one blob: a crash leaves all of them or none.
+- A blob is examined only if both its ID and its modification time are older than the grace period. No upload takes
+  that long between commit and publication.
+- A blob is left alone unless two passes, at least the grace period apart, find it orphaned. The first pass's
+  findings are kept in memory, so a restart only delays the sweep.
+- A command separates detection from action. ``Condemn`` skips blobs that are referenced by then, and prevents any
+  later command from referencing the others. The sweep acts only on the blobs that the command returns.
+- Condemned blobs are quarantined first. They are kept for another week, and are restored if a store that references
+  them comes into use.
+- If more than 1% of the blobs appear orphaned, the store is assumed to be empty, outdated or the wrong one. The
+  pass then quarantines nothing, deletes nothing that is already quarantined, and raises an alarm unless only a few
+  blobs are affected. The shards of one upload count as one blob, because a crash orphans all of them or none.
 """
 
 from __future__ import annotations
@@ -39,27 +39,27 @@ HANDFUL = 10
 
 
 class Verdict(enum.Enum):
-    """What the share of unnamed blobs says about the store."""
+    """The assessment of the store, based on the proportion of orphaned blobs."""
 
     OK = "sound"
-    """Few enough to be what crashes leave behind: the sweep may act."""
+    """Crashes can explain this many orphans, so the sweep may proceed."""
 
     SUSPICIOUS = "doubtful"
     """
-    Too large a share, but so few that a crash in a small store explains them as well as an old copy of the store
-    does: there is no alarm, and nothing is touched until the share is small.
+    The proportion is too high, but the count is so low that a crash in a small store is as likely as an outdated
+    store. No alarm is raised, and the sweep does nothing until the proportion is low.
     """
 
     ALARM = "alarming"
-    """The store may be empty, an old copy, or another one: nothing is touched, and the operator is called."""
+    """The store may be empty, outdated or the wrong one. The sweep does nothing and alerts the operator."""
 
 
 def check_orphan_ratio(judged: int, unnamed: int) -> Verdict:
     """
-    Judge the store by its blobs; more than 1 % without a name is too many.
+    Assess the store by its proportion of orphaned blobs. More than 1% is too many.
 
-    :param judged: how many blobs were old enough to be judged, all in all; see :class:`callfs.ids.UploadCount`.
-    :param unnamed: how many of these nothing names.
+    :param examined: the total number of blobs old enough to be examined. See :class:`callfs.ids.UploadCount`.
+    :param orphans: the number of those blobs that are orphaned.
     """
     if unnamed * 100 <= judged:
         return Verdict.OK
@@ -70,16 +70,16 @@ _log = Logger()
 
 PAGE = 500
 MAX_CANDIDATES = 10_000
-"""So many unnamed blobs are remembered from pass to pass; the others have their turn when these are gone."""
+"""Maximum number of orphans tracked between passes. The others are handled after these are gone."""
 
 
 def is_old(blob: BlobStat, before_at: int) -> bool:
-    """Whether a blob was begun, and last written, before the instant; what isn't named like a blob never is."""
+    """Return whether a blob was created and last written before ``before_at``. An invalid ID is never old."""
     return is_blob_id(blob.id) and blob_created_at(blob.id) < before_at and blob.modified_at < before_at
 
 
 async def pages(backend: IBlobBackend, size: int = PAGE) -> AsyncGenerator[Sequence[BlobStat], None]:
-    """All committed blobs of a backend, in pages."""
+    """Yield all committed blobs of a backend, in pages."""
     after = ""
     while page := await backend.list_blobs(after, size):
         yield page
@@ -88,12 +88,12 @@ async def pages(backend: IBlobBackend, size: int = PAGE) -> AsyncGenerator[Seque
 
 async def unnamed_blobs(blob_ids: Sequence[str], backend: IBlobBackend, metadata: IMetadataStore) -> list[str]:
     """
-    Those of ``blob_ids`` that nothing names and that are still there.
+    Return the IDs in ``blob_ids`` that are unreferenced and still exist on the backend.
 
-    The list of blobs is older than what the store says: what was removed and deleted between the two has neither a
-    name nor a row in the garbage queue any more, and isn't there either.
+    The existence check is needed because the listing is older than the store's reply. A blob that was removed and
+    garbage collected in between has neither a reference nor a garbage row, but is not an orphan.
 
-    :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+    :raises callfs.errors.MetadataUnavailable: the store is unavailable.
     """
     if not blob_ids:
         return []
@@ -113,7 +113,7 @@ async def unnamed_blobs(blob_ids: Sequence[str], backend: IBlobBackend, metadata
 
 
 async def set_aside_ids(backend: IBlobBackend) -> frozenset[str]:
-    """All that is set aside."""
+    """Return the IDs of all quarantined blobs."""
     after = ""
     found: set[str] = set()
     while page := await backend.list_set_aside(after, PAGE):
@@ -124,10 +124,10 @@ async def set_aside_ids(backend: IBlobBackend) -> frozenset[str]:
 
 async def put_back_named(backend: IBlobBackend, metadata: IMetadataStore, metrics: Metrics) -> list[str]:
     """
-    Put back what was set aside and has a name: another, newer copy of the store has come into use since.
+    Restore quarantined blobs that are referenced, which happens when a newer copy of the store comes into use.
 
-    :return: the ids of what was put back.
-    :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+    :return: the IDs of the restored blobs.
+    :raises callfs.errors.MetadataUnavailable: the store is unavailable.
     """
     after = ""
     put_back: list[str] = []
@@ -139,16 +139,20 @@ async def put_back_named(backend: IBlobBackend, metadata: IMetadataStore, metric
         if named:
             put_back += named
             metrics.sweep_blobs("put_back", len(named))
-            _log.warn("{count} blobs have a name again and were put back", event="put_back", count=len(named))
+            _log.warn(
+                "{count} quarantined blobs are referenced again and were restored",
+                event="put_back",
+                count=len(named),
+            )
     return put_back
 
 
 class _Stopped(Exception):
-    """The node is going down: the pass ends where it is."""
+    """The node is shutting down, so the pass is abandoned."""
 
 
 class _Pass:
-    """What one walk over all blobs has found; ``unnamed`` says since when each has been seen without a name."""
+    """The findings of one pass over all blobs. ``candidates`` maps each orphan to the time it was first seen."""
 
     def __init__(self, seen_before: dict[str, float], seconds: float) -> None:
         self._seen_before = seen_before
@@ -160,16 +164,16 @@ class _Pass:
 
     @property
     def judged(self) -> int:
-        """How many uploads were old enough."""
+        """The number of uploads that were old enough to be examined."""
         return self._judged.uploads
 
     @property
     def unnamed_count(self) -> int:
-        """How many of those have blobs without a name."""
+        """The number of examined uploads that have orphaned blobs."""
         return self._unnamed.uploads
 
     def add(self, old: Sequence[str], unnamed: Sequence[str]) -> None:
-        """A page of blobs that are old enough, and those of them that have no name."""
+        """Record a page of blobs that are old enough, and the orphans among them."""
         self._judged.add(old)
         self._unnamed.add(unnamed)
         self.unnamed_blobs += len(unnamed)
@@ -179,12 +183,12 @@ class _Pass:
 
 class Sweep:
     """
-    The sweep over the blobs of one backend, by one node at a time.
+    The orphan sweep of one backend. Only one node may run it at a time.
 
-    :param backend: whose blobs this node alone stores and deletes; or a shared one, whose sweep it has to itself.
-    :param now: the wall clock, an instant.
-    :param clock: measures the time between passes.
-    :param stopping: asked between pages whether to leave off.
+    :param backend: a backend that only this node writes to, or a shared backend whose sweep lock this node holds.
+    :param now: a function that returns the current wall-clock timestamp.
+    :param clock: the clock that measures the time between passes.
+    :param stopping: a function, called between pages, that returns whether to stop.
     """
 
     def __init__(
@@ -209,9 +213,9 @@ class Sweep:
 
     async def run(self) -> None:
         """
-        One pass. Should it fail, the next begins with what the one before it knew.
+        Run one pass. If it fails, the next pass starts from the findings of the previous one.
 
-        :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable.
         """
         await self.put_back_named()
         try:
@@ -227,15 +231,17 @@ class Sweep:
             self._report_held_back(verdict, found)
             return
         self._seen = found.unnamed
-        # What was set aside counts on, so that a wrong store can't take a little with every pass.
+        # Quarantined blobs still count toward the ratio, so a wrong store cannot lose a few more blobs on every
+        # pass.
         if check_orphan_ratio(found.judged + condemned, found.unnamed_count + condemned) is Verdict.OK:
             await self._condemn(self._seen_long_ago(found))
         await self._purge()
 
     async def put_back_named(self) -> None:
         """
-        See :func:`put_back_named`. Comes before anything is purged, also when the store is doubted: keeping bytes
-        is never wrong.
+        See :func:`restore_referenced`.
+
+        This runs before any purge, even if the store is suspect, because keeping content is always safe.
         """
         await put_back_named(self._backend, self._metadata, self._metrics)
 
@@ -250,7 +256,7 @@ class Sweep:
         return found
 
     async def _recently_condemned(self) -> int:
-        """How many blobs are condemned, as far as the count can matter."""
+        """Return the number of condemned blobs, counting the shards of one upload once."""
         after, count = "", UploadCount()
         while page := await self._metadata.condemned_blobs(self._now() + 1, after, PAGE):
             if self._stopping():
@@ -260,13 +266,13 @@ class Sweep:
         return count.uploads
 
     def _report_held_back(self, verdict: Verdict, found: _Pass) -> None:
-        """Say why nothing is done."""
+        """Log why the sweep is not proceeding."""
         if verdict is Verdict.ALARM:
             self._metrics.error("janitor", "sweep_alarm")
         _log.emit(
             LogLevel.critical if verdict is Verdict.ALARM else LogLevel.warn,
-            "{unnamed} of {judged} blobs have no name in the metadata store: the sweep touches nothing. "
-            "Is the store empty, an old copy, or another one? 'callfs fsck' shows what is there",
+            "{unnamed} of {judged} blobs are not referenced in the metadata store, so the orphan sweep is "
+            "suspended. The store may be empty, outdated, or the wrong one; run 'callfs fsck' for details",
             event="sweep_held_back",
             verdict=verdict.value,
             unnamed=found.unnamed_count,
@@ -274,7 +280,7 @@ class Sweep:
         )
 
     def _seen_long_ago(self, found: _Pass) -> list[str]:
-        """Those that an earlier pass, long enough ago, saw unnamed already."""
+        """Return the orphans that were first seen at least one grace period ago."""
         latest = self._clock.seconds() - self._settings.sweep_grace_seconds
         return [blob_id for blob_id, since in found.unnamed.items() if since <= latest]
 
@@ -288,14 +294,16 @@ class Sweep:
 
     async def _purge(self) -> None:
         """
-        Delete what has been aside long enough. A condemnation is remembered twice as long as that, because the
-        bytes may have been set aside some time after it.
+        Delete the blobs whose quarantine has expired.
+
+        Condemnation records are kept twice as long as the quarantine, because a blob may have been quarantined some
+        time after it was condemned.
         """
         keep = microseconds(self._settings.set_aside_seconds)
         purged = await self._backend.purge_set_aside(self._now() - keep)
         if purged:
             self._metrics.sweep_blobs("purged", purged)
-            _log.info("{count} blobs set aside long ago were deleted", event="sweep_purged", count=purged)
+            _log.info("deleted {count} blobs whose quarantine had expired", event="sweep_purged", count=purged)
         await self._metadata.apply(ForgetCondemned(at=self._now(), before_at=self._now() - 2 * keep))
 
 
@@ -303,11 +311,12 @@ async def condemn_and_set_aside(
     blob_ids: Sequence[str], backend: IBlobBackend, metadata: IMetadataStore, at: int, metrics: Metrics
 ) -> list[str]:
     """
-    Condemn blobs, and set aside those that the store says are condemned.
+    Condemn blobs, and quarantine those that the store confirms as condemned.
 
-    :param blob_ids: seen unnamed; what has a name by now is left alone.
-    :param at: the instant of the command.
-    :return: what was set aside. What couldn't be stays where it is, condemned, for the next time.
+    :param blob_ids: the blobs found orphaned. Those that have since become referenced are skipped.
+    :param at: the timestamp of the command.
+    :return: the IDs of the quarantined blobs. A blob that could not be moved stays condemned until the next
+        attempt.
     """
 
     @returns_deferred
@@ -317,10 +326,10 @@ async def condemn_and_set_aside(
         except Exception as error:
             metrics.error("janitor", "set_aside_failed")
             log_failed(
-                _log, "blob {blob_id} could not be set aside", error, event="set_aside_failed", blob_id=blob_id
+                _log, "blob {blob_id} could not be quarantined", error, event="set_aside_failed", blob_id=blob_id
             )
             return False
-        _log.warn("blob {blob_id} has no name and was set aside", event="blob_set_aside", blob_id=blob_id)
+        _log.warn("orphaned blob {blob_id} was quarantined", event="blob_set_aside", blob_id=blob_id)
         return True
 
     condemned = await metadata.apply(Condemn(at=at, blob_ids=tuple(blob_ids)))

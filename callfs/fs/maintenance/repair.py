@@ -1,4 +1,4 @@
-"""Makes shards of a file anew from its others, and gives them their names."""
+"""Shard repair: rebuild a file's shards from the remaining ones and publish them."""
 
 from __future__ import annotations
 
@@ -32,18 +32,19 @@ async def repair_shards(
     context: StorageContext, inode: Inode, damaged: Collection[str], places: Sequence[BlobPlacement] | None = None
 ) -> int:
     """
-    Make those shards of a file anew that are damaged or missing, each where the fewest of them are.
+    Rebuild a file's damaged or missing shards, placing each in the location with the fewest shards.
 
-    A damaged one becomes garbage when its replacement has its name, and not before. What couldn't be made stays
-    queued. When the file has changed meanwhile it is looked at again.
+    A damaged shard becomes garbage only after its replacement is published. Shards that could not be rebuilt stay
+    queued. If the file changes concurrently, the repair starts over.
 
-    :param damaged: the ids of the shards to be replaced; those that the file doesn't have any more are ignored.
-    :param places: where the new ones may go; ``None``: to all nodes that give signs of life.
-    :return: how many were made; 0 when there is nothing to do.
-    :raises callfs.errors.ContentLost: more shards are gone than may be.
-    :raises callfs.errors.InsufficientShards: too few can be read just now, or no place takes a new one.
-    :raises callfs.errors.InsufficientStorage: no place has room.
-    :raises callfs.errors.Conflict: the file changes faster than its shards can be made.
+    :param damaged: the IDs of the shards to replace. IDs that the file no longer references are ignored.
+    :param placements: the candidate locations, or ``None`` for all nodes with a recent heartbeat.
+    :return: the number of shards rebuilt, which is 0 if there was nothing to do.
+    :raises callfs.errors.ContentLost: too many shards are lost.
+    :raises callfs.errors.InsufficientShards: too few shards are currently readable, or no location accepts a new
+        one.
+    :raises callfs.errors.InsufficientStorage: no location has enough free space.
+    :raises callfs.errors.Conflict: the file changes faster than its shards can be rebuilt.
     """
     found: Inode | None = inode
     for _ in range(ATTEMPTS):
@@ -65,11 +66,11 @@ async def repair_shards(
                 context.metrics.shards_rebuilt(len(made.shards))
                 return len(made.shards)
         found = await context.metadata.get_by_id(inode.id)
-    raise Conflict(f"the shards of {inode.path} change faster than they can be repaired")
+    raise Conflict(f"the shards of {inode.path} are changing faster than they can be repaired")
 
 
 def missing_indexes(blob: BlobRef, layout: ErasurePlacement, damaged: Collection[str]) -> list[int]:
-    """The indexes of which there is no shard, or only a damaged one."""
+    """Return the indexes whose shard is absent or damaged."""
     intact = {shard.index for shard in blob.shards if shard.id not in damaged}
     return [index for index in range(layout.total_shards) if index not in intact]
 
@@ -82,7 +83,7 @@ async def _made(
     wanted: Sequence[int],
     places: Sequence[BlobPlacement] | None,
 ) -> BlobRef:
-    """The new shards alone, durable."""
+    """Rebuild shards, and return a blob that lists only the new, durable shards."""
     if places is None:
         places = await places_for_shards(context, blob.id)
     access = ShardAccess(storage=ShardPlaces(context), jobs=context.jobs, clock=context.clock)
@@ -93,7 +94,7 @@ async def _made(
 def _rest(
     context: StorageContext, layout: ErasurePlacement, damaged: Collection[str], blob: BlobRef
 ) -> ReplicationTask | None:
-    """What is still to be made then."""
+    """Return the task for the shards that still need repair, or ``None`` if there is nothing to queue."""
     if not missing_indexes(blob, layout, damaged) or not context.metadata.queues_repairs:
         return None
     left = tuple(each.id for each in blob.shards if each.id in damaged)

@@ -1,4 +1,4 @@
-"""Orders the repair of shards; the replication queue keeps the order until it is done."""
+"""Functions that queue shard repairs. A repair stays in the replication queue until it is complete."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from callfs.model import Inode, LocalPlacement
 
 async def order_repair(context: StorageContext, inode: Inode, damaged: Collection[str]) -> bool:
     """
-    Queue the repair of a file's shards, to be done by this node unless another has it already.
+    Queue the repair of a file's shards. This node performs it unless it is already assigned to another node.
 
-    :param damaged: the ids of shards that are damaged or lost.
-    :return: whether anything was queued that wasn't before.
+    :param damaged: the IDs of the damaged or lost shards.
+    :return: whether anything new was queued.
     """
     queued = await _queue(context, inode, damaged)
     if queued:
@@ -43,11 +43,12 @@ async def _queue(context: StorageContext, inode: Inode, damaged: Collection[str]
 
 async def spread_again(context: StorageContext, shard_id: str) -> bool:
     """
-    Have shards of this node made anew elsewhere if another living node has at least two fewer of their file. So
-    files spread again after a node has come back.
+    Queue a rebuild of this node's shards elsewhere if another live node has at least two fewer of the file's.
 
-    :param shard_id: one of the shards; what isn't one, or not any more, is left alone.
-    :return: whether that was queued.
+    This rebalances files after a node has returned.
+
+    :param shard_id: one of the file's shards. An ID that is not, or is no longer, a shard is ignored.
+    :return: whether a rebuild was queued.
     """
     if context.settings.erasure.shard_backend == S3_BACKEND:
         return False

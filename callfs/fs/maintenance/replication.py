@@ -1,8 +1,8 @@
 """
-Makes second copies, and shards that are damaged or missing, from this node's part of the durable replication queue.
+The replicator, which creates replicas and rebuilds shards from this node's part of the replication queue.
 
-An entry is there from the transaction that gave a file its content until the transaction that gives it the copy, or
-that makes the copy pointless. Nothing of it is in memory alone, so a restart forgets nothing.
+An entry is created in the transaction that publishes a file's content. It is removed in the transaction that
+publishes the replica or makes it unnecessary. The queue is durable, so a restart loses nothing.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ _ROOT = Principal(ROOT_USER, is_admin=True)
 @dataclass(frozen=True)
 class ReplicaScan:
     """
-    A page of all files.
+    The result of scanning one page of all files for missing replicas.
 
-    :param files: how many there were.
-    :param lacking: those of them without a second copy that should have one; what waits in the queue included.
-    :param queued: those for which the making of one was queued now.
-    :param after: where the next page begins, to be handed back; ``None`` at the end.
+    :param files: the number of files scanned.
+    :param lacking: the number of files that lack a required replica, including those already queued.
+    :param queued: the number of replicas that this scan queued.
+    :param after: the cursor for the next page, or ``None`` on the last page.
     """
 
     files: int
@@ -54,11 +54,11 @@ class ReplicaScan:
 @dataclass(frozen=True)
 class FailingReplica:
     """
-    A second copy that couldn't be made so far.
+    A replica whose creation has failed so far.
 
-    :param path: of the file.
-    :param by: the node that has to make it.
-    :param reason: of the last failure; ``None`` where this node doesn't know it.
+    :param path: the file's path.
+    :param by: the node responsible for creating the replica.
+    :param reason: the reason for the last failure, or ``None`` if this node does not know it.
     """
 
     path: str
@@ -70,7 +70,7 @@ class FailingReplica:
 
 
 async def scan_replicas(context: FileContext, after: str, limit: int, queue: bool) -> ReplicaScan:
-    """Look through a page of all files for missing second copies; see :class:`callfs.fs.filesystem.Filesystem`."""
+    """Scan one page of all files for missing replicas. See :class:`callfs.fs.filesystem.Filesystem`."""
     await find_home(context)
     page = await context.metadata.walk("/", after, limit=limit)
     files = lacking = queued = 0
@@ -91,9 +91,9 @@ _log = Logger()
 
 INTERVAL_SECONDS = 10.0
 _OVERDUE_SECONDS = 6 * 3600.0
-"""Copying one large file takes hours, during which the job makes no progress that it could report."""
+"""Time after which the job counts as overdue. Copying a large file can take hours without reportable progress."""
 REPORT_SECONDS = 60.0
-"""How often the backlog is counted while nothing happens, or while much does."""
+"""Interval between backlog counts while the replicator is idle or continuously busy."""
 FIRST_RETRY_SECONDS = 5.0
 LAST_RETRY_SECONDS = 600.0
 
@@ -103,23 +103,23 @@ _REMEMBERED_REASONS = 10_000
 
 PAGE = 16 * MAX_CONCURRENT
 RETRY_PAGE = MAX_CONCURRENT
-"""When what waits is tried before its time: a server that fails again is left alone after so many."""
+"""Page size for early retries. If a server is still failing, the retries stop after this many entries."""
 
 
 def retry_seconds(attempts: int) -> float:
     """
-    How long an entry waits that failed once more.
+    Return the backoff delay for an entry that has just failed.
 
-    :param attempts: how often it had failed before.
+    :param attempts: the number of earlier failures.
     """
     return min(FIRST_RETRY_SECONDS * 2.0 ** min(attempts, 16), LAST_RETRY_SECONDS)
 
 
 class Replicator(Service):
     """
-    Makes second copies, driven by the clock, by :meth:`kick`, and by :meth:`retry_now`.
+    A service that creates replicas, periodically and on :meth:`kick` or :meth:`retry_now`.
 
-    :param context: of this node; its store, backends and peers are open. Its clock drives the turns.
+    :param context: this node's context, with its store, backends and peers open. Its clock schedules the runs.
     """
 
     def __init__(self, context: StorageContext) -> None:
@@ -144,13 +144,13 @@ class Replicator(Service):
         self._reported_seconds = -math.inf
 
     def startService(self) -> None:
-        """Begin, at once with what an earlier process left."""
+        """Start the service and immediately process the entries left by an earlier process."""
         Service.startService(self)
         self._job.start(at_once=True)
 
     @returns_deferred
     async def stopService(self) -> None:
-        """End: copies under way are broken off, and what was being named has its name when this fires."""
+        """Stop the service. Cancel the copies in flight, and wait for those that are already being published."""
         if not self.running:
             return
         Service.stopService(self)
@@ -166,9 +166,9 @@ class Replicator(Service):
 
     async def failing(self, limit: int = _SHOWN_FAILURES) -> list[FailingReplica]:
         """
-        Some of all nodes' second copies that couldn't be made so far, with the reasons that this node knows.
+        Return some of the cluster's failing replicas, with the failure reasons that this node knows.
 
-        :raises callfs.errors.MetadataUnavailable: the store doesn't answer.
+        :raises callfs.errors.MetadataUnavailable: the store is unavailable.
         """
         metadata = self._context.metadata
         found: list[FailingReplica] = []
@@ -186,13 +186,15 @@ class Replicator(Service):
         return found
 
     def kick(self) -> None:
-        """Look soon whether there is something to copy. Many kicks are one."""
+        """Schedule a check of the queue. Repeated calls are coalesced."""
         self._job.kick()
 
     def retry_now(self) -> None:
         """
-        What stood in the way of copies is gone: try those that failed before their time, a few at once, as long as
-        some of them succeed. Once in every :data:`INTERVAL_SECONDS` at most, whatever comes and goes.
+        Retry failed entries ahead of their backoff, because the cause of the failures has been resolved.
+
+        Entries are retried in small batches for as long as some succeed. This happens at most once per
+        :data:`INTERVAL_SECONDS`, however often it is requested.
         """
         if self.running and self._retry_timer is None:
             clock = self._context.clock
@@ -212,24 +214,25 @@ class Replicator(Service):
 
     def _failed(self, error: Exception) -> None:
         self._metrics.error("replication", type(error).__name__)
-        # What is due and done already is settled by the next run.
-        log_failed(_log, "making second copies failed; it is tried again", error, event="replication_failed")
+        # The next run clears any entry that is still due although its work is done.
+        log_failed(_log, "replication failed; it will be retried", error, event="replication_failed")
 
     async def _work(self) -> bool:
-        """Copy what is due, whether anything was; where nothing succeeds the next turn comes soon enough."""
+        """Process the due entries and return whether there were any. If none succeeds, wait for the next run."""
         worked = await self._work_through(self._context.now, PAGE)
         if self._retry_all:
             self._retry_all = False
-            # What has failed often is put off beyond this when it fails again, so it isn't met twice.
+            # An entry at maximum backoff that fails again is postponed beyond this horizon, so it is not tried
+            # twice.
             horizon = self._context.now() + microseconds(LAST_RETRY_SECONDS) - 1
             worked = await self._work_through(lambda: horizon, RETRY_PAGE) or worked
         return worked
 
     async def _work_through(self, horizon: Callable[[], int], width: int) -> bool:
         """
-        Copy what is due at an instant, page by page until a page has no success; whether there was anything.
+        Process due entries page by page until a page has no success, and return whether there were any.
 
-        :param horizon: the instant, asked for each page.
+        :param horizon: a function, called for each page, that returns the timestamp up to which entries are due.
         """
         context = self._context
         here = context.settings.instance_id
@@ -244,7 +247,7 @@ class Replicator(Service):
         return worked
 
     def _is_report_due(self) -> bool:
-        """Counting a long queue takes the store a while."""
+        """Return whether to count the backlog again. Counting a long queue is expensive for the store."""
         return self._context.clock.seconds() - self._reported_seconds >= REPORT_SECONDS
 
     async def _report(self) -> None:
@@ -260,12 +263,12 @@ class Replicator(Service):
         self._metrics.replication_backlog(backlog.waiting, backlog.failing, age)
 
     async def _report_lost_files(self) -> None:
-        """Count the files that can't be repaired, without those that are gone by now, or have other content."""
+        """Report the number of unrepairable files, excluding those that have since been removed or replaced."""
         for blob_id in list(self._lost)[:PAGE]:
             inode_id = self._lost.pop(blob_id)
             inode = await self._context.metadata.get_by_id(inode_id)
             if inode is not None and inode.blob is not None and inode.blob.id == blob_id:
-                self._lost[blob_id] = inode_id  # behind the others, which have their turn then
+                self._lost[blob_id] = inode_id  # move to the end, so that the others are checked next
         self._metrics.lost_files(len(self._lost))
 
     def _attempt(self, entry: Replication) -> Deferred[bool]:
@@ -297,7 +300,7 @@ class Replicator(Service):
         context = self._context
         inode = await context.metadata.get_by_id(entry.inode_id)
         if inode is None or inode.blob is None or inode.blob.id != entry.blob_id:
-            # The entry went with the content. Should it be there all the same it mustn't stand in the others' way.
+            # The entry was removed with the content. If it still exists, postpone it so that it blocks no others.
             await self._put_off(entry)
             return
         target = entry.order.target
@@ -322,9 +325,9 @@ class Replicator(Service):
         try:
             inode = await self._context.metadata.get_by_id(entry.inode_id)
             _log.warn(
-                "{what} of {path} (blob {blob_id}) could not be made: {reason}; it is tried again",
+                "could not create {what} of {path} (blob {blob_id}): {reason}; it will be retried",
                 event="replica_failed",
-                what="shards" if isinstance(entry.order.target, DamagedShards) else "the second copy",
+                what="shards" if isinstance(entry.order.target, DamagedShards) else "the replica",
                 path="a removed file" if inode is None else inode.path,
                 blob_id=entry.blob_id,
                 attempts=entry.attempts + 1,
@@ -332,7 +335,7 @@ class Replicator(Service):
             )
             await self._context.background.shield(self._put_off(entry))
         except Exception as failure:
-            # It stays due: then the next turn tries it.
+            # The entry stays due, so the next run retries it.
             self._metrics.error("replication", type(failure).__name__)
 
     @returns_deferred
@@ -343,14 +346,14 @@ class Replicator(Service):
 
 
 def _reason_of(error: Exception) -> str:
-    """What an operator is told of a failure."""
+    """Return a description of a failure for the operator."""
     if isinstance(error, Unreadable):
         return error.reason
     return error.message if isinstance(error, CallFSError) else f"{type(error).__name__}: {error}"
 
 
 def plan_for(blob_id: str, target: BlobPlacement) -> Callable[[BlobRef], RelocationPlan | None]:
-    """What an entry asks for that wants a second copy, as long as its blob is the file's first copy."""
+    """Return the planner for a replica, which applies only while the blob is the file's primary copy."""
 
     def plan(blob: BlobRef) -> RelocationPlan | None:
         if blob.id != blob_id or copy_at(blob, target) is not None:

@@ -1,8 +1,8 @@
 """
-Reads this node's blobs again and again, slowly, and has those replaced whose bytes have changed on the disk.
+The scrubber, which repeatedly reads this node's blobs at a limited rate and replaces corrupt ones.
 
-A damaged shard is made anew from the others, a damaged copy from another copy. What has neither is kept as it is,
-and reported. An intact shard is made anew elsewhere when this node has too many of its file.
+A damaged shard is rebuilt from the other shards, and a damaged copy from another copy. A blob with no redundancy is
+reported and left unchanged. An intact shard is rebuilt elsewhere if this node holds too many shards of its file.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
 
 PAGE = 100
 _OVERDUE_SECONDS = 30 * 24 * 3600.0
-"""A round takes as long as the rate makes it."""
+"""Time after which the job counts as overdue. The duration of a pass depends on the rate limit."""
 
 _log = Logger()
 _ROOT = Principal(ROOT_USER, is_admin=True)
@@ -35,12 +35,12 @@ _ROOT = Principal(ROOT_USER, is_admin=True)
 
 class Scrubber(PeriodicService):
     """
-    Verifies the blobs on this node's disk, round after round.
+    A service that verifies the blobs on this node's disk in repeated passes.
 
-    :param context: of this node; its store and backends are open.
-    :param rate_bytes: so many bytes it reads in a second.
-    :param interval_seconds: from the beginning of one round to that of the next, if it takes no longer.
-    :param position: the file in which it remembers the last blob that it has verified.
+    :param context: this node's context, with its store and backends open.
+    :param rate_bytes: the read rate in bytes per second.
+    :param interval_seconds: the time between the starts of two passes, unless a pass takes longer.
+    :param position: the file that stores the ID of the last verified blob.
     """
 
     def __init__(self, context: StorageContext, rate_bytes: int, interval_seconds: float, position: Path) -> None:
@@ -61,7 +61,7 @@ class Scrubber(PeriodicService):
 
     def _failed(self, error: Exception) -> None:
         self._context.metrics.error("scrub", type(error).__name__)
-        log_failed(_log, "verifying blobs failed; it is tried again", error, event="scrub_failed")
+        log_failed(_log, "scrubbing failed; it will be retried", error, event="scrub_failed")
 
     async def _round(self) -> None:
         context = self._context
@@ -88,7 +88,7 @@ class Scrubber(PeriodicService):
         self._position.write_text(blob_id, "ascii")
 
     async def _is_intact(self, blob: BlobRef) -> bool:
-        """Read a blob at the rate. What is missing or replaced by now isn't for this job."""
+        """Verify a blob at the configured rate. A missing or replaced blob is not this job's concern and passes."""
         try:
             reader = await self._context.backends[LOCAL_BACKEND].open(blob.id)
         except (BlobMissing, CallFSError):
@@ -101,7 +101,7 @@ class Scrubber(PeriodicService):
             reader.close()
 
     async def _digest(self, reader: IBlobReader) -> bytes:
-        """The SHA-256 of all bytes; empty when the node stops meanwhile."""
+        """Return the SHA-256 of the content, or empty bytes if the node is stopping."""
         context, hasher, offset = self._context, hashlib.sha256(), 0
         length = min(PIECE_BYTES, self._rate_bytes)
         while offset < reader.size:
@@ -116,7 +116,7 @@ class Scrubber(PeriodicService):
         return hasher.digest()
 
     async def _replace(self, blob: BlobRef, path: str) -> None:
-        """Have a damaged blob replaced, if its file has it still."""
+        """Replace a damaged blob, or queue its repair, if its file still references it."""
         context = self._context
         inode = await context.metadata.get_by_blob(blob.id)
         if inode is None or inode.blob is None or blob.id not in inode.blob.ids():
@@ -132,15 +132,15 @@ class Scrubber(PeriodicService):
             return RelocationPlan(self._here, lambda old, copy: replace_copy_at(old, copy, self._here))
 
         def order(current: BlobRef) -> ReplicationTask | None:
-            """The second copy that it may be waiting for."""
+            """Return the task for a replica that the file may still lack."""
             return replica_order(current, context.settings.replica_backend, context.home_id)
 
         try:
             await relocate_copies(context, _ROOT, inode, plan, order)
         except Unreadable:
             _log.critical(
-                "{path} is damaged, and there is no other copy: it is kept as it is. From a backup "
-                "'callfs restore --deep' brings it back",
+                "{path} is damaged and has no other copy, so it was left unchanged. Restore it from a backup "
+                "with 'callfs restore --deep'",
                 event="blob_damaged",
                 path=path,
                 blob_id=blob.id,

@@ -1,4 +1,4 @@
-"""Looks through files in shards for shards that their holders don't have, for administrators."""
+"""An on-demand scan, for administrators, that finds erasure-coded files with missing shards."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from callfs.runtime.deferreds import returns_deferred, succeeded
 @dataclass(frozen=True)
 class ShardScan:
     """
-    A page of all files.
+    The result of scanning one page of all files for missing shards.
 
-    :param files: how many there were.
-    :param coded: how many of them are in shards.
-    :param damaged: how many of those lack shards, or have shards that aren't as they were stored.
-    :param away: how many of the others have shards on nodes that don't answer.
-    :param lost: the paths of those whose bytes are gone: too few shards are left.
-    :param queued: those whose repair was queued now.
-    :param after: where the next page begins, to be handed back; ``None`` at the end.
+    :param files: the number of files scanned.
+    :param coded: the number of erasure-coded files among them.
+    :param damaged: the number of erasure-coded files with missing or damaged shards.
+    :param away: the number of undamaged files that have shards on unavailable nodes.
+    :param lost: the paths of the files that are lost because too few shards remain.
+    :param queued: the number of repairs that this scan queued.
+    :param after: the cursor for the next page, or ``None`` on the last page.
     """
 
     files: int
@@ -64,10 +64,10 @@ async def scan_shards(context: FileContext, after: str, limit: int, queue: bool)
 @dataclass(frozen=True)
 class _Found:
     """
-    What one file lacks.
+    The state of one file's shards.
 
-    :param gone: the ids of the shards whose holders don't have them as they were.
-    :param missing: how many shards it lacks in all.
+    :param bad_ids: the IDs of the shards that are missing from their backend or have the wrong size.
+    :param missing: the total number of shards that the file lacks.
     """
 
     inode: Inode
@@ -79,8 +79,10 @@ class _Found:
 
 async def _look_at(context: FileContext, inode: Inode) -> _Found:
     """
-    Look for the shards of a file. One that is replaced or repaired meanwhile is looked at again: a repair makes
-    those shards anew that it was told of, and the file may lack others.
+    Check a file's shards.
+
+    If the file is replaced or repaired concurrently, check it again. A repair rebuilds only the shards that were
+    reported to it, and the file may lack others.
     """
     current: Inode | None = inode
     while current is not None and _is_coded(current):
@@ -103,7 +105,7 @@ def _is_coded(inode: Inode) -> bool:
 
 
 async def _not_there(context: FileContext, shards: tuple[Shard, ...]) -> tuple[set[str], set[str]]:
-    """The shards of which their holders say that they aren't there as they were, and those of silent holders."""
+    """Return the IDs of the shards that are missing or have the wrong size, and of those that are unreachable."""
     gone: set[str] = set()
     silent: set[str] = set()
 

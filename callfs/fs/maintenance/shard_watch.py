@@ -1,8 +1,8 @@
 """
-Notices shards that are lost, and orders their repair: with a node's disk, or with a whole node.
+Detection of shards that were lost from a node's disk or with an entire node. Lost shards are queued for repair.
 
-How long a node has been silent is measured here, by the changes of its sign of life and by this process's own
-clock. So neither another node's clock nor a time when all were off makes any node look lost.
+A node's downtime is measured with this process's own clock, from the last observed change in its heartbeat. Neither
+clock skew nor a period in which all nodes were down can therefore make a node appear lost.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from callfs.runtime.periodic_job import PeriodicJob
 CENSUS_SECONDS = 3600.0
 LOOK_SECONDS = 60.0
 LOOK_AGAIN_SECONDS = 3600.0
-"""What a lost node had is gone through so often, for files that another node should have taken and didn't."""
+"""Interval between scans of a lost node's shards, which catch files that another node failed to handle."""
 PAGE = 500
 AT_ONCE = 16
-"""The repair of so many files is ordered at a time: they share the ways to the store and its disk."""
+"""Number of repairs queued concurrently, so that they share round trips to the store and its disk writes."""
 _END_OF_TIME = 1 << 62
 _NO_BLOB = "0" * 26
 
@@ -44,10 +44,12 @@ _log = Logger()
 
 class ShardWatch(Service):
     """
-    Compares this node's disk with the metadata at its start and hourly, and looks for lost nodes every minute.
+    A service that detects lost shards.
 
-    :param context: of this node; its store and backends are open.
-    :param repair_delay_seconds: how long a node has to be silent before its shards are made anew elsewhere.
+    It compares this node's disk with the metadata at startup and hourly, and checks for lost nodes every minute.
+
+    :param context: this node's context, with its store and backends open.
+    :param repair_delay_seconds: how long a node must be down before its shards are rebuilt elsewhere.
     """
 
     def __init__(self, context: StorageContext, repair_delay_seconds: float) -> None:
@@ -60,7 +62,7 @@ class ShardWatch(Service):
         self._nodes = self._job("lost_nodes", self._look_for_lost_nodes, look_seconds)
 
     def startService(self) -> None:
-        """Begin, where files are in shards."""
+        """Start the service. The jobs run only if erasure coding is enabled."""
         Service.startService(self)
         if self._context.settings.erasure.enabled:
             self._census.start(at_once=True)
@@ -68,7 +70,7 @@ class ShardWatch(Service):
 
     @returns_deferred
     async def stopService(self) -> None:
-        """End; fires when the work under way has left off."""
+        """Stop the service and wait for work in progress."""
         if self.running:
             Service.stopService(self)
             await gatherResults([self._census.stop(), self._nodes.stop()])
@@ -76,7 +78,7 @@ class ShardWatch(Service):
     def _job(self, name: str, work: Callable[[], Awaitable[None]], interval_seconds: float) -> PeriodicJob:
         def failed(error: Exception) -> None:
             self._context.metrics.error("repair", type(error).__name__)
-            log_failed(_log, "{work} failed; it is tried again", error, event="shard_watch_failed", work=name)
+            log_failed(_log, "{work} failed; it will be retried", error, event="shard_watch_failed", work=name)
 
         return PeriodicJob(
             name,
@@ -88,7 +90,7 @@ class ShardWatch(Service):
         )
 
     async def _take_census(self) -> None:
-        """Order the repair of shards that aren't on this node's disk, or have another size there."""
+        """Queue the repair of shards that are missing from this node's disk or have the wrong size."""
         context = self._context
         if LOCAL_BACKEND not in context.backends:
             return
@@ -102,7 +104,7 @@ class ShardWatch(Service):
         if lost:
             context.metrics.error("repair", "shards_missing")
             _log.error(
-                "shards of {count} files aren't on this node's disk as they should be: they are made anew",
+                "shards of {count} files are missing or damaged on this node's disk; they will be rebuilt",
                 event="shards_missing",
                 count=lost,
             )
@@ -114,7 +116,7 @@ class ShardWatch(Service):
             return False
 
     async def _order(self, lost: Collection[tuple[BlobRef, str]]) -> int:
-        """Order the repair of those blobs that are shards; for how many files."""
+        """Queue the repair of those blobs that are shards, and return the number of files affected."""
         by_path: dict[str, set[str]] = {}
         for blob, path in lost:
             by_path.setdefault(path, set()).add(blob.id)
@@ -130,8 +132,10 @@ class ShardWatch(Service):
     @returns_deferred
     async def _order_of(self, blob_ids: set[str]) -> int:
         """
-        The same of the blobs of one path; by their ids, since a file may be moved meanwhile, and of paths that are
-        too long for a request only the ends are known, which several files can have in common.
+        Queue the repair of the blobs listed under one path, and return the number of files affected.
+
+        Files are looked up by blob ID, because a file may have been moved, and several files can share a truncated
+        path.
         """
         count = 0
         while blob_ids:
@@ -145,7 +149,7 @@ class ShardWatch(Service):
         return count
 
     async def _look_for_lost_nodes(self) -> None:
-        """Have the shards of lost nodes made anew. Each living node takes the files that their ids give it."""
+        """Queue rebuilds of the shards on lost nodes. The files are partitioned among the live nodes by ID."""
         silent = await self._silent_seconds()
         here = self._context.settings.instance_id
         lost = [
@@ -160,7 +164,8 @@ class ShardWatch(Service):
         if 2 * len(lost) > len(silent) + 1:
             self._context.metrics.error("repair", "most_nodes_lost")
             _log.critical(
-                "{count} of {all} nodes seem to be lost: no shard is made anew. Is this node cut off?",
+                "{count} of {all} nodes appear to be lost, so no shards will be rebuilt. Check whether this node "
+                "is cut off from the network",
                 event="most_nodes_lost",
                 count=len(lost),
                 all=len(silent) + 1,
@@ -173,7 +178,7 @@ class ShardWatch(Service):
                 self._next_looks[node] = seconds + LOOK_AGAIN_SECONDS
 
     async def _silent_seconds(self) -> dict[str, float]:
-        """For each other node with a disk, how long it has given no new sign of life while this one looked."""
+        """Return, for each other node with a disk, how long this node has observed no new heartbeat from it."""
         context, seconds = self._context, self._context.clock.seconds()
         nodes = [node for node in await context.metadata.instances() if node.root_id]
         signs = {node.id: node.last_seen_at for node in nodes if node.id != context.settings.instance_id}
@@ -184,7 +189,9 @@ class ShardWatch(Service):
         return {node: seconds - since for node, (_, since) in self._signs.items()}
 
     async def _answers(self, node: str) -> bool:
-        """Whether a node can be asked, though it can't reach the metadata store."""
+        """
+        Return whether a node responds to requests, which it may do even if it cannot reach the metadata store.
+        """
         try:
             await (await self._context.peers.blobs(node)).stat(_NO_BLOB)
         except BlobMissing:
@@ -198,13 +205,13 @@ class ShardWatch(Service):
         while page := await context.metadata.list_blobs(after, PAGE, node):
             if self._nodes.should_stop():
                 return
-            # The shards of one upload have a common beginning, so one node takes all of a file.
+            # The shards of one upload share an ID prefix, so one node handles all shards of a file.
             mine = [each for each in page if each[1] and self._is_mine(each[0].id, living)]
             count += await self._order(mine)
             after = page[-1][0].id
         if count:
             _log.warn(
-                "the node {node} is lost: shards of {count} files are made anew on other nodes",
+                "node {node} is lost; shards of {count} files will be rebuilt on other nodes",
                 event="node_lost",
                 node=node,
                 count=count,
@@ -214,7 +221,9 @@ class ShardWatch(Service):
         return node_order(common_part(shard_id), "", living)[0] == self._context.settings.instance_id
 
     async def _take_over_repairs(self, node: str) -> None:
-        """Do what a silent node had to repair; second copies stay with it, because it has the bytes."""
+        """
+        Take over an unresponsive node's shard repairs. Its replica tasks stay, because it holds their content.
+        """
         metadata = self._context.metadata
         for entry in await metadata.replications(_END_OF_TIME, node, PAGE):
             if isinstance(entry.order.target, DamagedShards):

@@ -1,4 +1,4 @@
-"""Goes through trees of any depth in little memory, for work that leaves nothing out."""
+"""Complete traversal of trees of any depth, using little memory."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _PAGE = 1000
 
 
 async def pages_below(metadata: IMetadataStore, directory: Inode) -> AsyncGenerator[Sequence[Inode], None]:
-    """Everything below a directory, in pages; the paths of what is very deep are cut."""
+    """Yield all descendants of a directory, in pages. Paths that are too long are truncated."""
     waiting = [(directory.id, directory.path.rstrip("/"))]
     while waiting:
         (top, beginning), after = waiting.pop(), ""
@@ -25,7 +25,7 @@ async def pages_below(metadata: IMetadataStore, directory: Inode) -> AsyncGenera
 
 
 async def with_all_below(metadata: IMetadataStore, page: Sequence[Inode]) -> AsyncGenerator[Inode, None]:
-    """What is in a page of a walk, and in those directories that it doesn't go into."""
+    """Yield the inodes in a page of a walk, and the descendants of the directories that the walk did not enter."""
     for inode in page:
         yield inode
     for directory in _not_entered(page):
@@ -35,5 +35,5 @@ async def with_all_below(metadata: IMetadataStore, page: Sequence[Inode]) -> Asy
 
 
 def _not_entered(page: Sequence[Inode]) -> list[Inode]:
-    """Directories whose paths are too long."""
+    """Return the directories that a walk does not enter because their paths are too long."""
     return [inode for inode in page if inode.is_directory and is_too_long(inode.path)]
