@@ -1,11 +1,11 @@
 """
-Uploads that come in several requests, perhaps days apart: what has arrived stays where it arrived.
+Resumable uploads, which span several requests, possibly days apart. The data stays on the receiving node.
 
-- ``unfinished``: all uploads of a node that aren't finished, and what can be done with them
-- ``plan``: what a client said of an upload when it began
-- ``publish``: makes a file of an upload whose last byte has come
-- ``intake``: takes in what a request brings
-- ``joining``: makes one file of several parts
-- ``refusals``: the errors, as clients understand them
-- ``turns``: gives an upload to one request at a time
+- ``unfinished``: a node's unfinished uploads and the operations on them
+- ``plan``: the parameters that a client specified when it created an upload
+- ``publish``: turns a complete upload into a file
+- ``intake``: appends a request body to an upload
+- ``concatenation``: joins several parts into one file
+- ``errors``: the errors, in the form that tus clients expect
+- ``takeover_lock``: limits an upload to one request at a time
 """

@@ -1,4 +1,4 @@
-"""Takes the body of a request into an upload."""
+"""The receive path of resumable uploads, which appends a request body to an upload."""
 
 from __future__ import annotations
 
@@ -12,35 +12,35 @@ from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.refusals import too_much
 
 KEPT_EVERY_BYTES = 64 * 1024 * 1024
-"""At most so much has to be sent again after a crash."""
+"""Number of bytes between checkpoints, and thus the most that a client must resend after a crash."""
 
 
 class Source(Protocol):
-    """A request's body; see :class:`callfs.web.messages.Body`."""
+    """A request body. See :class:`callfs.web.messages.Body`."""
 
     declared_length: int | None
 
     def __aiter__(self) -> AsyncIterator[bytes]:
-        """The bytes as they come."""
+        """Iterate over the chunks as they arrive."""
 
 
 @runtime_checkable
 class WritingSource(Protocol):
-    """A body that another process of this node has, which can write it to a file by itself."""
+    """A body held by another process of this node, which can write it directly to a file."""
 
     async def write_next(self, path: str, offset: int, most_bytes: int) -> int | bytes:
         """See :data:`callfs.backends.write_next.WriteNext`."""
 
 
 async def take_in(content: IGrowingContent, missing: int, body: Source, checksum: ExpectedDigest | None) -> None:
-    """Write a body behind what there is. However it ends: with a checksum all of it is kept or nothing."""
+    """Append a body to an upload. With a checksum the append is all or nothing, however the request ends."""
     hasher = None if checksum is None else hashlib.new(checksum.algorithm, usedforsecurity=False)
     taken = unkept = 0
     counts = checksum is None
     pieces = aiter(body)
 
     async def append_next() -> int:
-        """Unless it is too long; how long it is."""
+        """Append the next chunk unless it exceeds the upload's length, and return its size."""
         if hasher is None and isinstance(body, WritingSource):
             return await content.take(body.write_next, missing - taken)
         piece = await anext(pieces, b"")
@@ -60,7 +60,7 @@ async def take_in(content: IGrowingContent, missing: int, body: Source, checksum
                 unkept = 0
         if checksum is not None and hasher is not None:
             if hasher.digest() != checksum.value:
-                raise ChecksumMismatch(f"the body's {checksum.algorithm} digest isn't the one that was announced")
+                raise ChecksumMismatch(f"the body's {checksum.algorithm} digest does not match the declared digest")
             counts = True
     finally:
         await (content.keep() if counts else content.drop())

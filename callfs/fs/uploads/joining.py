@@ -1,4 +1,4 @@
-"""Joins uploaded parts, on whichever nodes, to one upload: these are the only bytes of uploads that are copied."""
+"""Concatenation of uploaded parts, from any nodes, into one upload. Only this copies data between uploads."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ class Part(msgspec.Struct, frozen=True):
     """
     A finished part.
 
-    :param id: of its upload.
-    :param blob_id: where another node has it as a blob.
-    :param instance_id: that node.
+    :param id: the ID of the part's upload.
+    :param blob_id: the ID of the part's blob, if the part is on another node.
+    :param instance_id: the node that holds that blob.
     """
 
     id: str
@@ -34,11 +34,11 @@ async def join(
     uploads: UnfinishedUploads, principal: Principal, plan: UploadPlan, parts: Sequence[Part]
 ) -> Progress:
     """
-    Make a file of parts, one behind the other; then they are gone. Goes on to its end when its client goes away.
+    Concatenate parts into a file, then delete them. This runs to completion even if the client disconnects.
 
-    :param plan: of the file; its length is that of all parts.
-    :raises callfs.errors.PeerUnavailable: a part can't be read just now; all of them stay.
-    :raises callfs.errors.CallFSError: besides, what the file is refused with.
+    :param plan: the plan of the file, whose length is the total length of the parts.
+    :raises callfs.errors.PeerUnavailable: a part is temporarily unreadable. All parts are kept.
+    :raises callfs.errors.CallFSError: the file was rejected for another reason.
     """
     return await uploads.context.background.shield(_joined(uploads, principal, plan, parts))
 
@@ -55,7 +55,7 @@ async def _joined(
                     await uploads.write(progress.id, piece)
             progress = await uploads.complete(principal, progress.id)
         except Exception:
-            # Its client doesn't know of it, and has the parts; what was refused is gone already.
+            # The client does not know this upload and still has its parts. A rejected upload is already gone.
             with suppress(CallFSError):
                 await uploads.remove(principal, progress.id)
             raise
@@ -79,7 +79,7 @@ async def _pieces(uploads: UnfinishedUploads, principal: Principal, part: Part) 
 
 
 async def _forget(uploads: UnfinishedUploads, principal: Principal, part: Part) -> None:
-    """Remove a part; that of another node ends when its time is over, but its bytes go now."""
+    """Remove a part. For a part on another node, the blob is deleted now and the upload is left to expire."""
     if part.blob_id:
         await (await uploads.context.peers.blobs(part.instance_id)).delete(part.blob_id)
     else:

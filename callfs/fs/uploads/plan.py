@@ -1,4 +1,4 @@
-"""Defines what is known of an upload: what its client said of it, how far it is, and what it came to."""
+"""The state of a resumable upload: its parameters, its progress and its result."""
 
 from __future__ import annotations
 
@@ -13,19 +13,21 @@ PARTIAL = "partial"
 
 class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
-    What a client said of an upload when it began.
+    The parameters that a client specified when it created an upload.
 
-    :param user: who began it; nobody else sees it.
-    :param length: bytes in all; where that is ``deferred``, the most that may come.
-    :param deferred: the client doesn't know the length yet.
-    :param path: of the new file; empty for a part, which is to be joined with others.
-    :param content_id: the entity tag of the new content, by which a command is known that has happened already.
-    :param mtime: an instant, of the file; ``None`` the time at which it was stored.
-    :param said: the metadata as the client sent it.
-    :param concat: :data:`PARTIAL`, or which parts it was made of; empty for an ordinary one.
-    :param found: the entity tag of what was at the path when it was first tried to store the file, empty for
-        nothing; ``None`` before that.
-    :param backend: as in :class:`callfs.fs.types.Upload`, as are the rest.
+    :param user: the user who created the upload. No other user can see it.
+    :param length: the total size in bytes, or the maximum size if ``deferred`` is true.
+    :param deferred: whether the client has yet to declare the length.
+    :param path: the path of the new file, or empty for a part that will be concatenated with others.
+    :param content_id: the entity tag of the new content. It shows whether the publishing command was already
+        applied.
+    :param mtime: the file's modification timestamp, or ``None`` to use the time of publication.
+    :param said: the upload metadata, exactly as the client sent it.
+    :param concat: :data:`PARTIAL` for a part, the list of parts for a concatenation, or empty for an ordinary
+        upload.
+    :param found: the entity tag at the path before the first attempt to publish, empty if there was no file, or
+        ``None`` before that attempt.
+    :param backend: as in :class:`callfs.fs.types.Upload`, like the remaining fields.
     """
 
     user: str
@@ -45,34 +47,34 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_part(self) -> bool:
-        """Whether it makes no file by itself."""
+        """Whether this is a part for concatenation, which does not become a file on its own."""
         return not self.path
 
 
 def with_length(plan: UploadPlan, length: int, offset: int) -> UploadPlan:
     """
-    The plan, now that the client says how long the upload is; it may say so again.
+    Return the plan with the length that the client has now declared. Repeating the same length is allowed.
 
-    :param offset: so much is there.
-    :raises callfs.errors.PayloadTooLarge: so much isn't allowed.
-    :raises callfs.errors.BadRequest: it said otherwise before, or has sent more.
+    :param offset: the number of bytes received so far.
+    :raises callfs.errors.PayloadTooLarge: the length exceeds the limit.
+    :raises callfs.errors.BadRequest: the client declared a different length before, or has already sent more.
     """
     if not plan.deferred:
         if length != plan.length:
-            raise BadRequest(f"the upload's length is {plan.length}, and stays so")
+            raise BadRequest(f"the upload's length is {plan.length} and cannot be changed")
         return plan
     if length > plan.length:
-        raise PayloadTooLarge(f"the upload is larger than the {plan.length} bytes that are allowed")
+        raise PayloadTooLarge(f"the upload exceeds the limit of {plan.length} bytes")
     if length < offset:
-        raise BadRequest(f"the upload has {offset} bytes already")
+        raise BadRequest(f"the upload already has {offset} bytes")
     return msgspec.structs.replace(plan, length=length, deferred=False)
 
 
 class StoredFile(msgspec.Struct, frozen=True, kw_only=True):
     """
-    What an upload came to.
+    The result of a finished upload.
 
-    :param etag: of the file, as it was stored.
+    :param etag: the file's entity tag at the time it was stored.
     """
 
     plan: UploadPlan
@@ -81,11 +83,11 @@ class StoredFile(msgspec.Struct, frozen=True, kw_only=True):
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """
-    How far an upload is.
+    The progress of an upload.
 
-    :param offset: bytes that are kept; all of them only when the file is there.
-    :param expires_at: an instant: when it ends unless more comes.
-    :param etag: of the file, once it is there.
+    :param offset: the number of bytes stored durably. It reaches the full length only once the file exists.
+    :param expires_at: the timestamp at which the upload expires unless more data arrives.
+    :param etag: the file's entity tag, once the file exists.
     """
 
     id: str

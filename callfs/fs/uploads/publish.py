@@ -1,4 +1,4 @@
-"""Makes a file of an upload whose last byte has come: by the same command, and with the same rules, as a PUT."""
+"""Publication of a complete upload as a file, using the same command and rules as a PUT."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _log = Logger()
 
 
 def upload_of(plan: UploadPlan, body: bytes | AsyncIterator[bytes] = b"") -> Upload:
-    """What a plan says of its file, as any write has it."""
+    """Convert a plan to the :class:`Upload` that the write path expects."""
     return Upload(
         body=body,
         max_size=plan.length,
@@ -43,9 +43,9 @@ def upload_of(plan: UploadPlan, body: bytes | AsyncIterator[bytes] = b"") -> Upl
 
 async def check_upload(context: FileContext, principal: Principal, plan: UploadPlan) -> None:
     """
-    Decide, before the first byte, whether an upload could be finished as things are.
+    Check, before receiving any data, that the upload could be published in the current state.
 
-    :raises callfs.errors.CallFSError: what :class:`callfs.metadata.commands.PutFile` would be refused with.
+    :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected.
     """
     upload = upload_of(plan)
     placement_of_content(context, await check_put(context, principal, plan.path, upload), upload)
@@ -62,13 +62,13 @@ async def publish_upload(
     context: FileContext, principal: Principal, plan: UploadPlan, content: IGrowingContent
 ) -> Written:
     """
-    Give the content its name. Not to be cancelled; may be repeated when it isn't known whether it has happened.
+    Publish an upload's content. This must not be cancelled, and may be repeated if its outcome is unknown.
 
-    Where the file belongs on this node's disk its bytes are there already. Small ones go into the metadata store,
-    and others are copied to where they belong.
+    If the file belongs on this node's disk, the data is already in place. Small content is stored inline, and other
+    content is copied to its location.
 
-    :raises callfs.errors.CallFSError: what :class:`callfs.metadata.commands.PutFile` is refused with, and what
-        stands in the way of the bytes.
+    :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` was rejected, or the content could
+        not be stored.
     """
     existing = await context.metadata.get(plan.path)
     if existing is not None and existing.content_id == plan.content_id:
@@ -92,7 +92,11 @@ async def publish_upload(
 async def _linked(
     context: FileContext, plan: UploadPlan, content: IGrowingContent, placement: Placement
 ) -> NewContent | None:
-    """The bytes as a blob of this disk; ``None`` where they belong elsewhere, or have to be looked through."""
+    """
+    Turn the data into a local blob without copying it.
+
+    Return ``None`` if the content belongs in another location or must be read to verify a digest.
+    """
     is_here = placement == LocalPlacement(context.settings.instance_id)
     if not is_here or write_placements(context, placement) != (placement,):
         return None
@@ -100,14 +104,14 @@ async def _linked(
         return None
     sha256 = await content.sha256()
     if any(digest.value != sha256 for digest in plan.digests):
-        raise ChecksumMismatch("the upload's sha256 digest isn't the one that was announced")
+        raise ChecksumMismatch("the upload's sha256 digest does not match the declared digest")
     blob_id = new_blob_id(context.now(), context.token_bytes)
     committed = await content.as_blob(blob_id)
     return None if committed is None else NewContent.committed(blob_id, placement, committed)
 
 
 async def _with_time(context: FileContext, principal: Principal, plan: UploadPlan, written: Written) -> Written:
-    """Give the file the time that its client said; that this fails is no reason to send everything again."""
+    """Set the mtime that the client specified. A failure is only logged, as it does not justify a new upload."""
     inode = written.inode
     if plan.mtime is None or inode.mtime == plan.mtime or inode.etag is None:
         return written
@@ -121,7 +125,7 @@ async def _with_time(context: FileContext, principal: Principal, plan: UploadPla
         return Written(await move(context, principal, request), written.created)
     except CallFSError as error:
         _log.warn(
-            "{path} keeps the time of its upload: {reason}",
+            "could not set the modification time of {path}, so it keeps its upload time: {reason}",
             event="upload_time_lost",
             path=plan.path,
             reason=error.message,

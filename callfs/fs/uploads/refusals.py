@@ -1,7 +1,7 @@
 """
-Makes the errors of uploads that can be resumed.
+The errors of resumable uploads.
 
-To their clients 409 is a wrong offset and nothing else, and 423 a reason to come again soon: they repeat both.
+tus clients interpret 409 only as an offset mismatch and 423 as a temporary condition, and they retry on both.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from callfs.errors import (
 
 
 def gone() -> FileNotFound:
-    """There is no such upload."""
-    return FileNotFound("there is no such upload (any more): begin a new one")
+    """Return the error for an upload that does not exist."""
+    return FileNotFound("the upload does not exist or has expired; start a new one")
 
 
 def elsewhere(offset: int) -> Conflict:
-    """The client is wrong about how far the upload is."""
-    return Conflict(f"the upload is at byte {offset}: ask with HEAD, and go on from there")
+    """Return the error for a request whose offset does not match the upload's."""
+    return Conflict(f"the upload is at byte {offset}; query the offset with HEAD and resume from there")
 
 
 def too_much(missing: int) -> PayloadTooLarge:
-    """More comes than was announced."""
-    return PayloadTooLarge(f"only {missing} bytes of this upload are missing, and more came")
+    """Return the error for a body that exceeds the upload's declared length."""
+    return PayloadTooLarge(f"the body exceeds the remaining {missing} bytes of this upload")
 
 
 def undecided(error: CallFSError | None = None) -> ResourceLocked:
-    """The bytes are there, and the file isn't yet."""
+    """Return the error for an upload that is complete but not yet published."""
     reason = "" if error is None else f": {error.message}"
-    return ResourceLocked(f"the upload is complete, but isn't stored yet{reason}; ask again soon")
+    return ResourceLocked(f"the upload is complete but not stored yet{reason}; retry shortly")
 
 
 def in_the_way(error: CallFSError) -> PreconditionFailed:
-    """Clients of tus take 409 for a wrong offset alone."""
+    """Convert a conflict to a 412 error, because tus clients interpret 409 only as an offset mismatch."""
     return PreconditionFailed(error.message)

@@ -1,4 +1,4 @@
-"""Gives something to one request at a time, and always to the newest."""
+"""A lock that is held by one request at a time, and that a newer request can take over."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from callfs.errors import ResourceLocked
 from callfs.runtime.deferreds import with_timeout
 
 PATIENCE_SECONDS = 0.7
-"""How long a request waits for the one before it to end: clients shall have an answer within a second."""
+"""How long a request waits for the previous one to stop. Clients should get a response within a second."""
 
 T = TypeVar("T")
 
 
 class _Turn:
-    """What a request does while it is its turn."""
+    """The work of one request that holds or awaits the lock."""
 
     def __init__(self, lasts: bool) -> None:
         self.gives_way = False
@@ -26,7 +26,7 @@ class _Turn:
         self.work: Deferred[Any] | None = None
 
     def give_way(self) -> None:
-        """End the work, unless it is short."""
+        """Cancel the work if it is preemptible."""
         self.gives_way = self._lasts
         if self._lasts and self.work is not None:
             self.work.cancel()
@@ -34,9 +34,9 @@ class _Turn:
 
 class Turns:
     """
-    Lets a new request take over from the one before, whose client may be long gone.
+    A lock that a new request can take over from the previous one, whose client may have disconnected long ago.
 
-    :param clock: for time limits.
+    :param clock: the clock used for timeouts.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -46,15 +46,15 @@ class Turns:
 
     @property
     def is_free(self) -> bool:
-        """Whether no request has it."""
+        """Whether no request holds the lock."""
         return not self._lock.locked
 
     async def take(self, work: Callable[[], Coroutine[Deferred[Any], Any, T]], lasts: bool = False) -> T:
         """
-        End the work before, and begin this.
+        Preempt the current holder, then run ``work`` while holding the lock.
 
-        :param lasts: whether the work waits for its client: then it is cancelled when a newer request comes.
-        :raises callfs.errors.ResourceLocked: a newer request has come, or the one before can't be ended just now.
+        :param preemptible: whether the work waits for its client. If so, a newer request cancels it.
+        :raises callfs.errors.ResourceLocked: a newer request arrived, or the previous one did not stop in time.
         """
         turn, before = _Turn(lasts), self._newest
         self._newest = turn
@@ -78,8 +78,8 @@ class Turns:
 
 
 def _busy() -> ResourceLocked:
-    return ResourceLocked("this upload is being worked on; try again soon")
+    return ResourceLocked("another request is using this upload; retry shortly")
 
 
 def _taken_over() -> ResourceLocked:
-    return ResourceLocked("another request has gone on with this upload; try again soon")
+    return ResourceLocked("another request has resumed this upload; retry shortly")

@@ -1,9 +1,9 @@
 """
-Keeps the uploads of a node that aren't finished, and finishes them.
+Management of a node's unfinished uploads, from creation to publication.
 
-An upload is known by its offset. That is its length only when the file is there: clients take that for success. So
-when all bytes have come, the command that names them is part of the request that brought the last one; should its
-outcome be open, the next request that asks how far the upload is finds out. An upload that is refused then is gone.
+Clients treat an offset equal to the length as success, so that offset is reported only once the file exists. The
+request that delivers the last byte therefore also applies the publishing command. If the command's outcome is
+unknown, the next request for the upload's offset resolves it. An upload that is rejected at that point is deleted.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 
 MOST_OPEN = 1000
-"""So many unfinished uploads may a user have on a node."""
+"""Maximum number of unfinished uploads per user and node."""
 
 _CLEARED_EVERY_SECONDS = 900.0
 _RESULT_SECONDS = 24 * 3600.0
-"""How long a finished upload is remembered, for clients that didn't get the last answer."""
+"""How long the result of a finished upload is kept, for clients that missed the final response."""
 
 _UNDECIDED = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage)
-"""What a later attempt may overcome: the bytes stay."""
+"""Errors that a later attempt may overcome, so the upload's data is kept."""
 
 _log = Logger()
 
@@ -65,21 +65,21 @@ class _Upload:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all bytes have come."""
+        """Whether all bytes have been received."""
         return not self.plan.deferred and self.content.size >= self.plan.length
 
     async def change_plan(self, plan: UploadPlan) -> None:
-        """Know something more of it, across a crash."""
+        """Replace the plan durably."""
         await self.content.describe(msgspec.json.encode(plan))
         self.plan = plan
 
 
 class UnfinishedUploads:
     """
-    Takes in uploads over several requests. Nobody but the user who began an upload can see it.
+    The resumable uploads of a node. An upload is visible only to the user who created it.
 
-    :param contents: on this node's disk; ``None`` on a node without one.
-    :param expiry_seconds: ``server.upload_expiry``: an upload to which nothing is added for so long ends.
+    :param contents: the storage for uploads on this node's disk, or ``None`` if the node has no disk.
+    :param expiry_seconds: ``server.upload_expiry``, the idle time after which an upload expires.
     """
 
     def __init__(self, context: FileContext, contents: IGrowingContents | None, expiry_seconds: float) -> None:
@@ -98,40 +98,44 @@ class UnfinishedUploads:
 
     @returns_deferred
     async def start(self) -> None:
-        """Find what is unfinished, and begin to remove what is too old; before any request."""
+        """Load the unfinished uploads and start the expiry job. Call this before serving requests."""
         if self._contents is None:
             return
         for content in await self._contents.unfinished():
             try:
                 self._add(content, msgspec.json.decode(content.note, type=UploadPlan))
             except msgspec.MsgspecError:
-                _log.failure("the upload {id} can't be understood", event="upload_unreadable", id=content.id)
+                _log.failure(
+                    "the stored state of upload {id} cannot be decoded", event="upload_unreadable", id=content.id
+                )
                 if content.changed_at + self._expiry < self.context.now():
                     await content.remove()
         self._clearing.start(at_once=True)
 
     def stop(self) -> Deferred[None]:
-        """End the removal of old uploads."""
+        """Stop the expiry job."""
         return self._clearing.stop()
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """
-        Begin an upload, if it could be finished as things are.
+        Create an upload, provided that it could be published in the current state.
 
-        :raises callfs.errors.PreconditionFailed: something stands in the way of the file.
-        :raises callfs.errors.RateLimited: the user has too many unfinished ones.
-        :raises callfs.errors.InsufficientStorage: there is no room for so much.
-        :raises callfs.errors.CallFSError: besides, as :meth:`callfs.fs.filesystem.Filesystem.put_file`.
+        :raises callfs.errors.PreconditionFailed: a conflict or a lock prevents the file from being written.
+        :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space for the upload.
+        :raises callfs.errors.CallFSError: as for :meth:`callfs.fs.filesystem.Filesystem.put_file`.
         """
         if self._contents is None:
-            raise FileNotFound("this node has no disk for uploads that can be resumed; PUT the whole file")
+            raise FileNotFound("this node has no disk for resumable uploads; PUT the whole file instead")
         if not plan.is_part:
             try:
                 await check_upload(self.context, principal, plan)
             except (Conflict, ResourceLocked) as error:
                 raise in_the_way(error) from error
         if sum(upload.plan.user == principal.user for upload in self._open.values()) >= MOST_OPEN:
-            raise RateLimited(f"you have {MOST_OPEN} unfinished uploads here: finish or delete some first", 60)
+            raise RateLimited(
+                f"you have {MOST_OPEN} unfinished uploads on this node; finish or delete some first", 60
+            )
         context = self.context
         upload_id = new_blob_id(context.now(), context.token_bytes)
         content = await self._contents.begin(
@@ -142,10 +146,10 @@ class UnfinishedUploads:
 
     async def progress(self, principal: Principal, upload_id: str) -> Progress:
         """
-        How far an upload is. A request that is adding to it is ended, and what it brought is kept.
+        Return an upload's progress. Any request that is appending to it is cancelled, and its data is kept.
 
-        :raises callfs.errors.FileNotFound: there is no such upload (any more).
-        :raises callfs.errors.ResourceLocked: that can't be told just now.
+        :raises callfs.errors.FileNotFound: the upload does not exist.
+        :raises callfs.errors.ResourceLocked: the progress cannot be determined at the moment.
         """
         upload = self._open.get(upload_id)
         if upload is None:
@@ -179,16 +183,16 @@ class UnfinishedUploads:
         length: int | None = None,
     ) -> Progress:
         """
-        Add to an upload, which takes it over from any request before.
+        Append to an upload, taking it over from any earlier request.
 
-        :param offset: where the client believes it to be.
-        :param checksum: of the body, which then counts as a whole or not at all.
-        :param length: of the whole upload, where the client didn't know it before.
-        :raises callfs.errors.BadRequest: the upload has another length.
-        :raises callfs.errors.Conflict: the upload is elsewhere.
-        :raises callfs.errors.ChecksumMismatch: the body isn't what was announced.
-        :raises callfs.errors.PayloadTooLarge: it is longer than what is missing.
-        :raises callfs.errors.CallFSError: besides, what the finished file is refused with.
+        :param offset: the upload's offset according to the client.
+        :param checksum: the digest of the body. If given, the body is appended in full or not at all.
+        :param length: the total length of the upload, if the client had deferred it.
+        :raises callfs.errors.BadRequest: the upload has a different length.
+        :raises callfs.errors.Conflict: the upload is at a different offset.
+        :raises callfs.errors.ChecksumMismatch: the body does not match the checksum.
+        :raises callfs.errors.PayloadTooLarge: the body is longer than the rest of the upload.
+        :raises callfs.errors.CallFSError: the completed file was rejected.
         """
         upload = self._open.get(upload_id)
         if upload is None:
@@ -217,10 +221,10 @@ class UnfinishedUploads:
 
     async def remove(self, principal: Principal, upload_id: str) -> None:
         """
-        End an upload and remove its bytes; a file that has come of it stays.
+        Terminate an upload and delete its data. A file that was already published from it is kept.
 
-        :raises callfs.errors.FileNotFound: there is no such upload.
-        :raises callfs.errors.ResourceLocked: it is just being finished.
+        :raises callfs.errors.FileNotFound: the upload does not exist.
+        :raises callfs.errors.ResourceLocked: the upload is being published.
         """
         upload = self._open.get(upload_id)
         if upload is None:
@@ -235,40 +239,40 @@ class UnfinishedUploads:
 
         await upload.turns.take(end)
 
-    # For the joining of parts.
+    # Methods used for concatenation.
 
     def part(self, principal: Principal, upload_id: str) -> IGrowingContent:
         """
-        The bytes of a finished part.
+        Return the content of a finished part.
 
-        :raises callfs.errors.BadRequest: it isn't finished, or there is none.
+        :raises callfs.errors.BadRequest: the part does not exist or is unfinished.
         """
         upload = self._open.get(upload_id)
         if upload is None or upload.plan.user != principal.user or not upload.plan.is_part:
-            raise BadRequest("there is no such part (any more)")
+            raise BadRequest("the part does not exist or has expired")
         if not upload.is_complete:
             raise BadRequest(f"a part isn't finished: it is at byte {upload.content.size}")
         return upload.content
 
     async def part_as_blob(self, principal: Principal, upload_id: str) -> tuple[str, int]:
         """
-        Make a blob of a finished part, so that another node can read it; its id and size.
+        Turn a finished part into a blob that another node can read, and return the blob's ID and size.
 
-        :raises callfs.errors.PeerUnavailable: this disk can't.
+        :raises callfs.errors.PeerUnavailable: this node's disk does not support that.
         """
         blob_id = new_blob_id(self.context.now(), self.context.token_bytes)
         committed = await self.part(principal, upload_id).as_blob(blob_id)
         if committed is None:
-            raise PeerUnavailable("a part can't be given to another node")
+            raise PeerUnavailable("a part cannot be transferred to another node")
         return blob_id, committed.size
 
     async def write(self, upload_id: str, piece: bytes) -> None:
-        """Append to an upload that no client adds to."""
+        """Append to an upload that no client writes to."""
         content = self._open[upload_id].content
         await content.write(piece)
 
     async def complete(self, principal: Principal, upload_id: str) -> Progress:
-        """Make a file of an upload all of whose bytes were written."""
+        """Publish an upload whose content has been fully written."""
         upload = self._open[upload_id]
         await upload.content.keep()
         return await self._published(principal, upload)
@@ -311,7 +315,7 @@ class UnfinishedUploads:
         )
 
     async def _published(self, principal: Principal, upload: _Upload) -> Progress:
-        """Have a complete upload made a file, which goes on when nobody waits for it any more."""
+        """Publish a complete upload and wait for the result. Publication continues if the caller is cancelled."""
         if upload.stored is None and not upload.is_publishing:
             upload.is_publishing, upload.error = True, None
             self.context.background.shield(self._publish(principal, upload))
@@ -323,7 +327,7 @@ class UnfinishedUploads:
 
     @returns_deferred
     async def _publish(self, principal: Principal, upload: _Upload) -> None:
-        """Never fails: what comes of it is kept with the upload."""
+        """Publish an upload. This never fails, because the result or error is stored on the upload."""
         try:
             if not await self._was_replaced(upload):
                 await publish_upload(self.context, principal, upload.plan, upload.content)
@@ -339,16 +343,16 @@ class UnfinishedUploads:
             await self._forget(upload)
         except Exception:
             _log.failure("the upload of {path} can't be finished", event="upload_failed", path=upload.plan.path)
-            upload.error = InternalError("the upload can't be finished just now")
+            upload.error = InternalError("the upload cannot be finished at the moment")
         finally:
             upload.is_publishing = False
             upload.published.fire()
 
     async def _was_replaced(self, upload: _Upload) -> bool:
         """
-        Whether others have changed what is at the path since an attempt to store the file whose outcome is unknown.
+        Return whether another writer has changed the path since a publication attempt with an unknown outcome.
 
-        Then it isn't stored again: what is there now came later.
+        In that case the upload is not published again, because the path's current state is newer.
         """
         plan = upload.plan
         existing = await self.context.metadata.get(plan.path)
@@ -359,18 +363,19 @@ class UnfinishedUploads:
         return plan.preconditions.if_none_match is None and found not in (plan.found, f'"{plan.content_id}"')
 
     async def _note_found(self, upload: _Upload, found: str | None) -> None:
-        """Keep in mind, across a crash, what was there before an attempt; ``None``: none is undecided."""
+        """Durably record the path's entity tag before an attempt. ``None`` means that no attempt is unresolved."""
         plan = msgspec.structs.replace(upload.plan, found=found)
         try:
             await upload.change_plan(plan)
         except CallFSError:
-            # Nothing was tried yet, or it has failed for certain: at worst the next attempt is left out.
+            # Either nothing was attempted yet or the attempt definitely failed. At worst the next attempt is
+            # skipped.
             if found is not None:
                 raise
             upload.plan = plan
 
     async def _remember(self, upload: _Upload, stored: StoredFile) -> None:
-        """Put the result in the place of the bytes; the file is there, whatever fails here."""
+        """Replace the upload's data with its result. The file exists even if this fails."""
         try:
             await upload.content.finish(msgspec.json.encode(stored))
         except CallFSError:
@@ -388,7 +393,7 @@ class UnfinishedUploads:
 
     def _not_cleared(self, error: Exception) -> None:
         self.context.metrics.error("uploads", type(error).__name__)
-        _log.failure("old uploads can't be removed", event="uploads_not_cleared")
+        _log.failure("expired uploads could not be removed", event="uploads_not_cleared")
 
 
 def _check_user(principal: Principal, plan: UploadPlan) -> None:
