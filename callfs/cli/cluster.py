@@ -168,12 +168,16 @@ def _ask(config: Config, members: Sequence[MemberView]) -> Mapping[str, NodeView
 
 def _answer(config: Config, member: MemberView) -> NodeView | str:
     if not member.api_endpoint:
-        return "the URL of its API isn't known"
+        return "its API URL is unknown"
     try:
         view = _status_of(DaemonClient(config, member.api_endpoint, STATUS_SECONDS))
     except DaemonFailure as failure:
         return str(failure)
-    return view if view.node_id == member.node_id else f"at {member.api_endpoint} answers node {view.node_id}"
+    return (
+        view
+        if view.node_id == member.node_id
+        else f"a different node, {view.node_id}, responded at {member.api_endpoint}"
+    )
 
 
 def _status_of(client: DaemonClient) -> NodeView:

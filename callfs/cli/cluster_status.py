@@ -192,36 +192,40 @@ def _findings(
     peers: Mapping[str, PeerView],
 ) -> list[str]:
     if not first.cluster_id:
-        return [f"node {first.node_id} belongs to no cluster yet: it waits to be joined ('callfs cluster join')"]
+        return [f"node {first.node_id} has not joined a cluster yet; run 'callfs cluster join'"]
     found = []
     if leader is None:
-        found.append("no leader is known: less than a majority answers each other, or an election is under way")
+        found.append(
+            "no leader is known: a majority of the nodes cannot reach each other, or an election is in progress"
+        )
         found += [
-            f"node {answer.node_id} has no raft connection to {peer}: {why}"
+            f"node {answer.node_id} has no Raft connection to {peer}: {why}"
             for answer in answers.values()
             if _is_of(answer, first.cluster_id)
             for peer, why in answer.unreachable.items()
         ]
     if first.node_id not in {member.node_id for member in members}:
-        found.append(f"node {first.node_id}, which was asked, is no member")
+        found.append(f"the queried node {first.node_id} is not a member")
     for member in members:
-        name, answer = member.node_id, answers.get(member.node_id, "it wasn't asked")
+        name, answer = member.node_id, answers.get(member.node_id, "it was not queried")
         if isinstance(answer, str):
-            found.append(f"node {name} doesn't answer: {answer}")
+            found.append(f"node {name} is not responding: {answer}")
             continue
         if answer.cluster_id != first.cluster_id:
-            found.append(f"node {name} says that it belongs to another cluster ({answer.cluster_id or 'none'})")
+            found.append(
+                f"node {name} reports that it belongs to a different cluster ({answer.cluster_id or 'none'})"
+            )
         if answer.stopped_because:
-            found.append(f"node {name} takes no part any more: {answer.stopped_because}")
+            found.append(f"node {name} has stopped participating: {answer.stopped_because}")
         if answer.removed:
-            found.append(f"node {name} was told that it is removed")
+            found.append(f"node {name} reports that it has been removed")
         if answer.disk_full:
             found.append(
-                f"node {name} has no room left for its metadata: {answer.disk_obstacle or 'its disk is full'}"
+                f"node {name} has no space left for its metadata: {answer.disk_obstacle or 'its disk is full'}"
             )
     found += [
-        f"node {peer.node_id} answers from another disk than it joined with, or lacks what it acknowledged, so it "
-        "doesn't count: remove it, empty its raft.data_dir, and let it join again"
+        f"node {peer.node_id} does not count toward the quorum because its disk has changed since it joined or it "
+        "has lost acknowledged entries; remove it, empty its raft.data_dir, and join it again"
         for peer in peers.values()
         if peer.other_disk
     ]
