@@ -21,5 +21,5 @@ nitpicky = False
 
 
 def setup(app: Any) -> None:
-    """Let the program itself write its references."""
+    """Register the hook that generates the reference pages."""
     app.connect("source-read", reference.complete)

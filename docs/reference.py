@@ -1,7 +1,7 @@
 """
-Writes the references of commands, metrics and routes from the program itself, whenever Sphinx runs.
+Generates the command, metric and route references from the source code on every Sphinx build.
 
-``python docs/reference.py FOLDER`` completes the pages in a folder, for those who read them as they are.
+``python docs/reference.py DIRECTORY`` appends them to the stub pages in a directory, for reading without Sphinx.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.support.published_names import Source
 def commands(
     command: click.Command = main, name: str = "callfs", above: click.Context | None = None
 ) -> Iterator[str]:
-    """What ``--help`` prints, for every command."""
+    """Yield the ``--help`` output of a command and all its subcommands."""
     context = click.Context(command, info_name=name, parent=above, terminal_width=100, max_content_width=100)
     yield from (context.command_path, "-" * len(context.command_path), "", ".. code-block:: text", "")
     yield from (f"    {line}" for line in command.get_help(context).splitlines())
@@ -40,7 +40,7 @@ def commands(
 
 
 def metrics() -> Iterator[str]:
-    """Every metric with its labels and what it says."""
+    """Yield every metric with its labels and description."""
     watched = (certificate_watch.RAFT, certificate_watch.SERVER, certificate_watch.PEERS)
     known = Source(Path(callfs.__file__).parent).described_metrics()
     known |= {each.metric: (f"When {each.what.rstrip(',')} expires.", []) for each in watched}
@@ -50,12 +50,12 @@ def metrics() -> Iterator[str]:
 
 
 def routes() -> Iterator[str]:
-    """Every operation of the API with its parameters and answers."""
+    """Yield every API operation with its parameters and responses."""
     modules = [
         import_module(each.name) for each in pkgutil.iter_modules(resources.__path__, "callfs.web.resources.")
     ]
     classes = {each for module in modules for each in vars(module).values() if isinstance(each, type)}
-    # What is at two places, with a key and without, is described as it is with one.
+    # If a route exists both with and without authentication, document the authenticated one.
     found = [row for each in classes for row in entries_of(each).values()]
     found.sort(key=lambda row: (row.access.value, row.pattern, sorted(row.methods)))
     rows = {(row.pattern, row.methods): row for row in found}
@@ -85,7 +85,7 @@ PAGES: dict[str, Callable[[], Iterator[str]]] = {"cli": commands, "metrics": met
 
 
 def complete(_: object, page: str, source: list[str]) -> None:
-    """Add to a page what the program says; called by Sphinx for each page that it reads."""
+    """Append the generated reference to a stub page. Sphinx calls this for every page it reads."""
     if page in PAGES:
         source[0] += "\n" + "\n".join(PAGES[page]()) + "\n"
 

@@ -1,9 +1,9 @@
 """
-Fetches an erasure-coded file from CallFS shard by shard, side by side, and rebuilds it from any that suffice.
+Downloads the shards of an erasure-coded CallFS file in parallel and reconstructs the file from them.
 
     CALLFS_KEY=... python shard_client.py http://127.0.0.1:8443 /backups/disk.img disk.img
 
-Needs ``pip install zfec``. The shards that are used have to fit into memory.
+Requires ``pip install zfec``. The downloaded shards must fit in memory.
 """
 
 import hashlib
@@ -18,21 +18,21 @@ import zfec
 
 
 def get(url, key, **headers):
-    """Send a GET; return the answer's headers and body."""
+    """Send a GET request and return the response headers and body."""
     with urlopen(Request(url, headers={"Authorization": f"Bearer {key}", **headers}), timeout=60) as answer:
         return answer.headers, answer.read()
 
 
 def fetch_shard(shard, etag, key):
-    """Fetch one shard of exactly that content, and verify it."""
+    """Fetch one shard of the file version identified by ``etag``, and verify its checksum."""
     _, data = get(shard["endpoint"], key, **{"If-Match": etag})
     if hashlib.sha256(data).hexdigest() != shard["checksum"]:
-        raise ValueError(f"shard {shard['index']} is damaged")
+        raise ValueError(f"shard {shard['index']} is corrupt: checksum mismatch")
     return shard["index"], data
 
 
 def fetch_shards(manifest, etag, key):
-    """Fetch as many shards as are needed, by their indexes: the data first, and parity for what fails."""
+    """Return enough shards to decode the file, keyed by index. Parity shards replace data shards that fail."""
     needed = manifest["erasure_profile"]["data_shards"]
     left = sorted(manifest["shards"], key=lambda shard: shard["index"])
     shards = {}
@@ -41,18 +41,18 @@ def fetch_shards(manifest, etag, key):
             missing = needed - len(shards)
             now, left = left[:missing], left[missing:]
             if len(now) < missing:
-                raise OSError("too few shards can be had")
+                raise OSError("too few shards are available to reconstruct the file")
             for fetching in as_completed([pool.submit(fetch_shard, shard, etag, key) for shard in now]):
                 try:
                     index, data = fetching.result()
                     shards[index] = data
                 except (OSError, ValueError) as error:
-                    print(f"{error}: taking another shard", file=sys.stderr)
+                    print(f"{error}; trying another shard", file=sys.stderr)
     return shards
 
 
 def rebuild(manifest, shards):
-    """Give the content, stripe by stripe."""
+    """Yield the decoded content, one stripe at a time."""
     profile = manifest["erasure_profile"]
     k, chunk_size = profile["data_shards"], profile["chunk_size"]
     decoder = zfec.Decoder(k, k + profile["parity_shards"])
@@ -66,7 +66,7 @@ def rebuild(manifest, shards):
 
 
 def download(base, path, key, target):
-    """Write the file at ``path`` into ``target``."""
+    """Download the file at ``path`` to the local file ``target``."""
     headers, body = get(f"{base}/v1/files{quote(path)}?manifest=true", key)
     manifest = json.loads(body)
     shards = fetch_shards(manifest, headers["ETag"], key)
@@ -76,7 +76,7 @@ def download(base, path, key, target):
             digest.update(stripe)
             file.write(stripe)
     if digest.hexdigest() != manifest["sha256"]:
-        raise ValueError("what was rebuilt isn't the file")
+        raise ValueError("the reconstructed file does not match the manifest's SHA-256")
 
 
 if __name__ == "__main__":
