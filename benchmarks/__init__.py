@@ -1,1 +1,1 @@
-"""How fast and how frugal a daemon is, as ratios to something simple on the same machine in the same run."""
+"""Speed and resource benchmarks, reported as ratios to a simple baseline on the same machine in the same run."""

@@ -1,6 +1,4 @@
-"""
-All benchmarks of the daemon, one after the other: ``python -m benchmarks [--quick] [--only NAME] [FOLDER]``.
-"""
+"""Runs the daemon benchmarks in sequence: ``python -m benchmarks [--quick] [--only NAME] [DIRECTORY]``."""
 
 from __future__ import annotations
 
@@ -36,7 +34,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Measure, print the table; 1 when a target is missed."""
+    """Run the benchmarks and print the results. Return 1 if a target is missed, otherwise 0."""
     options = _options(arguments)
     if {"large", "tls", "webdav"} & set(options.only):
         require_nginx()
@@ -46,7 +44,7 @@ def main(arguments: Sequence[str]) -> int:
         require_wrk()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
-    with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.folder) as name:
+    with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
         _check_room(Path(name), scale)
         for benchmark in options.only:
             print(f"{benchmark} ...", file=sys.stderr, flush=True)
@@ -60,10 +58,14 @@ def main(arguments: Sequence[str]) -> int:
 
 def _options(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks", description="How a daemon does against simple programs on the same machine."
+        prog="python -m benchmarks", description="Compare the daemon with simple baselines on the same machine."
     )
-    parser.add_argument("folder", nargs="?", help="a folder on the disk to measure; default: the temporary folder")
-    parser.add_argument("--quick", action="store_true", help="smaller sizes and fewer rounds: a look, not a figure")
+    parser.add_argument(
+        "directory", nargs="?", help="a directory on the disk to measure (default: the temporary directory)"
+    )
+    parser.add_argument(
+        "--quick", action="store_true", help="use smaller sizes and fewer rounds; the results are only rough"
+    )
     parser.add_argument(
         "--only", action="append", choices=_BENCHMARKS, metavar="NAME", help=f"one of {', '.join(_BENCHMARKS)}"
     )

@@ -1,7 +1,7 @@
 """
-Writing the access event of a request, against another event with the same fields.
+Compares the cost of logging an access event with that of a generic event with the same fields.
 
-``python -m benchmarks.access_log`` prints both and their ratio.
+``python -m benchmarks.access_log`` prints both times and their ratio.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def _event(name: str) -> LogEvent:
 
 
 def _microseconds(observer: LogObserver, event: LogEvent) -> float:
-    """CPU time for one event."""
+    """Return the CPU time per event, in microseconds."""
     began = time.process_time()
     for _ in range(_EVENTS):
         observer(event)
@@ -45,7 +45,7 @@ def _microseconds(observer: LogObserver, event: LogEvent) -> float:
 
 
 def main() -> None:
-    """Measure both in turn, and print the ratio of the medians."""
+    """Measure both events in alternating rounds and print the ratio of the medians."""
     observer = LogObserver(lambda line: None, secrets=[f"a-secret-of-the-configuration-{n}" for n in range(4)])
     events = {name: _event(name) for name in (ACCESS_EVENT, "another")}
     times: dict[str, list[float]] = {name: [] for name in events}
@@ -53,7 +53,7 @@ def main() -> None:
         for name, event in events.items():
             times[name].append(_microseconds(observer, event))
     access, other = (statistics.median(found) for found in times.values())
-    print(f"access event {access:.1f} us, another event {other:.1f} us, ratio {access / other:.2f}")
+    print(f"access event {access:.1f} us, generic event {other:.1f} us, ratio {access / other:.2f}")
 
 
 if __name__ == "__main__":

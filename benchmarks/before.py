@@ -1,7 +1,8 @@
 """
-Today's version against the released one: large files with one and two workers, and small ones on three raft nodes.
+Compares the current version with the released one.
 
-Needs a git checkout. Large files are sent and taken by plain sockets: ``wrk`` would need the whole body in memory.
+Measures large files with one and two workers, and small files on three Raft nodes. Requires a git checkout. Large
+files are transferred over plain sockets because ``wrk`` would hold the whole body in memory.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from benchmarks.wrk import Load, Run
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 
 _TARGET = "/v1/files/big"
-_RELEASED = "the released version"
+_RELEASED = "released version"
 _INLINE = {"backend": {"inline_max_size": "16KiB"}}
 
 
 def measure_large(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """Upload a large file where none is, then download it; one transfer at a time."""
+    """Upload a large file to an unused path, then download it, one transfer at a time."""
     released = {"PYTHONPATH": str(released_code(folder))}
     source = make_source(folder / "source", scale.large_bytes)
     with contextlib.ExitStack() as stack:
@@ -56,11 +57,15 @@ def measure_large(folder: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def measure_raft(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """PUT of 1 KiB at the leader and at a follower: on the disk, then in the metadata, which all three have."""
+    """
+    Measure 1 KiB PUTs on the leader and on a follower.
+
+    The content is stored on disk first, then inline in the metadata, which is replicated to all three nodes.
+    """
     seconds = max(1, round(2 * scale.load_seconds))
     released = {"PYTHONPATH": str(released_code(folder))}
     with _cluster(folder / "old", {}, released) as old:
-        kinds = {"": {}, ", 2 workers": {"server": {"workers": 2}}, " kept in the metadata": _INLINE}
+        kinds = {"": {}, ", 2 workers": {"server": {"workers": 2}}, " stored inline": _INLINE}
         for number, (where, settings) in enumerate(kinds.items()):
             with _cluster(folder / f"new{number}", settings, {}) as new:
                 yield from _raft_puts(where, new, old, scale.rounds, seconds)
@@ -70,7 +75,7 @@ def measure_raft(folder: Path, scale: Scale) -> Iterator[Figure]:
 def _cluster(
     folder: Path, settings: Mapping[str, Any], environment: dict[str, str]
 ) -> Iterator[tuple[RaftCluster, dict[str, Load]]]:
-    """Three nodes, and what sends requests to each."""
+    """Start a three-node cluster and yield it with a load generator for each node."""
 
     def make(*arguments: Any) -> RaftCluster:
         cluster = RaftCluster(*arguments)
@@ -97,13 +102,13 @@ def _raft_puts(
         return loads[cluster.followers()[0].host].put(seconds)
 
     places: dict[str, Callable[[RaftCluster, Mapping[str, Load]], Run]] = {
-        "raft leader": at_leader,
-        "raft follower": at_follower,
+        "Raft leader": at_leader,
+        "Raft follower": at_follower,
     }
     for where, put in places.items():
         found = in_turns(rounds, {"new": partial(put, *new), "old": partial(put, *old)})
         rates = [run.rate for run in found["new"]], [run.rate for run in found["old"]]
         slowest = [run.slowest_ms for run in found["new"]], [run.slowest_ms for run in found["old"]]
         name = f"PUT of 1 KiB{what}, {where}"
-        yield compared(name, 3, rates, "a second", _RELEASED)
+        yield compared(name, 3, rates, "requests/s", _RELEASED)
         yield compared(f"{name}, 99th percentile", 1, slowest, "ms", _RELEASED, at_most=True)

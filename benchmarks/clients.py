@@ -1,6 +1,4 @@
-"""
-Clients that cost little: raw sockets, so that what is measured is the server.
-"""
+"""Low-overhead HTTP clients. They use raw sockets so that the server dominates the measurement."""
 
 from __future__ import annotations
 
@@ -21,16 +19,15 @@ _HEAD_END = b"\r\n\r\n"
 
 
 class UnexpectedAnswer(Exception):
-    """A server refused what the benchmark asks."""
+    """A server rejected a benchmark request or sent an incomplete response."""
 
 
 def answered(server: Server, method: str, target: str, body: bytes = b"", headers: str = "") -> bytes:
     """
-    One request on a connection of its own; the body of the answer.
+    Send one request on a new connection and return the response body.
 
-    :param headers: further lines, each with its line end.
-
-    :raises UnexpectedAnswer: the status isn't 2xx.
+    :param headers: additional header lines, each terminated by CRLF.
+    :raises UnexpectedResponse: the status is not 2xx.
     """
     with server.connect() as connection:
         more = f"Content-Length: {len(body)}\r\nConnection: close\r\n{headers}"
@@ -45,7 +42,7 @@ def answered(server: Server, method: str, target: str, body: bytes = b"", header
 
 
 def download(server: Server, target: str, size: int) -> float:
-    """Bytes a second of one download."""
+    """Download a file and return the throughput in bytes per second."""
     buffer = bytearray(_BUFFER_BYTES)
     with server.connect() as connection:
         began = time.perf_counter()
@@ -55,12 +52,16 @@ def download(server: Server, target: str, size: int) -> float:
             received += count
         took = time.perf_counter() - began
     if received < size:
-        raise UnexpectedAnswer(f"only {received} bytes came from {target}")
+        raise UnexpectedAnswer(f"received only {received} bytes from {target}")
     return size / took
 
 
 def upload(server: Server, target: str, source: Path) -> float:
-    """Bytes a second of one upload, from the page cache by ``sendfile``, until the answer is there."""
+    """
+    Upload a file and return the throughput in bytes per second.
+
+    The file is sent from the page cache with ``sendfile``. The timing ends when the response arrives.
+    """
     size = source.stat().st_size
     with server.connect() as connection, source.open("rb") as file:
         began = time.perf_counter()
@@ -75,10 +76,10 @@ def upload(server: Server, target: str, source: Path) -> float:
 
 def rate(server: Server, requests: Iterator[bytes], seconds: float) -> float:
     """
-    Requests answered a second over 32 connections that are kept; each carries one request at a time.
+    Return the requests per second over 32 keep-alive connections, each with one request in flight.
 
-    :param requests: complete requests, body included; as many as are needed.
-    :raises UnexpectedAnswer: a status isn't 2xx.
+    :param requests: complete requests, including their bodies. The iterator must not run out.
+    :raises UnexpectedResponse: a status is not 2xx.
     """
     with contextlib.ExitStack() as stack:
         poll = stack.enter_context(select.epoll())
@@ -100,14 +101,14 @@ def rate(server: Server, requests: Iterator[bytes], seconds: float) -> float:
 
 
 class _Connection:
-    """A connection that waits for an answer."""
+    """A connection that is waiting for a response."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.socket = connection
         self._data = b""
 
     def received(self) -> bool:
-        """Take what has come; whether the answer is complete."""
+        """Read the available data and return whether the response is complete."""
         piece = self.socket.recv(65536)
         if not piece:
             raise UnexpectedAnswer("the server closed the connection")

@@ -1,6 +1,4 @@
-"""
-Large files through a node that doesn't have them, against the node that does.
-"""
+"""Compares large transfers proxied through another node with direct transfers to the node that stores the file."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ _TARGET = "/v1/files/big"
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """One large file of the first of two nodes: read, then replaced, through either; one transfer at a time."""
+    """Download, then replace, a large file on the first of two nodes through each node, one transfer at a time."""
     source = make_source(folder / "source", scale.large_bytes)
     with two_nodes(folder / "nodes") as ((_, holder), (between, other)):
         upload(holder, _TARGET, source)
@@ -41,13 +39,13 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
         os.sync()
         for name, transfer in (("download", get), ("upload", put)):
             rates = alternating(scale.rounds, partial(watched, name, transfer), partial(transfer, holder))
-            yield compared(f"one large {name} through another node", 0.5, rates, "GiB/s", "the direct one")
+            yield compared(f"one large {name} through another node", 0.5, rates, "GiB/s", "direct")
     for name, growth in growths.items():
         yield _memory(name, growth)
 
 
 def _growth_during(node: Daemon, transfer: Callable[[], float]) -> tuple[float, float]:
-    """What a transfer returns, and MiB at the peak above what was resident before."""
+    """Run a transfer. Return its result and the node's peak growth in resident memory, in MiB."""
     before = node.resident_bytes()
     node.forget_peak()
     rate = transfer()
@@ -56,10 +54,10 @@ def _growth_during(node: Daemon, transfer: Callable[[], float]) -> tuple[float, 
 
 def _memory(name: str, growth: float) -> Figure:
     return Figure(
-        name=f"memory of the node between, one large {name}",
+        name=f"memory of the proxying node, one large {name}",
         value=growth,
         target=64,
-        detail="of resident memory, above what it was before",
+        detail="growth in resident memory",
         at_most=True,
         unit="MiB",
     )

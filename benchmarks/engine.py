@@ -1,4 +1,4 @@
-"""The engine in front of a metadata store, for the benchmarks of the stores: calls as requests make them."""
+"""Drives a metadata store through the file system engine, as requests do, for the store benchmarks."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ CLIENT = Principal("alice")
 
 class ThroughEngine:
     """
-    The two calls of a store that are measured, through a file system with its bytes in memory.
+    An adapter that makes the two measured store calls through a file system with an in-memory backend.
 
-    A look-up is what HEAD does. A creation is what POST with a small body does: a blob staged and committed, the
-    path locked, then the store's command, which decides about access and conflicts. The body is empty: what is
-    measured is names.
+    A lookup does the same work as HEAD. A creation does the same work as POST with a small body: it stages and
+    commits a blob, locks the path, and applies the store command, which checks permissions and conflicts. The body
+    is empty because only metadata operations are measured.
     """
 
     def __init__(self, store: IMetadataStore, reactor: Any) -> None:
@@ -44,7 +44,7 @@ class ThroughEngine:
         )
 
     def get(self, path: str) -> Deferred[Inode]:
-        """Look a path up."""
+        """Look up a path."""
         return Deferred.fromCoroutine(self._filesystem.stat(CLIENT, path))
 
     def create(self, path: str) -> Deferred[Written]:

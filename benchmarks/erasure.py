@@ -1,6 +1,4 @@
-"""
-Files in shards, 4 + 2 on one node: against a bare loop that does the same work, and with shards lost.
-"""
+"""Measures 4 + 2 erasure coding on one node, against a bare loop that does the same work and with lost shards."""
 
 from __future__ import annotations
 
@@ -31,7 +29,7 @@ _TARGET = "/v1/files/coded?erasure=true"
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """The code alone, then transfers, then memory."""
+    """Measure the codec alone, then memory use, then transfers."""
     yield _code(scale)
     source = make_source(folder / "source", scale.large_bytes)
     with daemon(folder / "daemon", {"erasure": {"enabled": True}}) as (node, server):
@@ -42,7 +40,7 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def _code(scale: Scale) -> Figure:
-    """The parity of a stripe, against zfec without anything around it; in processor time."""
+    """Compare the CPU time to compute a stripe's parity with that of calling zfec directly."""
     chunks = tuple(os.urandom(_CHUNK_BYTES) for _ in range(K))
     bare = zfec.Encoder(K, K + M)
 
@@ -58,7 +56,7 @@ def _code(scale: Scale) -> Figure:
         lambda: rate(lambda: encode(chunks, K + M, range(K, K + M))),
         lambda: rate(lambda: bare.encode(chunks, range(K, K + M))),
     )
-    return compared("erasure code, of bare zfec", 0.8, rates, "GiB/s", "zfec")
+    return compared("erasure coding, vs. bare zfec", 0.8, rates, "GiB/s", "zfec")
 
 
 def _memory(node: Daemon, server: Server, source: Path, number: int, target: float) -> Figure:
@@ -72,10 +70,10 @@ def _memory(node: Daemon, server: Server, source: Path, number: int, target: flo
     for each in range(number):
         answered(server, "DELETE", f"/v1/files/{each}")
     return Figure(
-        name=f"memory, {number} upload{'s' if number > 1 else ''} into shards at once",
+        name=f"memory, erasure-coded uploads, {number} at a time",
         value=growth,
         target=target,
-        detail=f"of resident memory, from {before / MIB:.0f} MiB before",
+        detail=f"growth in resident memory from {before / MIB:.0f} MiB",
         at_most=True,
         unit="MiB",
     )
@@ -88,7 +86,7 @@ def _uploads(server: Server, source: Path, scale: Scale, folder: Path) -> Figure
         return upload(server, _TARGET, source) / GIB
 
     rates = alternating(scale.rounds, put, lambda: _stored(source, folder) / GIB)
-    return compared("one large upload into shards, of a bare loop", 0.6, rates, "GiB/s", "the loop")
+    return compared("one large erasure-coded upload, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
 
 
 def _downloads(node: Daemon, server: Server, scale: Scale, folder: Path) -> Iterator[Figure]:
@@ -96,17 +94,17 @@ def _downloads(node: Daemon, server: Server, scale: Scale, folder: Path) -> Iter
         return download(server, "/v1/files/coded", scale.large_bytes) / GIB
 
     rates = alternating(scale.rounds, get, lambda: _loaded(folder, range(K)) / GIB)
-    yield compared("one large download from shards, of a bare loop", 0.6, rates, "GiB/s", "the loop")
+    yield compared("one large erasure-coded download, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
     healthy = [get() for _ in range(scale.rounds)]
     shards = [path for path in node.blobs() if path.stat().st_size == scale.large_bytes // K]
     for path in shards[:M]:
         path.unlink()
     lost = [get() for _ in range(scale.rounds)]
-    yield compared("the same with m shards lost, of none lost", 0.5, (lost, healthy), "GiB/s", "whole")
+    yield compared("the same with m shards lost, vs. none lost", 0.5, (lost, healthy), "GiB/s", "none lost")
 
 
 def _stored(source: Path, folder: Path) -> float:
-    """The same hashing, coding and writing without a server; bytes a second."""
+    """Hash, encode and write a file without a server. Return the throughput in bytes per second."""
     folder.mkdir(exist_ok=True)
     coder, began, size = zfec.Encoder(K, K + M), time.perf_counter(), 0
     whole, hashers = hashlib.sha256(), [hashlib.sha256() for _ in range(K + M)]
@@ -129,7 +127,7 @@ def _stored(source: Path, folder: Path) -> float:
 
 
 def _loaded(folder: Path, indexes: Sequence[int]) -> float:
-    """Read and verify shards, and send what they hold over a socket; bytes a second."""
+    """Read and verify shards and send their content over a socket. Return the throughput in bytes per second."""
     began, size = time.perf_counter(), 0
     sender, receiver = socket.socketpair()
     taking = threading.Thread(target=_take_all, args=(receiver,))

@@ -1,6 +1,4 @@
-"""
-What a benchmark comes to: a ratio, its target, and how much the rounds differed.
-"""
+"""Benchmark results: a ratio, its target, and the variation between rounds."""
 
 from __future__ import annotations
 
@@ -20,15 +18,15 @@ GIB = 1 << 30
 @dataclass(frozen=True)
 class Scale:
     """
-    How much is done.
+    The size of a benchmark run.
 
-    :param rounds: how often large transfers that are compared take turns.
-    :param load_rounds: the same of loads with many small requests: many and short, so that other work on the
-        machine falls on both sides of a round.
-    :param load_seconds: of one such load.
-    :param warm_files: that are written before writing is measured.
-    :param large_bytes: of a large file.
-    :param directory_entries: in the large directory.
+    :param rounds: the number of alternating rounds for large transfers.
+    :param load_rounds: the number of alternating rounds for loads of many small requests. These rounds are numerous
+        and short, so that background activity on the machine affects both sides equally.
+    :param load_seconds: the duration of one such load.
+    :param warm_files: the number of files written before writes are measured.
+    :param large_bytes: the size of a large file.
+    :param directory_entries: the number of entries in the large directory.
     """
 
     rounds: int
@@ -50,11 +48,11 @@ QUICK = Scale(
 @dataclass(frozen=True)
 class Figure:
     """
-    A line of the table.
+    One row of the results table.
 
-    :param value: a ratio, or what else ``unit`` says.
+    :param value: a ratio, or an absolute value if ``unit`` is set.
     :param at_most: whether the target is an upper limit.
-    :param detail: where the value comes from.
+    :param detail: the measurements that the value is derived from.
     """
 
     name: str
@@ -66,15 +64,15 @@ class Figure:
 
     @property
     def met(self) -> bool:
-        """Whether the target is reached."""
+        """Whether the target is met."""
         return self.value <= self.target if self.at_most else self.value >= self.target
 
 
 def in_turns(rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
     """
-    Measure several things in turns, so that what else the machine does falls on all of them.
+    Run several measurements in alternating rounds, so that background activity affects all of them.
 
-    What was written before is on the disk when a round begins: nothing pays for the write-back of another.
+    Dirty pages are synced before each measurement, so none pays for the write-back of another.
     """
     found: dict[K, list[T]] = {name: [] for name in measures}
     for _ in range(rounds):
@@ -87,7 +85,7 @@ def in_turns(rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict[K, list
 def alternating(
     rounds: int, ours: Callable[[], float], theirs: Callable[[], float]
 ) -> tuple[list[float], list[float]]:
-    """Measure two things; see :func:`in_turns`."""
+    """Run two measurements in alternating rounds; see :func:`interleave`."""
     found = in_turns(rounds, {"ours": ours, "theirs": theirs})
     return found["ours"], found["theirs"]
 
@@ -101,12 +99,12 @@ def compared(
     *,
     at_most: bool = False,
 ) -> Figure:
-    """The figure of two series of rates: the median of the rounds' ratios, and their range."""
+    """Return a figure that compares two series of rates: the median and the range of the per-round ratios."""
     ours, theirs = rates
     ratios = [one / another for one, another in zip(ours, theirs, strict=True)]
     detail = (
-        f"{_shown(statistics.median(ours))} of {other}'s {_shown(statistics.median(theirs))} {unit}; "
-        f"rounds from {min(ratios):.2f} to {max(ratios):.2f}"
+        f"{_shown(statistics.median(ours))} vs. {_shown(statistics.median(theirs))} {unit} ({other}); rounds from "
+        f"{min(ratios):.2f} to {max(ratios):.2f}"
     )
     return Figure(name, statistics.median(ratios), target, detail, at_most)
 
@@ -116,7 +114,7 @@ def _shown(value: float) -> str:
 
 
 def table(figures: Sequence[Figure]) -> str:
-    """All figures under each other."""
+    """Format the figures as a table, one per row."""
     width = max(len(figure.name) for figure in figures)
     lines = [f"{'':{width}}  {'measured':>10}  {'target':>12}         detail"]
     for figure in figures:

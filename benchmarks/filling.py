@@ -1,7 +1,7 @@
 """
-Puts files into the database of a daemon that is down: ``python -m benchmarks.filling DATABASE DIRECTORY COUNT``.
+Adds files to the database of a stopped daemon: ``python -m benchmarks.populate DATABASE DIRECTORY COUNT``.
 
-Their bytes are nowhere: it is for listings alone.
+The files have no content, so they are only useful for listings.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TOGETHER = 500
 
 
 def creation(path: str) -> CreateFile:
-    """A command as the engine makes it."""
+    """Return a ``CreateFile`` command like the one that the engine builds."""
     now = time.time_ns() // 1000
     return CreateFile(
         at=now,
@@ -40,7 +40,7 @@ def creation(path: str) -> CreateFile:
 
 
 async def main(reactor: Any, database: str, directory: str, count: str) -> None:
-    """For ``react``."""
+    """Create the files. This is the entry point for ``react``."""
     pool = ThreadPool(0, 2)
     pool.start()
     store = SqliteStore(

@@ -1,4 +1,4 @@
-"""One large download over HTTP/3, against the least that a server on the same library can do."""
+"""Compares one large HTTP/3 download with a minimal server built on the same library."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.ports import free_port
 
 _CLIENT = "gtlsclient"
 _LARGEST_BYTES = 16 * MIB
-"""Much more would only take longer: some MiB a second are usual."""
+"""Cap on the file size. Typical throughput is a few MiB/s, so a larger file would only take longer."""
 
 _BARE = """\
 import asyncio
@@ -62,7 +62,7 @@ asyncio.run(main())
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """The client is that of ngtcp2, which is written in C: it waits for the server."""
+    """Measure the download with ngtcp2's client, which is written in C, so the server is the bottleneck."""
     size = min(scale.large_bytes, _LARGEST_BYTES)
     source = make_source(folder / "source", size)
     (folder / "daemon").mkdir()
@@ -79,25 +79,25 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
             rates = alternating(
                 scale.rounds, ours, lambda: _download(port, f"https://127.0.0.1:{port}/big", size, folder)
             )
-        yield compared("one large download over HTTP/3, of bare aioquic", 0.8, rates, "MiB/s", "bare aioquic")
+        yield compared("one large download over HTTP/3, vs. bare aioquic", 0.8, rates, "MiB/s", "bare aioquic")
     finally:
         node.close()
 
 
 def require_client() -> None:
     """
-    See that the client is there.
+    Check that the HTTP/3 client is installed.
 
-    :raises SystemExit: it isn't; the message says how to install it.
+    :raises SystemExit: the client is missing. The message explains how to install it.
     """
     if shutil.which(_CLIENT) is None:
         raise SystemExit(
-            "the benchmark of HTTP/3 needs a client, which is missing: apt-get install -y ngtcp2-client"
+            "the HTTP/3 benchmark needs gtlsclient, which is not installed: apt-get install -y ngtcp2-client"
         )
 
 
 def _download(port: int, url: str, size: int, folder: Path) -> float:
-    """MiB a second."""
+    """Download a file and return the throughput in MiB/s."""
     target = folder / "downloaded"
     target.mkdir(exist_ok=True)
     began = time.perf_counter()
@@ -108,7 +108,7 @@ def _download(port: int, url: str, size: int, folder: Path) -> float:
     )
     took = time.perf_counter() - began
     (file,) = target.iterdir()
-    assert file.stat().st_size == size, f"{file.stat().st_size} bytes came"
+    assert file.stat().st_size == size, f"received {file.stat().st_size} bytes"
     file.unlink()
     return size / MIB / took
 

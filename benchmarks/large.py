@@ -1,6 +1,4 @@
-"""
-One large file at a time against nginx.
-"""
+"""Compares single large transfers with nginx."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ _BLOCK_BYTES = 1 << 24
 
 
 def make_source(path: Path, size: int) -> Path:
-    """A file of random bytes."""
+    """Write a file of random bytes and return its path."""
     block = os.urandom(_BLOCK_BYTES)
     with path.open("wb") as file:
         for _ in range(size // _BLOCK_BYTES):
@@ -25,7 +23,7 @@ def make_source(path: Path, size: int) -> Path:
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """Uploads, then downloads of what was uploaded."""
+    """Measure uploads, then downloads of the uploaded file."""
     source = make_source(folder / "source", scale.large_bytes)
     with daemon(folder / "daemon") as (_, ours), nginx(folder / "nginx") as theirs:
         yield _uploads(ours, theirs, source, scale)
@@ -33,7 +31,11 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def _uploads(ours: Server, theirs: Server, source: Path, scale: Scale) -> Figure:
-    """With SHA-256 and fsync, against WebDAV's PUT, which does neither. Each goes where no file is."""
+    """
+    Compare an upload, which includes SHA-256 and fsync, with nginx's WebDAV PUT, which does neither.
+
+    Each upload goes to an unused path.
+    """
     for server, target in ((ours, "/v1/files/big"), (theirs, "/big")):
         upload(server, target, source)
 
@@ -43,7 +45,7 @@ def _uploads(ours: Server, theirs: Server, source: Path, scale: Scale) -> Figure
         return upload(server, target, source) / GIB
 
     rates = alternating(scale.rounds, lambda: put(ours, "/v1/files/big"), lambda: put(theirs, "/big"))
-    return compared("one large upload, of nginx's WebDAV PUT", 0.5, rates, "GiB/s", "nginx")
+    return compared("one large upload, vs. nginx's WebDAV PUT", 0.5, rates, "GiB/s", "nginx")
 
 
 def _downloads(ours: Server, theirs: Server, scale: Scale) -> Figure:
@@ -51,4 +53,4 @@ def _downloads(ours: Server, theirs: Server, scale: Scale) -> Figure:
         return download(server, target, scale.large_bytes) / GIB
 
     rates = alternating(scale.rounds, lambda: get(ours, "/v1/files/big"), lambda: get(theirs, "/big"))
-    return compared("one large download, of nginx", 0.7, rates, "GiB/s", "nginx")
+    return compared("one large download, vs. nginx", 0.7, rates, "GiB/s", "nginx")

@@ -1,8 +1,8 @@
 """
-The local backend against plain system calls, each figure printed as a ratio.
+Compares the local backend with plain system calls and prints the ratios.
 
-``python -m benchmarks.localfs [folder]``: the folder, on the disk that is to be measured, defaults to the
-system's temporary one. Needs 2 GiB there, which are removed at the end.
+Usage: ``python -m benchmarks.localfs [DIRECTORY]``. The directory selects the disk to measure and defaults to the
+system's temporary directory. The benchmark needs 2 GiB there and deletes its files at the end.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ THREADS = 8
 
 
 def now() -> int:
-    """The instant."""
+    """Return the current timestamp in microseconds."""
     return time.time_ns() // 1000
 
 
 def new_id() -> str:
-    """A blob id."""
+    """Return a new blob ID."""
     return new_blob_id(now(), secrets.token_bytes)
 
 
 def plain_large(folder: Path, chunk: bytes) -> float:
-    """Seconds to write 1 GiB with SHA-256 and fsync in one thread."""
+    """Return the seconds needed to write 1 GiB with SHA-256 and fsync in one thread."""
     began = time.perf_counter()
     digest = hashlib.sha256()
     with (folder / "plain").open("wb", buffering=0) as file:
@@ -58,7 +58,7 @@ def plain_large(folder: Path, chunk: bytes) -> float:
 
 
 def plain_small(folder: Path, rename: bool) -> float:
-    """Files a second of one process that creates and fsyncs in a loop."""
+    """Return the files per second that one process can create and fsync in a loop."""
     data = os.urandom(SMALL_BYTES)
     directory = os.open(folder, os.O_RDONLY)
     began = time.perf_counter()
@@ -79,7 +79,7 @@ def plain_small(folder: Path, rename: bool) -> float:
 
 @returns_deferred
 async def large_upload(backend: LocalBackend, chunk: bytes, declared_size: int | None) -> float:
-    """Seconds to stage, write and commit 1 GiB."""
+    """Return the seconds needed to stage, write and commit 1 GiB."""
     blob_id = new_id()
     began = time.perf_counter()
     staged = await backend.stage(blob_id, declared_size)
@@ -93,7 +93,7 @@ async def large_upload(backend: LocalBackend, chunk: bytes, declared_size: int |
 
 @returns_deferred
 async def small_writer(backend: LocalBackend, count: int) -> None:
-    """One connection's blobs, one after the other."""
+    """Write blobs sequentially, as one connection would."""
     data = os.urandom(SMALL_BYTES)
     for _ in range(count):
         staged = await backend.stage(new_id(), SMALL_BYTES)
@@ -103,7 +103,7 @@ async def small_writer(backend: LocalBackend, count: int) -> None:
 
 @returns_deferred
 async def small_reader(backend: LocalBackend, ids: list[str]) -> None:
-    """Open, read, close, as a GET does."""
+    """Open, read and close each blob, as a GET does."""
     for blob_id in ids:
         reader = await backend.open(blob_id)
         await reader.read(0, reader.size)
@@ -117,7 +117,7 @@ async def _rate(work: Callable[[], Deferred[Any]], count: int) -> float:
 
 
 async def measure(reactor: Any, pool: ThreadPool, folder: Path) -> None:
-    """Run everything once."""
+    """Run each measurement once and print the results."""
     (folder / "root").mkdir()
     (folder / "plain").mkdir()
     backend = LocalBackend(folder / "root", reactor=reactor, pool=pool, now=now, min_free_bytes=0)
@@ -131,7 +131,7 @@ async def measure(reactor: Any, pool: ThreadPool, folder: Path) -> None:
         )
 
     create, rename = plain_small(folder / "plain", False), plain_small(folder / "plain", True)
-    # The first writes make the 1,024 folders; what counts is a root that has them.
+    # Warm up: the first writes create the 1,024 subdirectories, which should not be measured.
     await gatherResults([small_writer(backend, 100) for _ in range(WRITERS)])
     rate = await _rate(
         lambda: gatherResults([small_writer(backend, SMALL_COUNT // WRITERS) for _ in range(WRITERS)]), SMALL_COUNT
@@ -144,7 +144,7 @@ async def measure(reactor: Any, pool: ThreadPool, folder: Path) -> None:
 
 
 def main(reactor: Any, folder: str = tempfile.gettempdir()) -> Deferred[None]:
-    """For ``react``."""
+    """Run the benchmark in a temporary directory. This is the entry point for ``react``."""
     pool = ThreadPool(minthreads=0, maxthreads=THREADS)
     pool.start()
 

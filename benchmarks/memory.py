@@ -1,6 +1,4 @@
-"""
-The memory of a daemon while many large files go both ways.
-"""
+"""Measures the daemon's memory use during many concurrent large uploads and downloads."""
 
 from __future__ import annotations
 
@@ -17,7 +15,11 @@ TRANSFERS = 8
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """Eight uploads and eight downloads at once: the peak less what was resident before, as the kernel counts."""
+    """
+    Run eight uploads and eight downloads concurrently and report the growth in resident memory.
+
+    The growth is the peak that the kernel reports minus the resident size before the transfers.
+    """
     source = make_source(folder / "source", scale.large_bytes)
     with daemon(folder / "daemon") as (node, server):
         upload(server, "/v1/files/warm", source)
@@ -37,10 +39,10 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
                 transfer.result()
         growth = (node.resident_bytes(peak=True) - before) / MIB
     yield Figure(
-        name=f"memory, {TRANSFERS} uploads and {TRANSFERS} downloads at once",
+        name=f"memory, {TRANSFERS} uploads and {TRANSFERS} downloads in parallel",
         value=growth,
         target=100,
-        detail=f"of resident memory, from {before / MIB:.0f} MiB before",
+        detail=f"growth in resident memory from {before / MIB:.0f} MiB",
         at_most=True,
         unit="MiB",
     )

@@ -1,6 +1,7 @@
 """
-The PostgreSQL metadata store against a bare loop of the same statements on the same number of connections:
-``python -m benchmarks.metadata_postgres [CONNECTIONS]``. Starts a durable server of its own; prints rates, ratios.
+Compares the PostgreSQL metadata store with a bare loop of the same statements on as many connections.
+
+``python -m benchmarks.metadata_postgres [CONNECTIONS]`` starts its own durable server and prints rates and ratios.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ Connection = psycopg.Connection[Any]
 def create_by_hand(
     connection: Connection, parent_id: str, directory: str, name: str, token_bytes: TokenBytes
 ) -> None:
-    """One durable creation: its writes alone, nothing asked and nothing decided."""
+    """Create one file durably using only the write statements, with no reads or checks."""
     command = creation(f"{directory}/{name}", token_bytes)
     connection.execute("BEGIN")
     connection.execute(INSERT_INODE, (parent_id, name, command.content_id, command.inode_id))
@@ -53,7 +54,11 @@ def create_by_hand(
 
 
 def bare_rate(dsn: str, connections: int, total: int, work: Callable[[Connection, int, int], object]) -> float:
-    """Calls of ``work`` (connection, its number, the call's number) per second, a thread for each connection."""
+    """
+    Return the calls of ``work`` per second, using one thread per connection.
+
+    :param work: called with the connection, the connection's number and the call's number.
+    """
 
     def loop(number: int, connection: Connection) -> None:
         for call in range(total // connections):
@@ -75,7 +80,7 @@ def bare_rate(dsn: str, connections: int, total: int, work: Callable[[Connection
 
 
 async def lookups(store: PostgresStore | ThroughEngine, dsn: str, connections: int, what: str) -> None:
-    """Point reads."""
+    """Measure point reads."""
     through = await rate(LOOKUPS, IN_FLIGHT, lambda number: store.get(f"/small/{number % SMALL:06}"))
 
     def look_up(connection: Connection, number: int, call: int) -> object:
@@ -85,7 +90,7 @@ async def lookups(store: PostgresStore | ThroughEngine, dsn: str, connections: i
 
 
 async def creates(create: Callable[[str], Deferred[Written]], dsn: str, connections: int, what: str) -> None:
-    """Durable creations, in a directory for each connection, and all in one directory."""
+    """Measure durable creations, first in one directory per connection and then in a single directory."""
     chances = [secrets.token_bytes for _ in range(connections)]
     for kind, count in (("many directories", connections), ("one directory", 1)):
         made = f"/store{what}-{count}"
@@ -104,7 +109,7 @@ async def creates(create: Callable[[str], Deferred[Written]], dsn: str, connecti
 
 
 def fill_by_hand(dsn: str, directory: str, count: int) -> None:
-    """Put many files into a directory at once."""
+    """Bulk-insert many files into a directory."""
     with psycopg.connect(dsn) as connection:
         (parent_id,) = connection.execute(
             "SELECT id FROM callfs_inodes WHERE name = %s", (directory.strip("/"),)
@@ -125,7 +130,7 @@ def fill_by_hand(dsn: str, directory: str, count: int) -> None:
 
 
 async def main(reactor: Any, given: str = str(CONNECTIONS)) -> None:
-    """Run all."""
+    """Run all measurements."""
     connections = int(given)
     with running(durable=True, autovacuum=True, shared_buffers="128MB") as server:
         dsn = server.new_schema()

@@ -1,9 +1,9 @@
 """
-The Redis metadata store against a bare loop of the same commands: ``python -m benchmarks.metadata_redis``.
+Compares the Redis metadata store with a bare loop of the same commands: ``python -m benchmarks.metadata_redis``.
 
-Starts a server of its own, with ``appendonly yes`` and ``appendfsync always``. Prints rates and ratios. The bare
-loop has txredisapi's own pool with as many connections, and as many requests under way. A creation is two requests,
-one that asks and one that writes; the bare loop sends the same question, then a script that only writes.
+Starts its own server with ``appendonly yes`` and ``appendfsync always``, and prints rates and ratios. The bare loop
+uses txredisapi's pool with the same number of connections and requests in flight. A creation takes two requests,
+one that reads and one that writes. The bare loop sends the same read, followed by a script that only writes.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ return 'done'
 
 
 async def lookups(store: RedisStore | ThroughEngine, bare: Any, what: str) -> None:
-    """Point reads, through the store and by the bare script."""
+    """Measure point reads through the store and with the bare script."""
     paths = [f"/small/{number % SMALL:06}" for number in range(LOOKUPS)]
     await bare.script_load(POINT.body)
     words = ("callfs:{fs}:", store.store_id, "get")
@@ -53,7 +53,7 @@ async def lookups(store: RedisStore | ThroughEngine, bare: Any, what: str) -> No
 
 
 async def creates(create: Callable[[str], Deferred[Written]], store_id: str, bare: Any, what: str) -> None:
-    """Durable creations, through the store and by hand."""
+    """Measure durable creations through the store and with the bare scripts."""
     chance = secrets.token_bytes
     digest = await bare.script_load(BY_HAND)
     await bare.script_load(FACTS.body)
@@ -72,11 +72,11 @@ async def creates(create: Callable[[str], Deferred[Written]], store_id: str, bar
     both = await rate(CREATES, IN_FLIGHT, lambda n: ask_and_write(creation(f"/by-hand-too/{n}", chance)))
     through = await rate(CREATES, IN_FLIGHT, lambda n: create(f"/created{what}/{n}"))
     report(f"creates{what}", through, both)
-    print(f"           (to the writes alone, {writes:,.0f}/s: ratio {through / writes:.2f})")
+    print(f"           (vs. the writes alone, {writes:,.0f}/s: ratio {through / writes:.2f})")
 
 
 async def main(reactor: Any) -> None:
-    """Run all."""
+    """Run all measurements."""
     from tests.support.redis import DURABLE, RedisServer
 
     server = RedisServer(**DURABLE).start()

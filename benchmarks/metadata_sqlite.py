@@ -1,8 +1,8 @@
 """
-The SQLite metadata store against a bare loop of the same statements.
+Compares the SQLite metadata store with a bare loop of the same statements.
 
-``python -m benchmarks.metadata_sqlite [FOLDER]`` prints rates and ratios. FOLDER is where the database goes, by
-default the temporary folder of the system; its disk matters, because the creates are durable.
+``python -m benchmarks.metadata_sqlite [DIRECTORY]`` prints rates and ratios. The database is created in DIRECTORY,
+which defaults to the system's temporary directory. The disk matters because the creations are durable.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ TOUCH = "UPDATE inodes SET mtime = 1, ctime = 1, generation = generation + 1 WHE
 def create_by_hand(
     connection: sqlite3.Connection, parent_id: str, directory: str, name: str, token_bytes: TokenBytes
 ) -> None:
-    """One durable creation: its writes alone, nothing asked and nothing decided."""
+    """Create one file durably using only the write statements, with no reads or checks."""
     command = creation(f"{directory}/{name}", token_bytes)
     connection.execute("BEGIN IMMEDIATE")
     inode_id = packed(command.inode_id)
@@ -57,7 +57,7 @@ def create_by_hand(
 
 
 async def lookups(store: SqliteStore | ThroughEngine, bare: sqlite3.Connection, what: str) -> None:
-    """Point reads, through the store and by the bare statement."""
+    """Measure point reads through the store and with the bare statement."""
     names = [f"{number:06}" for number in range(SMALL)] * (LOOKUPS // SMALL)
     paths = [f"/small/{name}" for name in names]
     started = time.perf_counter()
@@ -70,7 +70,7 @@ async def lookups(store: SqliteStore | ThroughEngine, bare: sqlite3.Connection, 
 
 
 async def creates(create: Callable[[str], Deferred[Written]], file: DatabaseFile, what: str) -> None:
-    """Durable creations, through the store and by hand."""
+    """Measure durable creations through the store and with the bare statements."""
     names: Iterator[str] = (f"/created{what}/{number}" for number in range(CREATES + SINGLE_CREATES))
     started = time.perf_counter()
     for _ in range(CREATES // IN_FLIGHT):
@@ -93,7 +93,7 @@ async def creates(create: Callable[[str], Deferred[Written]], file: DatabaseFile
 
 
 async def main(reactor: Any, folder: str | None = None) -> None:
-    """Run all."""
+    """Run all measurements."""
     place = Path(tempfile.mkdtemp(prefix="callfs-benchmark-", dir=folder))
     pool = ThreadPool(0, 4)
     pool.start()

@@ -1,4 +1,4 @@
-"""Fills metadata stores with the names of many files, by an import that every version of CallFS understands."""
+"""Fills metadata stores with many files by importing an export file that every version of CallFS can read."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ _AT = 1_700_000_000_000_000
 
 
 def folder(number: int) -> str:
-    """The path of a folder."""
+    """Return the path of the directory with the given number."""
     return f"{TOP}/{number:07}"
 
 
 def write_names(path: Path, files: int, in_folder: int, in_order: bool = True) -> None:
     """
-    Write an export with so many files, so many in each folder.
+    Write an export file with ``files`` files, ``per_directory`` in each directory.
 
-    :param in_order: whether the ids of inodes sort by their age, as they do since the released version.
+    :param in_order: whether inode IDs sort by creation time, as they do in versions after the released one.
     """
     writing = ExportWriter(Header(store_id=STORE_ID, at=_AT, version=_OLDEST_VERSION))
     with path.open("wb") as file:
@@ -58,7 +58,11 @@ def _records(files: int, in_folder: int, in_order: bool) -> Iterator[Record]:
 
 
 def _inode(numbered: tuple[int, bool], path: str, parent_id: str, is_file: bool = False) -> Inode:
-    """An inode with ids as a daemon makes them; told its number, and whether its own id sorts by that."""
+    """
+    Return an inode with IDs like those that a daemon generates.
+
+    :param numbered: the inode's number, and whether its ID sorts by that number.
+    """
     number, in_order = numbered
     digest = hashlib.sha256(b"%d" % number).digest()
     content: dict[str, Any] = {}
@@ -82,50 +86,50 @@ def _inode(numbered: tuple[int, bool], path: str, parent_id: str, is_file: bool 
 
 
 def bring_in(node: Daemon, names: Path) -> None:
-    """Import an export into the empty store of a daemon that doesn't run."""
+    """Import an export file into the empty store of a stopped daemon."""
     command = [sys.executable, "-m", "callfs", "metadata", "import", "-c", str(node.config_path), str(names)]
     environment = child_environment(node.environment)
     subprocess.run(command, check=True, cwd=node.folder, env=environment, stdout=subprocess.DEVNULL)
 
 
 class Places(Protocol):
-    """Where metadata stores of one kind are made."""
+    """A factory for metadata stores of one type."""
 
     def new(self) -> dict[str, Any]:
-        """The configuration of an empty store."""
+        """Return the configuration of a new, empty store."""
 
     def size_bytes(self, store: dict[str, Any]) -> int:
-        """How much a store takes up while no daemon runs on it."""
+        """Return the space that a store uses while no daemon is running on it."""
 
 
 class SqlitePlaces:
-    """Files in a folder."""
+    """A factory for SQLite stores, each a file in one directory."""
 
     def __init__(self, place: Path) -> None:
         self._folder = place
         self._numbers = count(1)
 
     def new(self) -> dict[str, Any]:
-        """See :class:`Places`."""
+        """See :class:`StoreFactory`."""
         return {"type": "sqlite", "sqlite_path": str(self._folder / f"{next(self._numbers)}.sqlite3")}
 
     def size_bytes(self, store: dict[str, Any]) -> int:
-        """See :class:`Places`."""
+        """See :class:`StoreFactory`."""
         return Path(store["sqlite_path"]).stat().st_size
 
 
 class PostgresPlaces:
-    """Schemas on a server."""
+    """A factory for PostgreSQL stores, each a schema on one server."""
 
     def __init__(self, server: PostgresServer) -> None:
         self._server = server
 
     def new(self) -> dict[str, Any]:
-        """See :class:`Places`."""
+        """See :class:`StoreFactory`."""
         return {"type": "postgres", "dsn": self._server.new_schema()}
 
     def size_bytes(self, store: dict[str, Any]) -> int:
-        """See :class:`Places`."""
+        """See :class:`StoreFactory`."""
         with self._server.connect(store["dsn"]) as connection:
             query = """SELECT sum(pg_total_relation_size(c.oid))::bigint FROM pg_class c
                 WHERE c.relkind = 'r' AND c.relnamespace = current_schema()::regnamespace"""
@@ -133,21 +137,21 @@ class PostgresPlaces:
 
 
 class RedisPlaces:
-    """A server for each store, so that its memory is the store's."""
+    """A factory for Redis stores. Each store has its own server, so the server's memory use is the store's size."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         self._servers: dict[str, tuple[RedisServer, int]] = {}
 
     def new(self) -> dict[str, Any]:
-        """See :class:`Places`."""
+        """See :class:`StoreFactory`."""
         server = RedisServer(**DURABLE).start()
         self._stack.callback(server.stop)
         self._servers[server.address] = server, _used_bytes(server)
         return {"type": "redis", "redis_addr": server.address}
 
     def size_bytes(self, store: dict[str, Any]) -> int:
-        """See :class:`Places`."""
+        """See :class:`StoreFactory`."""
         server, when_empty = self._servers[store["redis_addr"]]
         return _used_bytes(server) - when_empty
 
@@ -170,7 +174,7 @@ def _redis() -> Iterator[RedisPlaces]:
 
 
 def places(kind: str, place: Path) -> AbstractContextManager[Places]:
-    """Where stores of that kind are made, for the time of a block."""
+    """Return a context manager that provides a factory for stores of the given type."""
     if kind == "sqlite":
         return nullcontext(SqlitePlaces(place))
     return _postgres() if kind == "postgres" else _redis()

@@ -1,6 +1,4 @@
-"""
-A page of a large directory against one of a small directory.
-"""
+"""Compares the time to list one page of a large directory with that of a small directory."""
 
 from __future__ import annotations
 
@@ -22,9 +20,9 @@ _PAGES_A_ROUND = 10
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """Over HTTP: the first page of each, and one from the middle of the large directory."""
+    """Time the first page of each directory, and a page from the middle of the large one, over HTTP."""
     with daemon(folder / "daemon") as (node, server):
-        # Over HTTP this would take minutes, and how the files got there doesn't matter to a listing.
+        # Creating the files over HTTP would take minutes, and a listing does not depend on how they were created.
         node.terminate()
         fill(node.database, "/small", PAGE)
         fill(node.database, "/large", scale.directory_entries)
@@ -45,10 +43,10 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def _figure(times: dict[str, list[float]], scale: Scale) -> Figure:
-    """The slower of the large directory's pages counts."""
+    """Return the figure for the slower of the large directory's two pages."""
     medians = {name: statistics.median(found) for name, found in times.items()}
     return Figure(
-        name=f"page of {PAGE:,} of {scale.directory_entries:,} entries, of one of {PAGE:,}",
+        name=f"page of {PAGE:,}, {scale.directory_entries:,} entries vs. {PAGE:,}",
         value=max(medians["first"], medians["middle"]) / medians["small"],
         target=1.5,
         detail="; ".join(f"{name} {median * 1000:.1f} ms" for name, median in medians.items()),
@@ -57,13 +55,13 @@ def _figure(times: dict[str, list[float]], scale: Scale) -> Figure:
 
 
 def fill(database: Path, directory: str, count: int) -> None:
-    """Put files into the database of a daemon that is down."""
+    """Add files to the database of a stopped daemon."""
     command = [sys.executable, "-m", "benchmarks.filling", str(database), directory, str(count)]
     subprocess.run(command, check=True, env=child_environment())
 
 
 def _middle(server: Server, scale: Scale) -> str:
-    """The page that follows half of the large directory."""
+    """Return the request target of the page that starts halfway through the large directory."""
     first = f"/v1/directories/large?limit={PAGE}"
     target = first
     for _ in range(scale.directory_entries // 2 // PAGE):

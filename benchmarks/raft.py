@@ -1,10 +1,10 @@
 """
-CallFS's raft against PySyncObj, and against the disk: ``python -m benchmarks.raft [--quick] [FOLDER]``.
+Compares CallFS's Raft with PySyncObj and with the disk: ``python -m benchmarks.raft [--quick] [DIRECTORY]``.
 
-Three processes of each on 127.0.0.1, in the same run and in turns. Ours synchronise every entry on a majority
-before they answer; PySyncObj's keep all in memory. It is measured twice: as it comes, which is what the target is
-about, and with whichever of its settings was the fastest just before, which is told beside it. Prints a table; the
-exit status is 1 when a target is missed.
+Three processes of each implementation run on 127.0.0.1 and are measured in alternating rounds. CallFS fsyncs every
+entry on a majority before it responds, whereas PySyncObj keeps everything in memory. PySyncObj is measured twice:
+with its default settings, to which the target applies, and with the setting that was fastest in a preliminary run,
+which is reported alongside. Prints a table. The exit status is 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from tests.support.ports import free_port
 
 IN_FLIGHT = 256
 AS_IT_COMES_MILLISECONDS = 100
-"""Between two batches of PySyncObj when nobody sets anything."""
+"""PySyncObj's default interval between batches."""
 
 PERIODS_MILLISECONDS = (0, 1, 5, 20, AS_IT_COMES_MILLISECONDS)
-"""Of PySyncObj's batches; 0 for none."""
+"""The PySyncObj batch intervals to try. 0 disables batching."""
 
 _FSYNC_BYTES = 4096
 
@@ -36,11 +36,11 @@ _FSYNC_BYTES = 4096
 @dataclass(frozen=True)
 class Scale:
     """
-    How much is done.
+    The size of a benchmark run.
 
-    :param rounds: in which what is compared takes turns.
-    :param seconds: of one load.
-    :param alone: requests one after the other, in a round.
+    :param rounds: the number of alternating rounds.
+    :param seconds: the duration of one load.
+    :param sequential_requests: the number of requests sent one at a time in each round.
     """
 
     rounds: int
@@ -53,7 +53,7 @@ QUICK = Scale(rounds=2, seconds=1.0, alone=30)
 
 
 def ours(kind: str, folder: Path) -> Trio:
-    """Three nodes with that state."""
+    """Start three CallFS nodes with the given kind of state machine."""
     place = folder / kind
     place.mkdir()
     names = ("n1", "n2", "n3")
@@ -67,7 +67,7 @@ def ours(kind: str, folder: Path) -> Trio:
 
 
 def theirs(period_milliseconds: int, folder: Path) -> Trio:
-    """Three nodes of PySyncObj."""
+    """Start three PySyncObj nodes."""
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     return Trio(
         [
@@ -82,23 +82,23 @@ def theirs(period_milliseconds: int, folder: Path) -> Trio:
 
 
 def fastest_period(folder: Path, seconds: float) -> int:
-    """PySyncObj's best setting on this machine, now."""
+    """Return the PySyncObj batch interval that is currently fastest on this machine."""
     rates = {}
     for period in PERIODS_MILLISECONDS:
         with theirs(period, folder) as trio:
             rates[period] = written(trio, seconds)
     shown = ", ".join(f"{period} ms {rate:,.0f}/s" for period, rate in rates.items())
-    print(f"PySyncObj by time between batches (0: no batches): {shown}", file=sys.stderr)
+    print(f"PySyncObj throughput by batch interval (0: no batching): {shown}", file=sys.stderr)
     return max(rates, key=lambda period: rates[period])
 
 
 def written(trio: Trio, seconds: float) -> float:
-    """Entries per second, asked for on the leader."""
+    """Return the entries committed per second when they are proposed on the leader."""
     return float(trio.leader().ask("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
 
 
 def fsyncs(folder: Path, count: int) -> list[float]:
-    """How long it takes to make a block at the end of a file durable, in seconds."""
+    """Append a block to a file and fsync it ``count`` times. Return each duration in seconds."""
     took = []
     descriptor = os.open(folder / "fsyncs", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
@@ -114,10 +114,10 @@ def fsyncs(folder: Path, count: int) -> list[float]:
 
 class Comparison:
     """
-    All figures of our nodes with one state.
+    The measurements of CallFS nodes with one kind of state machine.
 
-    :param name: of that state.
-    :param period: PySyncObj's fastest.
+    :param name: the kind of state machine.
+    :param period: PySyncObj's fastest batch interval, in milliseconds.
     """
 
     def __init__(self, name: str, folder: Path, scale: Scale, period: int) -> None:
@@ -135,7 +135,7 @@ class Comparison:
         self._cpu = [0.0, 0.0, 0.0, 0.0]
 
     def figures(self) -> list[Figure]:
-        """Measure."""
+        """Run the measurements and return their figures."""
         with (
             ours(self._name, self._folder) as trio,
             theirs(AS_IT_COMES_MILLISECONDS, self._folder) as plain,
@@ -159,7 +159,7 @@ class Comparison:
         before = trio.cpu_seconds()
         self._reads.append(follower.ask("load", what="read", in_flight=IN_FLIGHT, seconds=seconds))
         self._cpu[3] += (trio.cpu_seconds() - before) / (self._reads[-1] * seconds) / self._scale.rounds
-        # The only read of PySyncObj that is linearizable: through its log, like a write.
+        # PySyncObj's only linearizable read goes through its log, like a write.
         self._their_reads.append(tuned.follower().ask("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
 
     def _throughput(self, entry_bytes: int) -> Figure:
@@ -168,12 +168,12 @@ class Comparison:
         one, plain, tuned = (statistics.median(rates) for rates in (self._ours, self._plain, self._tuned))
         own_cpu, plain_cpu, tuned_cpu = (f"{seconds * 1e6:,.0f}" for seconds in self._cpu[:3])
         detail = (
-            f"{one:,.0f} of {plain:,.0f} a second; {_range(ratios)}. Of PySyncObj with its best setting "
-            f"({self._period} ms, {tuned:,.0f} a second) {statistics.median(best):.2f}; {_range(best)}. "
-            f"CPU of all three {own_cpu} µs an entry, PySyncObj's {plain_cpu} and {tuned_cpu}"
+            f"{one:,.0f} vs. {plain:,.0f} entries/s; {_range(ratios)}. Ratio to tuned PySyncObj ({self._period} "
+            f"ms, {tuned:,.0f} entries/s): {statistics.median(best):.2f}; {_range(best)}. CPU per entry on all "
+            f"three nodes: {own_cpu} µs, PySyncObj {plain_cpu} (default) and {tuned_cpu} (tuned)"
         )
         return Figure(
-            f"{self._name}: entries of {entry_bytes} bytes, {IN_FLIGHT} in flight, of PySyncObj as it comes",
+            f"{self._name}: entries of {entry_bytes} bytes, {IN_FLIGHT} in flight, vs. default PySyncObj",
             statistics.median(ratios),
             3,
             detail,
@@ -185,7 +185,7 @@ class Comparison:
             f"{self._name}: one entry at a time, p50",
             statistics.median(self._alone) * 1000,
             round(3 * fsync + 1, 1),
-            f"three fsyncs of {fsync:.2f} ms and 1 ms",
+            f"the target is three fsyncs of {fsync:.2f} ms plus 1 ms",
             at_most=True,
             unit="ms",
         )
@@ -193,12 +193,12 @@ class Comparison:
     def _reading(self) -> Figure:
         ratios = [one / other for one, other in zip(self._reads, self._their_reads, strict=True)]
         return Figure(
-            f"{self._name}: linearizable reads on a follower, {IN_FLIGHT} waiting",
+            f"{self._name}: linearizable reads on a follower, {IN_FLIGHT} in flight",
             statistics.median(self._reads),
             10_000,
-            f"rounds from {min(self._reads):,.0f} to {max(self._reads):,.0f}; "
-            f"{statistics.median(ratios):.1f} times what PySyncObj reads through its log there; "
-            f"CPU of all three {self._cpu[3] * 1e6:,.0f} µs a read",
+            f"rounds from {min(self._reads):,.0f} to {max(self._reads):,.0f}; {statistics.median(ratios):.1f} "
+            "times PySyncObj's rate of reads through its log; CPU per read on all three nodes: "
+            f"{self._cpu[3] * 1e6:,.0f} µs",
             unit="/s",
         )
 
@@ -208,14 +208,16 @@ def _range(ratios: Sequence[float]) -> str:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Measure, print the table; 1 when a target is missed."""
+    """Run the benchmark and print the results. Return 1 if a target is missed, otherwise 0."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.raft", description=str(__doc__).split("\n\n")[0])
-    parser.add_argument("folder", nargs="?", help="a folder on the disk to measure; default: the temporary folder")
-    parser.add_argument("--quick", action="store_true", help="fewer rounds: a look, not a figure")
+    parser.add_argument(
+        "directory", nargs="?", help="a directory on the disk to measure (default: the temporary directory)"
+    )
+    parser.add_argument("--quick", action="store_true", help="use fewer rounds; the results are only rough")
     options = parser.parse_args(arguments)
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
-    with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.folder) as name:
+    with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
         folder = Path(name)
         period = fastest_period(folder, scale.seconds)
         for kind in ("light", "metadata"):

@@ -1,6 +1,7 @@
 """
-What a node is asked to do in ``benchmarks.raft``, and how it is told: a line of JSON each way on its standard
-streams.
+Workloads for the nodes in ``benchmarks.raft``, and the processes that run them.
+
+Each command and each response is one line of JSON on the node's standard input or output.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ Ended = Callable[[], None]
 
 class Load:
     """
-    Keeps so many requests under way for a while; all of them have been answered when it ends.
+    A workload that keeps a fixed number of requests in flight for a given time, then waits for all of them.
 
-    :param start: begins one, and calls what it is given once it has been answered.
-    :param ended: called with the rate (requests per second).
+    :param start: starts one request and calls its argument when the request completes.
+    :param on_done: called with the rate in requests per second.
     """
 
     def __init__(
@@ -54,9 +55,9 @@ class Load:
 
 class Alone:
     """
-    One request after the other.
+    A workload that sends one request at a time.
 
-    :param ended: called with how long each took, in seconds.
+    :param on_done: called with the duration of each request, in seconds.
     """
 
     def __init__(
@@ -82,10 +83,10 @@ class Alone:
 
 class NodeProcess:
     """
-    A node in a process of its own.
+    A node that runs in its own process.
 
-    :param module: is run with the arguments; it answers on its standard output.
-    :param log: gets what it writes to its standard error.
+    :param module: the module to run with ``arguments``. It responds on its standard output.
+    :param log: the file that receives its standard error.
     """
 
     def __init__(self, module: str, arguments: Sequence[str], log: Path) -> None:
@@ -102,7 +103,7 @@ class NodeProcess:
         self._log = log
 
     def ask(self, do: str, **details: Any) -> Any:
-        """Let it do something, and wait for the answer."""
+        """Send a command to the node and wait for the response."""
         process = self._process
         assert process.stdin is not None
         assert process.stdout is not None
@@ -114,11 +115,11 @@ class NodeProcess:
         else:
             line = process.stdout.readline()
         if not line:
-            raise SystemExit(f"a node has ended: {self._log.read_text()[-2000:]}")
+            raise SystemExit(f"a node exited: {self._log.read_text()[-2000:]}")
         return json.loads(line)
 
     def stop(self) -> None:
-        """End it at once."""
+        """Kill the process."""
         self._process.kill()
         self._process.wait()
         for stream in (self._process.stdin, self._process.stdout):
@@ -127,7 +128,7 @@ class NodeProcess:
 
 
 class Trio:
-    """Three nodes, one of which leads."""
+    """A cluster of three node processes."""
 
     def __init__(self, nodes: Sequence[NodeProcess]) -> None:
         self._nodes = nodes
@@ -140,16 +141,16 @@ class Trio:
             node.stop()
 
     def leader(self) -> NodeProcess:
-        """The one that leads and answers; waited for."""
+        """Wait until a node is the leader and is ready, and return it."""
         return self._who(leads=True)
 
     def follower(self) -> NodeProcess:
-        """One that doesn't lead, while another does."""
+        """Wait for a leader, then return one of the other nodes."""
         self.leader()
         return self._who(leads=False)
 
     def cpu_seconds(self) -> float:
-        """What all three have used."""
+        """Return the total CPU time used by the three nodes."""
         return sum(float(node.ask("cpu")) for node in self._nodes)
 
     def _who(self, leads: bool) -> NodeProcess:
@@ -159,4 +160,4 @@ class Trio:
                 if node.ask("leads") is leads:
                     return node
             time.sleep(0.05)
-        raise SystemExit("three nodes found no leader")
+        raise SystemExit("timed out waiting for the three nodes to elect a leader")

@@ -1,8 +1,9 @@
 """
-A node of CallFS's raft in ``benchmarks.raft``: ``python -m benchmarks.raft_node STATE FOLDER ID ID=ADDRESS ...``.
+A CallFS node for ``benchmarks.raft``: ``python -m benchmarks.raft_node STATE DIRECTORY ID ID=ADDRESS ...``.
 
-It has the log, the transport and the metrics of the daemon. ``STATE`` is ``metadata``, the daemon's, where an entry
-makes a directory; or ``light``, which counts entries in memory, so that what is left is the cost of raft itself.
+The node uses the daemon's log, transport and metrics. ``STATE`` selects the state machine. ``metadata`` is the
+daemon's, and each entry creates a directory. ``light`` only counts entries in memory, which isolates the cost of
+Raft itself.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ reactor: Any = global_reactor
 
 @implementer(IStateMachine)
 class CountingState:
-    """Counts entries, and keeps nothing: for one start of a cluster whose nodes all stay."""
+    """A state machine that counts entries and persists nothing. It supports no restarts or membership changes."""
 
     command_version = 1
 
@@ -57,11 +58,11 @@ class CountingState:
         self._membership = NO_MEMBERSHIP
 
     def open(self) -> Deferred[SnapshotMeta]:
-        """Empty."""
+        """Start with an empty state."""
         return succeed(SnapshotMeta(0, 0, NO_MEMBERSHIP))
 
     def apply(self, steps: Sequence[Step]) -> Deferred[Sequence[Outcome]]:
-        """Count."""
+        """Count the entries that contain a request."""
         outcomes: list[Outcome] = []
         for step in steps:
             if step.request is None:
@@ -73,27 +74,27 @@ class CountingState:
         return succeed(outcomes)
 
     def checkpoint(self) -> Deferred[int]:
-        """As if it were durable."""
+        """Report the applied index as if it were durable."""
         return succeed(self._index)
 
     def snapshot(self) -> Deferred[ISnapshot]:
-        """Nobody comes later."""
+        """Raise ``NotImplementedError``: no node joins later, so no snapshot is needed."""
         raise NotImplementedError
 
     def install(self, file: Path, meta: SnapshotMeta) -> Deferred[None]:
-        """Nobody falls behind."""
+        """Raise ``NotImplementedError``: no node falls far enough behind to need a snapshot."""
         raise NotImplementedError
 
     def close(self) -> Deferred[None]:
-        """Nothing is open."""
+        """Do nothing, because there is nothing to close."""
         return succeed(None)
 
 
 class Work:
     """
-    What the node can be asked to do.
+    The operations that the benchmark can run on the node.
 
-    :param store: over the node; none for the light state.
+    :param store: the replicated store on top of the node, or ``None`` for the light state machine.
     """
 
     def __init__(self, node: RaftNode, node_id: str, store: ReplicatedStore | None) -> None:
@@ -105,23 +106,25 @@ class Work:
         self._made = 0
 
     def write(self, ended: Ended) -> None:
-        """One entry."""
+        """Propose one entry."""
         writing: Deferred[Any]
         writing = self._node.propose(self._entry) if self._store is None else self._store.apply(self._command())
         writing.addCallbacks(lambda _: ended(), _broken)
 
     def read(self, ended: Ended) -> None:
-        """One linearizable read: of a directory, or with the light state of nothing."""
+        """
+        Perform one linearizable read: a directory lookup, or only a read barrier with the light state machine.
+        """
         reading: Deferred[Any]
         reading = self._node.read_barrier() if self._store is None else self._store.get("/n1-1")
         reading.addCallbacks(lambda _: ended(), _broken)
 
     def entry_bytes(self) -> int:
-        """How long a command is."""
+        """Return the size of an encoded command."""
         return len(self._entry if self._store is None else encode_command(self._command()))
 
     def leads(self) -> bool:
-        """Whether this node leads."""
+        """Return whether this node is the leader."""
         return self._node.status().raft.role is Role.LEADER
 
     def _command(self) -> CreateDirectory:
@@ -142,7 +145,7 @@ def _broken(failure: Any) -> None:
 
 
 class Asked(LineOnlyReceiver):
-    """Does what standard input says."""
+    """A protocol that executes the commands read from standard input."""
 
     delimiter = b"\n"
 
@@ -150,7 +153,7 @@ class Asked(LineOnlyReceiver):
         self._work = work
 
     def lineReceived(self, line: bytes) -> None:
-        """One thing to do."""
+        """Execute one command."""
         asked = json.loads(line)
         start: Callable[[Ended], None] = self._work.read if asked.get("what") == "read" else self._work.write
         if asked["do"] == "load":
@@ -165,7 +168,7 @@ class Asked(LineOnlyReceiver):
             self._answer(time.process_time())
 
     def connectionLost(self, reason: Any = None) -> None:
-        """Nobody asks any more."""
+        """Stop the reactor when standard input is closed."""
         if reactor.running:
             reactor.stop()
 
@@ -174,7 +177,7 @@ class Asked(LineOnlyReceiver):
 
 
 async def run(kind: str, folder: Path, node_id: str, peers: dict[str, str]) -> None:
-    """Take part until nobody asks any more."""
+    """Run the node until standard input is closed."""
     pool, query_pool = ThreadPool(0, 10), ThreadPool(0, 2)
     for each in (pool, query_pool):
         each.start()
@@ -224,7 +227,7 @@ async def run(kind: str, folder: Path, node_id: str, peers: dict[str, str]) -> N
 
 
 def main(kind: str, folder: str, node_id: str, *peers: str) -> None:
-    """Run until killed."""
+    """Run the node until it is killed."""
     Path(folder).mkdir(exist_ok=True)
     addresses = dict(peer.split("=") for peer in peers)
     react(lambda _: Deferred.fromCoroutine(run(kind, Path(folder), node_id, addresses)))

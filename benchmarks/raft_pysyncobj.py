@@ -1,9 +1,9 @@
 """
-A node of PySyncObj in ``benchmarks.raft``: ``python -m benchmarks.raft_pysyncobj MILLISECONDS OWN OTHER OTHER``.
+A PySyncObj node for ``benchmarks.raft``: ``python -m benchmarks.raft_pysyncobj MILLISECONDS OWN OTHER OTHER``.
 
-It keeps everything in memory and never synchronises. One thread does all, since a second one would only compete for
-the interpreter's lock. ``MILLISECONDS`` is between two batches (``appendEntriesPeriod``, by default 100); 0 sends
-each entry alone and at once.
+The node keeps everything in memory and never calls fsync. It is single-threaded, because a second thread would only
+contend for the GIL. ``MILLISECONDS`` is the interval between batches (``appendEntriesPeriod``, 100 by default).
+With 0, each entry is sent immediately and unbatched.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _ONE_BY_ONE_PERIOD_SECONDS = 0.05
 
 
 class Counting(SyncObj):  # type: ignore[misc]
-    """Counts entries."""
+    """A replicated object that counts entries."""
 
     def __init__(self, own: str, others: list[str], period_seconds: float) -> None:
         super().__init__(
@@ -36,7 +36,7 @@ class Counting(SyncObj):  # type: ignore[misc]
                 autoTick=False,
                 appendEntriesUseBatch=period_seconds > 0,
                 appendEntriesPeriod=period_seconds or _ONE_BY_ONE_PERIOD_SECONDS,
-                # Nobody stands for election because the machine is busy.
+                # Long timeouts prevent spurious elections on a busy machine.
                 raftMinTimeout=1.0,
                 raftMaxTimeout=2.0,
                 connectionRetryTime=0.2,
@@ -46,13 +46,13 @@ class Counting(SyncObj):  # type: ignore[misc]
 
     @replicated  # type: ignore[untyped-decorator]
     def put(self, data: bytes) -> int:
-        """One entry."""
+        """Apply one entry."""
         self.count += 1
         return self.count
 
 
 class Node:
-    """Does what standard input says."""
+    """A node that executes the commands read from standard input."""
 
     def __init__(self, node: Counting, wait_seconds: float) -> None:
         self._node = node
@@ -62,7 +62,7 @@ class Node:
         self._active_until = 0.0
 
     def run(self) -> None:
-        """Until nobody asks any more."""
+        """Run until standard input is closed."""
         while True:
             self._node.doTick(self._wait_seconds if self._is_active() else _IDLE_SECONDS)
             if select.select([sys.stdin], [], [], 0)[0]:
@@ -89,7 +89,7 @@ class Node:
         _answer(answer)
 
     def _is_active(self) -> bool:
-        """While others are measured a node takes no more of the processor than it has to."""
+        """Return whether the node has work. An idle node ticks slowly to save CPU while others are measured."""
         now = time.monotonic()
         if self._node.count != self._applied:
             self._applied = self._node.count
@@ -99,7 +99,7 @@ class Node:
     def _put(self, ended: Ended) -> None:
         def done(result: object, error: int) -> None:
             if error:
-                raise SystemExit(f"PySyncObj refused an entry: {error}")
+                raise SystemExit(f"PySyncObj rejected an entry: {error}")
             ended()
 
         self._node.put(self._entry, callback=done)
@@ -110,7 +110,7 @@ def _answer(answer: Any) -> None:
 
 
 def main(milliseconds: str, own: str, *others: str) -> None:
-    """Run until killed."""
+    """Run the node until it is killed."""
     period_seconds = float(milliseconds) / 1000
     Node(Counting(own, list(others), period_seconds), min(period_seconds, _IDLE_SECONDS) or _IDLE_SECONDS).run()
 

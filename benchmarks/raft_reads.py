@@ -1,8 +1,8 @@
 """
-Small files through each node of a Raft cluster: ``python -m benchmarks.raft_reads [ROUNDS]``.
+Measures small-file reads on each node of a Raft cluster: ``python -m benchmarks.raft_reads [ROUNDS]``.
 
-Every node has them in its copy of the metadata. 32 connections read 1 KiB from one node after the other; prints the
-rate of the slowest node, of that of the fastest.
+The files are stored inline, so every node has them in its copy of the metadata. 32 connections read 1 KiB files
+from each node in turn. Prints the ratio of the slowest node's rate to the fastest node's.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ AT_LEAST = 0.9
 
 
 def main(rounds: str = "15") -> None:
-    """Fill a cluster of three nodes, and print the ratio."""
+    """Fill a three-node cluster, measure each node and print the ratio."""
     settings = {"backend": {"inline_max_size": "4KiB"}}
     with (
         tempfile.TemporaryDirectory(prefix="callfs-benchmark-") as place,
@@ -41,8 +41,8 @@ def main(rounds: str = "15") -> None:
                 found.append(rate(server, itertools.cycle(heads), SECONDS))
     slowest, *_, fastest = sorted(map(median, rates))
     print(
-        f"GET of 1 KiB through any node: {slowest:,.0f} of {fastest:,.0f} a second   "
-        f"ratio {slowest / fastest:.2f} (at least {AT_LEAST})"
+        f"GET of 1 KiB, slowest node vs. fastest: {slowest:,.0f} vs. {fastest:,.0f} requests/s   ratio "
+        f"{slowest / fastest:.2f} (at least {AT_LEAST})"
     )
 
 

@@ -1,9 +1,9 @@
 """
-Today's version against the released one: ``python -m benchmarks.released [sqlite|postgres|redis] [FILES]``.
+Compares the current and released versions: ``python -m benchmarks.released [sqlite|postgres|redis] [FILES]``.
 
-The released version fills two stores with FILES files (by default 30,000), three in each folder, and serves one of
-them. The other is upgraded and served by today's version. Prints how long a page of 1,000 of a recursive listing
-takes, and how many bytes of database a file costs. Needs a git checkout.
+The released version fills two stores with FILES files (30,000 by default), three per directory, and serves one of
+them. The current version upgrades and serves the other. Prints the time for a 1,000-entry page of a recursive
+listing, and the database size per file. Requires a git checkout.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ ROUNDS = 5
 
 
 def main(kind: str = "sqlite", files: str = "30000") -> None:
-    """Fill both stores, and print the ratios."""
+    """Fill both stores and print the ratios."""
     with contextlib.ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="callfs-benchmark-")))
         old_code = released_code(place)
@@ -48,11 +48,11 @@ def main(kind: str = "sqlite", files: str = "30000") -> None:
             node.terminate()
         sizes = [stores.size_bytes(node.settings["metadata_store"]) / int(files) for node in (new, old)]
     report(f"page of {PAGE:,} of a recursive listing, ms", [1e3 * each for each in seconds], 2)
-    report("bytes of database a file", sizes, 0.7)
+    report("database bytes per file", sizes, 0.7)
 
 
 def released_code(place: Path) -> Path:
-    """A new folder in ``place`` with the released version."""
+    """Extract the released version into a new subdirectory of ``directory`` and return its path."""
     code = place / "released"
     code.mkdir()
     archive = subprocess.run(["git", "archive", RELEASED], check=True, stdout=subprocess.PIPE).stdout
@@ -61,7 +61,7 @@ def released_code(place: Path) -> Path:
 
 
 def filled(place: Path, stores: Places, code: Path, names: Path) -> Daemon:
-    """A daemon of the released version, not started, whose store has the names."""
+    """Return a daemon of the released version, not yet started, with ``export_file`` imported into its store."""
     place.mkdir()
     node = Daemon(place, {"metadata_store": stores.new()}, fresh=True, environment={"PYTHONPATH": str(code)})
     bring_in(node, names)
@@ -69,7 +69,7 @@ def filled(place: Path, stores: Places, code: Path, names: Path) -> Daemon:
 
 
 def compared(clients: Sequence[Client]) -> list[float]:
-    """The median time of a page, for each client; all pages, in turns."""
+    """Return each client's median time per page. The clients take turns fetching all pages."""
     seconds: list[list[float]] = [[] for _ in clients]
     for _ in range(ROUNDS):
         for pages in zip(*map(paged, clients), strict=True):
@@ -79,7 +79,7 @@ def compared(clients: Sequence[Client]) -> list[float]:
 
 
 def paged(client: Client) -> Iterator[float]:
-    """How long each page of a whole recursive listing takes."""
+    """Yield the time taken by each page of a complete recursive listing."""
     query: dict[str, Any] = {"recursive": "true", "limit": PAGE}
     while True:
         began = time.perf_counter()
@@ -92,9 +92,9 @@ def paged(client: Client) -> Iterator[float]:
 
 
 def report(what: str, values: Sequence[float], at_most: float) -> None:
-    """A line of the result."""
+    """Print one result line."""
     new, old = values
-    print(f"{what}: {new:.1f} of {old:.1f}   ratio {new / old:.2f} (at most {at_most:g})")
+    print(f"{what}: {new:.1f} vs. {old:.1f}   ratio {new / old:.2f} (at most {at_most:g})")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
 """
-What applying the log's commands costs a node: ``python -m benchmarks.replicated_apply [--entries N] [FOLDER]``.
+Measures the cost of applying log entries: ``python -m benchmarks.replicated_apply [--entries N] [DIRECTORY]``.
 
-One state, no raft: encoded commands are applied in batches of 1, 16 and 256, as they are committed. Prints the CPU
-time per entry of the whole process (thread changes, sessions and the write-ahead log included), and how many
-statements SQLite carried out for it.
+The benchmark uses one state machine without Raft. Encoded commands are applied in batches of 1, 16 and 256, as they
+would be after a commit. Prints the whole process's CPU time per entry, including thread switches, client sessions
+and the write-ahead log.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from tests.support.single_log import MEMBERS
 ENTRIES = 20_000
 BATCHES = (256, 16, 1)
 SMALL_PART = {256: 1, 16: 2, 1: 10}
-"""Small batches take longer: this part of the entries says as much."""
+"""Divisor of the entry count for each batch size. Small batches are slower, and fewer entries suffice."""
 
 _AT = 1_700_000_000_000_000
 _CLIENT = 2
@@ -42,9 +42,9 @@ _CLIENT = 2
 
 class Applying:
     """
-    A state, and what is applied to it.
+    A driver that applies commands to a state machine.
 
-    :param state: new; opened by :meth:`open`.
+    :param state: a new state machine, which :meth:`open` opens.
     """
 
     def __init__(self, state: MetadataState) -> None:
@@ -53,12 +53,12 @@ class Applying:
         self._sequences = count(1)
 
     async def open(self) -> None:
-        """Open the state, with a membership and a client."""
+        """Open the state machine, then apply a membership and register a client."""
         await self._state.open()
         await self._state.apply([Step(1, 1, None, MEMBERS), Step(2, 1, Request(0, 0, 0, _AT, 1, b""))])
 
     async def cost(self, commands: Sequence[Command[Any]], batch: int) -> float:
-        """Apply commands; the CPU time of one of them, in seconds."""
+        """Apply the commands and return the CPU time per command, in seconds."""
         steps = [self._step(command, batch) for command in commands]
         before = time.process_time()
         for start in range(0, len(steps), batch):
@@ -73,17 +73,17 @@ class Applying:
 
 
 def loads(make: Commands, folder: str, entries: int) -> Iterator[tuple[str, list[Command[Any]]]]:
-    """What is measured, in the order in which one needs another."""
+    """Yield the named workloads in order. Later workloads use the files that earlier ones create."""
     every = range(entries)
     kinds: dict[str, Callable[[int], Command[Any]]] = {
-        "make a directory in /": lambda n: make.make_directory(f"/{folder}-{n}"),
+        "create a directory in /": lambda n: make.make_directory(f"/{folder}-{n}"),
         "create a file": lambda n: make.create(f"/{folder}/files/{n}"),
         "replace its content": lambda n: make.put(f"/{folder}/files/{n}"),
         "rename it": lambda n: make.move(f"/{folder}/files/{n}", f"/{folder}/files/{n}-new"),
-        "move it elsewhere": lambda n: make.move(
+        "move it to another directory": lambda n: make.move(
             f"/{folder}/files/{n}-new", f"/{folder}/others/{n}", create_parents=True
         ),
-        "refuse to create it again": lambda n: make.create(f"/{folder}/others/{n}"),
+        "reject a duplicate creation": lambda n: make.create(f"/{folder}/others/{n}"),
         "remove it": lambda n: make.remove(f"/{folder}/others/{n}"),
     }
     for name, command in kinds.items():
@@ -91,7 +91,7 @@ def loads(make: Commands, folder: str, entries: int) -> Iterator[tuple[str, list
 
 
 async def measured(state: MetadataState, entries: int) -> None:
-    """Measure everything, and print it."""
+    """Run all workloads and print the results."""
     applying = Applying(state)
     await applying.open()
     make = Commands()
@@ -99,21 +99,28 @@ async def measured(state: MetadataState, entries: int) -> None:
     for batch in BATCHES:
         for name, commands in loads(make, f"by-{batch}", entries // SMALL_PART[batch]):
             rows.setdefault(name, []).append(await applying.cost(commands, batch) * 1e6)
-    print(f"{'µs of CPU an entry, in batches of':<36}" + "".join(f"{batch:>8}" for batch in BATCHES))
+    print(f"{'CPU µs per entry, by batch size':<36}" + "".join(f"{batch:>8}" for batch in BATCHES))
     for name, costs in rows.items():
         print(f"{name:<36}" + "".join(f"{cost:8.1f}" for cost in costs))
 
 
 async def main(reactor: Any, arguments: Sequence[str]) -> None:
-    """Run all."""
+    """Parse the arguments and run the benchmark."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.replicated_apply")
-    parser.add_argument("folder", nargs="?", help="a folder on the disk to measure; default: the temporary folder")
-    parser.add_argument("--entries", type=int, default=ENTRIES, help="in batches of 256 (default: %(default)s)")
+    parser.add_argument(
+        "directory", nargs="?", help="a directory on the disk to measure (default: the temporary directory)"
+    )
+    parser.add_argument(
+        "--entries",
+        type=int,
+        default=ENTRIES,
+        help="number of entries applied in batches of 256 (default: %(default)s)",
+    )
     options = parser.parse_args(arguments)
     pool = ThreadPool(0, 4)
     pool.start()
     try:
-        with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.folder) as name:
+        with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
             state = MetadataState(
                 Path(name),
                 reactor=reactor,

@@ -1,6 +1,4 @@
-"""
-One large upload to S3 against boto3, on the same server in the same run.
-"""
+"""Compares one large S3 upload with boto3, on the same server in the same run."""
 
 from __future__ import annotations
 
@@ -36,8 +34,10 @@ _DISK_THREADS = 8
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
     """
-    Through the backend, with SHA-256 of all content and of every part, against ``upload_fileobj``. Each upload is
-    of a process of its own; the time is from its first byte to the last reply.
+    Compare an upload through the backend with boto3's ``upload_fileobj``.
+
+    The backend computes the SHA-256 of the whole content and of every part. Each upload runs in its own process and
+    is timed from its first byte to the last response.
     """
     source = make_source(folder / "source", scale.large_bytes)
     server = S3Server().start()
@@ -57,19 +57,19 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
         rates = alternating(rounds, lambda: upload("ours"), lambda: upload("boto3"))
     finally:
         server.stop()
-    yield compared("one large upload to S3, of boto3", 0.6, rates, "GiB/s", "boto3")
+    yield compared("one large upload to S3, vs. boto3", 0.6, rates, "GiB/s", "boto3")
     yield Figure(
         name="memory, one large upload to S3",
         value=max(growths),
         target=64,
-        detail="of resident memory, above what it was before",
+        detail="growth in resident memory",
         at_most=True,
         unit="MiB",
     )
 
 
 def _in_a_process(side: str, source: Path, server: S3Server) -> tuple[float, float]:
-    """Seconds, and MiB of memory at the peak above what it was before."""
+    """Run one upload in a subprocess. Return its duration in seconds and its peak memory growth in MiB."""
     words = [side, str(source), server.endpoint, server.bucket, server.region, server.access_key, server.encryption]
     run = subprocess.run(
         [sys.executable, "-m", "benchmarks.s3", *words],
@@ -83,16 +83,16 @@ def _in_a_process(side: str, source: Path, server: S3Server) -> tuple[float, flo
 
 
 class _Watch:
-    """Time and memory of what goes on between its beginning and :meth:`report`."""
+    """A meter of the elapsed time and memory growth between its creation and :meth:`report`."""
 
     def __init__(self) -> None:
-        # Forgets the peak so far (proc_pid_clear_refs(5)).
+        # Reset the peak resident size (proc_pid_clear_refs(5)).
         Path("/proc/self/clear_refs").write_text("5")
         self._before = _resident_bytes("VmRSS")
         self._began = time.perf_counter()
 
     def report(self) -> None:
-        """For :func:`_in_a_process`."""
+        """Print the measurements as JSON for :func:`_upload_in_subprocess`."""
         took = time.perf_counter() - self._began
         print(json.dumps([took, (_resident_bytes("VmHWM") - self._before) / MIB]))
 
@@ -104,7 +104,7 @@ def _resident_bytes(field: str) -> int:
 
 
 def _boto3(source: Path, settings: S3Settings) -> None:
-    """Warm: one small upload before."""
+    """Upload the file with boto3, after one small warm-up upload."""
     import io
 
     import boto3
@@ -154,7 +154,7 @@ def _instant() -> int:
 
 
 def main(side: str, source: str, endpoint: str, bucket: str, region: str, access_key: str, encryption: str) -> None:
-    """One upload, in a process of its own."""
+    """Perform one upload. This is the entry point of the subprocess."""
     settings = S3Settings(
         bucket=bucket,
         key_prefix="benchmark/",

@@ -1,5 +1,5 @@
 """
-The servers that are compared: a daemon, nginx, and a bare Klein route, each a process of its own on loopback.
+The servers under comparison: the daemon, nginx and a bare Klein route. Each is a separate process on loopback.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ reactor.run()
 
 class Server:
     """
-    Where requests go.
+    The address of a server, with the headers to send to it.
 
-    :param headers: lines that every request carries.
+    :param headers: header lines included in every request.
     :param host: an address of this machine.
     """
 
@@ -68,16 +68,16 @@ class Server:
         self._headers = headers
 
     def connect(self) -> socket.socket:
-        """A connection."""
+        """Open a connection to the server."""
         connection = socket.create_connection((self.host, self.port))
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return connection
 
     def head(self, method: str, target: str, more: str = "") -> bytes:
         """
-        A request's head.
+        Return the request line and headers of a request.
 
-        :param more: further header lines, each with its line end.
+        :param extra_headers: additional header lines, each terminated by CRLF.
         """
         return f"{method} {target} HTTP/1.1\r\nHost: x\r\n{self._headers}{more}\r\n".encode()
 
@@ -86,7 +86,7 @@ class Server:
 def daemon(
     folder: Path, settings: dict[str, Any] | None = None, environment: dict[str, str] | None = None
 ) -> Iterator[tuple[Daemon, Server]]:
-    """A daemon on a new folder, and how to speak to it; it can be restarted."""
+    """Run a daemon in a new directory and yield it with its :class:`Server`. The daemon can be restarted."""
     folder.mkdir()
     node = Daemon(folder, settings, fresh=True, environment=environment)
     node.start()
@@ -98,18 +98,18 @@ def daemon(
 
 @contextlib.contextmanager
 def two_nodes(folder: Path) -> Iterator[list[tuple[Daemon, Server]]]:
-    """Two daemons, each with a disk of its own, that share their metadata in a Redis server."""
+    """Run two daemons that have separate data directories and share their metadata in a Redis server."""
     folder.mkdir()
     with running_cluster(folder, "redis", nodes=2) as cluster:
         for node in cluster.nodes:
-            # What is measured was started as an operator does it, not forked from something that has imported all.
+            # Measure a node started as an operator would start it, not one forked with all modules imported.
             node.fresh = True
             node.restart()
         yield [(node, server_of(node)) for node in cluster.nodes]
 
 
 def server_of(node: Daemon) -> Server:
-    """How to speak to a daemon as a user."""
+    """Return a :class:`Server` that authenticates to the daemon as a regular user."""
     return Server(node.port, f"Authorization: Bearer {node.keys[USER]}\r\n", node.host)
 
 
@@ -118,10 +118,10 @@ def nginx(
     folder: Path, certificate: tuple[Path, Path] | None = None, *, propfind: bool = False
 ) -> Iterator[Server]:
     """
-    nginx with one process and WebDAV on a folder of its own.
+    Run a single-process nginx that serves its own directory with WebDAV enabled.
 
-    :param certificate: and its key; without them it speaks plain HTTP.
-    :param propfind: also answers PROPFIND, by the module dav-ext.
+    :param certificate: the certificate and its key. Without them nginx serves plain HTTP.
+    :param propfind: whether to also handle PROPFIND, using the dav-ext module.
     """
     (folder / "nginx-files").mkdir(parents=True)
     port = free_port()
@@ -137,20 +137,20 @@ def nginx(
 
 def require_nginx() -> None:
     """
-    See that nginx is there.
+    Check that nginx is installed.
 
-    :raises SystemExit: it isn't; the message says how to install it.
+    :raises SystemExit: nginx is missing. The message explains how to install it.
     """
     if shutil.which("nginx") is None:
         raise SystemExit(
-            "the benchmarks compare with nginx, which is missing: "
-            "apt-get install -y nginx-light libnginx-mod-http-dav-ext"
+            "the benchmarks need nginx, which is not installed: apt-get install -y nginx-light "
+            "libnginx-mod-http-dav-ext"
         )
 
 
 @contextlib.contextmanager
 def bare_klein(folder: Path) -> Iterator[Server]:
-    """A Klein application whose one route ``/small`` returns 1 KiB."""
+    """Run a Klein application whose only route, ``/small``, returns 1 KiB."""
     folder.mkdir()
     script = folder / "bare_klein.py"
     script.write_text(_KLEIN)
@@ -161,14 +161,14 @@ def bare_klein(folder: Path) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def _process(*command: str, port: int) -> Iterator[Server]:
-    """A server for as long as it is needed."""
+    """Run a server process for the duration of the ``with`` block."""
     running = subprocess.Popen(command, preexec_fn=die_with_parent, stderr=subprocess.DEVNULL)
     server = Server(port)
     try:
         deadline = time.monotonic() + _START_SECONDS
         while not _answers(server):
             if time.monotonic() > deadline or running.poll() is not None:
-                raise SystemExit(f"{command[0]} doesn't start")
+                raise SystemExit(f"{command[0]} failed to start")
             time.sleep(0.05)
         yield server
     finally:

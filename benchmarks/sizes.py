@@ -1,8 +1,9 @@
 """
-Large stores against small ones: ``python -m benchmarks.sizes [sqlite|postgres|redis] [FILES]``.
+Compares a large store with a small one: ``python -m benchmarks.sizes [sqlite|postgres|redis] [FILES]``.
 
-Two daemons run beside each other, one with FILES files (by default 500,000), one with 5,000; each folder has 1,000.
-They are asked in turns. The stores are below ``TMPDIR``, which should be on a disk.
+Two daemons run side by side, one with FILES files (500,000 by default) and one with 5,000. Each directory holds
+1,000 files. Requests alternate between the daemons. The stores are created under ``TMPDIR``, which should be on a
+disk.
 """
 
 from __future__ import annotations
@@ -27,19 +28,19 @@ ROUNDS = 200
 AT_MOST = 1.3
 
 Ask = Callable[[Client, int, int], Answer]
-"""Asks a daemon, told the number of a folder and that of the round."""
+"""A function that sends one request, given a client, a directory number and the round number."""
 
 QUESTIONS: Mapping[str, Ask] = MappingProxyType(
     {
         f"page of {IN_FOLDER:,}": lambda client, at, _: client.directory(folder(at), limit=IN_FOLDER),
-        "look-up": lambda client, at, number: client.head(f"{folder(at)}/{number:04}.txt"),
+        "lookup": lambda client, at, number: client.head(f"{folder(at)}/{number:04}.txt"),
         "creation": lambda client, at, number: client.post(f"{folder(at)}/new-{number}", b"x" * 1024),
     }
 )
 
 
 def main(kind: str = "sqlite", files: str = "500000") -> None:
-    """Fill the stores, and print all ratios."""
+    """Fill the stores and print all ratios."""
     with contextlib.ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="callfs-benchmark-")))
         stores = stack.enter_context(places(kind, place))
@@ -57,12 +58,17 @@ def main(kind: str = "sqlite", files: str = "500000") -> None:
         for name, ask in QUESTIONS.items():
             large, small = compared(ask, clients)
             print(
-                f"{name}: {large * 1e3:.2f} of {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most {AT_MOST})"
+                f"{name}: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most "
+                f"{AT_MOST})"
             )
 
 
 def compared(ask: Ask, clients: list[tuple[Client, int]]) -> list[float]:
-    """The median time of a question, for each client with its number of folders."""
+    """
+    Return the median duration of an operation for each client.
+
+    :param clients: each client with the number of directories in its store.
+    """
     seconds: list[list[float]] = [[] for _ in clients]
     for number in range(ROUNDS):
         for (client, folders), found in zip(clients, seconds, strict=True):

@@ -1,6 +1,4 @@
-"""
-Many small files over 32 connections: reading against a bare Klein route, writing against the disk itself.
-"""
+"""Measures small files over 32 connections. Reads are compared with a bare Klein route and writes with the disk."""
 
 from __future__ import annotations
 
@@ -20,14 +18,14 @@ _READ_FILES = 1000
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """GET, then PUT."""
+    """Measure GET, then PUT."""
     with daemon(folder / "daemon", {"backend": {"inline_max_size": "16KiB"}}) as (_, ours):
         yield _gets(ours, folder, scale)
         yield _puts(ours, folder, scale)
 
 
 def _gets(ours: Server, folder: Path, scale: Scale) -> Figure:
-    """Different files, one after the other, so that nothing is remembered of the request before."""
+    """Measure GETs that cycle through many files, so that no request benefits from the previous one."""
     targets = [f"/v1/files/read/{number:04}" for number in range(_READ_FILES)]
     for target in targets:
         answered(ours, "PUT", target, _CONTENT)
@@ -39,16 +37,16 @@ def _gets(ours: Server, folder: Path, scale: Scale) -> Figure:
             lambda: rate(ours, our_requests, scale.load_seconds),
             lambda: rate(theirs, their_requests, scale.load_seconds),
         )
-    return compared("GET of 1 KiB, 32 connections, of a bare Klein route", 0.5, rates, "a second", "Klein")
+    return compared("GET of 1 KiB, 32 connections, vs. a bare Klein route", 0.5, rates, "requests/s", "Klein")
 
 
 def _puts(ours: Server, folder: Path, scale: Scale) -> Figure:
-    """New files, each durable with its name when it is answered; they are kept in the metadata store."""
+    """Measure PUTs of new inline files. Content and metadata are durable before each response."""
     plain = folder / "plain"
     plain.mkdir()
     requests = _put_requests(ours)
     written = 0.0
-    # What counts is a store that has files already.
+    # Warm up, so that the measured store already contains files.
     while written < scale.warm_files:
         written += rate(ours, requests, 1.0)
     rates = alternating(
@@ -57,7 +55,7 @@ def _puts(ours: Server, folder: Path, scale: Scale) -> Figure:
         lambda: create_and_fsync(plain, scale.load_seconds),
     )
     shutil.rmtree(plain)
-    return compared("PUT of 1 KiB, 32 connections, of create + fsync", 1.0, rates, "a second", "the loop")
+    return compared("PUT of 1 KiB, 32 connections, vs. create + fsync", 1.0, rates, "files/s", "bare loop")
 
 
 def _put_requests(server: Server) -> Iterator[bytes]:
@@ -67,7 +65,11 @@ def _put_requests(server: Server) -> Iterator[bytes]:
 
 
 def create_and_fsync(folder: Path, seconds: float) -> float:
-    """Files a second of one process that creates and fsyncs in a loop; the names are durable now and then."""
+    """
+    Return the files per second that one process can create and fsync in a loop.
+
+    The directory is not fsynced, so its entries only become durable periodically.
+    """
     began = time.perf_counter()
     count = 0
     while time.perf_counter() - began < seconds:

@@ -1,4 +1,4 @@
-"""What the benchmarks of the metadata stores have in common: what goes into a store, the rates, and the pages."""
+"""Shared code of the metadata store benchmarks: test data, rate measurement and page timing."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GOAL = 0.4
 
 
 def creation(path: str, token_bytes: TokenBytes) -> CreateFile:
-    """A command as the engine makes it."""
+    """Return a ``CreateFile`` command like the one that the engine builds."""
     now = time.time_ns() // 1000
     return CreateFile(
         at=now,
@@ -36,20 +36,22 @@ def creation(path: str, token_bytes: TokenBytes) -> CreateFile:
 
 
 def directly(store: IMetadataStore) -> Callable[[str], Deferred[Written]]:
-    """Creates files by the store alone."""
+    """Return a function that creates a file directly in the store, bypassing the engine."""
     chance = secrets.token_bytes
     return lambda path: store.apply(creation(path, chance))
 
 
 async def fill(store: IMetadataStore, directory: str, count: int) -> None:
-    """Put files into a directory."""
+    """Create ``count`` files in a directory."""
     create = directly(store)
     for start in range(0, count, 500):
         await gatherResults([create(f"{directory}/{n:06}") for n in range(start, start + 500)])
 
 
 async def rate(count: int, in_flight: int, job: Callable[[int], Awaitable[Any]]) -> float:
-    """How many jobs a second, each called with its number, so many under way all the time."""
+    """
+    Return the jobs completed per second with ``in_flight`` running concurrently. Each job receives its number.
+    """
     numbers: Iterator[int] = iter(range(count))
 
     async def one_after_the_other() -> None:
@@ -62,7 +64,7 @@ async def rate(count: int, in_flight: int, job: Callable[[int], Awaitable[Any]])
 
 
 def report(what: str, store: float, bare: float) -> None:
-    """A line of the result."""
+    """Print one result line."""
     print(
         f"{what:<44} store {store:>9,.0f}/s   bare loop {bare:>9,.0f}/s   "
         f"ratio {store / bare:.2f} (at least {GOAL})"
@@ -70,7 +72,7 @@ def report(what: str, store: float, bare: float) -> None:
 
 
 async def pages(store: IMetadataStore) -> None:
-    """A page of a small directory and one from the middle of a large one, listed and walked."""
+    """Time a page of a small directory and a page from the middle of a large one, both listed and walked."""
     directories = [await store.get(path) for path in ("/small", "/large")]
     for kind in ("list", "walk"):
         seconds = []
@@ -88,6 +90,6 @@ async def pages(store: IMetadataStore) -> None:
                 assert len(page) == (PAGE if directory.path == "/large" else SMALL)
             seconds.append(best)
         print(
-            f"{kind}, page of {PAGE:,}:          of {SMALL:,} {seconds[0] * 1e3:.1f} ms   "
-            f"of {LARGE:,} {seconds[1] * 1e3:.1f} ms   ratio {seconds[1] / seconds[0]:.2f} (at most 1.5)"
+            f"{kind}, page of {PAGE:,}:          {SMALL:,} entries {seconds[0] * 1e3:.1f} ms   {LARGE:,} entries "
+            f"{seconds[1] * 1e3:.1f} ms   ratio {seconds[1] / seconds[0]:.2f} (at most 1.5)"
         )

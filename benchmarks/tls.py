@@ -1,6 +1,4 @@
-"""
-One large download over TLS: against nginx with the same cipher, and over HTTP/2 against HTTP/1.1.
-"""
+"""Measures one large download over TLS: against nginx with the same cipher, and HTTP/2 against HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -17,7 +15,7 @@ _CIPHER = "TLS_AES_256_GCM_SHA384"
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """The client is curl: it speaks both versions, and its part of the work is the same for all servers."""
+    """Measure the downloads with curl, which supports both HTTP versions and costs the same for every server."""
     source = make_source(folder / "source", scale.large_bytes)
     (folder / "daemon").mkdir()
     node = Daemon(folder / "daemon", fresh=True, secure=True)
@@ -36,15 +34,15 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
                 return _curl(node.cert_path, f"https://127.0.0.1:{theirs.port}/big", "--http1.1") / GIB
 
             rates = alternating(scale.rounds, lambda: ours("--http1.1"), of_nginx)
-            yield compared("one large download over TLS, of nginx", 0.6, rates, "GiB/s", "nginx")
+            yield compared("one large download over TLS, vs. nginx", 0.6, rates, "GiB/s", "nginx")
         rates = alternating(scale.rounds, lambda: ours("--http2"), lambda: ours("--http1.1"))
-        yield compared("the same over HTTP/2, of our own over TLS", 0.4, rates, "GiB/s", "HTTP/1.1")
+        yield compared("the same over HTTP/2, vs. HTTP/1.1", 0.4, rates, "GiB/s", "HTTP/1.1")
     finally:
         node.close()
 
 
 def _curl(trusted: Path, url: str, *options: str) -> float:
-    """Bytes a second of one transfer."""
+    """Run one transfer and return the throughput in bytes per second."""
     command = ("curl", "-sSf", "--cacert", str(trusted), "--tls13-ciphers", _CIPHER, "-o", "/dev/null")
     said = subprocess.run(
         [*command, "-w", "%{speed_download} %{speed_upload}", *options, url], capture_output=True, check=True

@@ -1,9 +1,9 @@
 """
-Renaming and removing large folders: ``python -m benchmarks.trees [sqlite|postgres|redis] [FILES]``.
+Measures renaming and removing large directories: ``python -m benchmarks.trees [sqlite|postgres|redis] [FILES]``.
 
-Prints how long each takes for a folder with FILES files (by default 500,000), of the same for one with 10. Then how
-long single creations take until nothing of the removed folder is left, of what they take with nothing beside them.
-The store is below ``TMPDIR``, which should be on a disk.
+Prints the time of each operation for a directory with FILES files (500,000 by default), compared with a directory
+with 10. Then prints the latency of single creations while the removed directory is being purged, compared with an
+idle store. The store is created under ``TMPDIR``, which should be on a disk.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ ALICE = Principal("alice")
 
 
 def now() -> int:
-    """The instant."""
+    """Return the current timestamp in microseconds."""
     return time.time_ns() // 1000
 
 
 async def fill(store: IMetadataStore, folder: str, count: int) -> None:
-    """Put files into a tree, so many in each folder of it."""
+    """Create ``count`` files in a tree, with ``FILES_PER_DIRECTORY`` in each subdirectory."""
     create = directly(store)
     for start in range(0, count, IN_FOLDER):
         names = range(start, min(start + IN_FOLDER, count))
@@ -59,7 +59,7 @@ async def fill(store: IMetadataStore, folder: str, count: int) -> None:
 
 
 async def rename(store: IMetadataStore, folder: str) -> float:
-    """The median time of a rename."""
+    """Return the median duration of a rename."""
     seconds = []
     for number in range(ROUNDS):
         names = (folder, f"{folder}-moved") if number % 2 == 0 else (f"{folder}-moved", folder)
@@ -73,7 +73,7 @@ async def rename(store: IMetadataStore, folder: str) -> float:
 
 
 async def remove(store: IMetadataStore, folder: str) -> float:
-    """The time of a recursive removal."""
+    """Return the duration of a recursive removal."""
     command = Remove(at=now(), principal=ALICE, path=folder, garbage_not_before_at=now(), recursive=True)
     began = time.perf_counter()
     await store.apply(command)
@@ -81,7 +81,7 @@ async def remove(store: IMetadataStore, folder: str) -> float:
 
 
 async def creates(store: IMetadataStore, folder: str, count: int) -> list[float]:
-    """How long each of some creations took, one after the other."""
+    """Create files one at a time and return the duration of each creation."""
     seconds = []
     for number in range(count):
         command = creation(f"/{folder}/{number}", secrets.token_bytes)
@@ -92,13 +92,13 @@ async def creates(store: IMetadataStore, folder: str, count: int) -> list[float]
 
 
 def slowest(seconds: list[float]) -> float:
-    """The 99th percentile."""
+    """Return the 99th percentile."""
     return quantiles(seconds, n=100)[-1]
 
 
 @asynccontextmanager
 async def opened(store: IMetadataStore) -> AsyncIterator[IMetadataStore]:
-    """The store, open."""
+    """Keep the store open for the duration of the ``async with`` block."""
     try:
         await store.open()
         yield store
@@ -108,7 +108,7 @@ async def opened(store: IMetadataStore) -> AsyncIterator[IMetadataStore]:
 
 @asynccontextmanager
 async def sqlite(reactor: Any) -> AsyncIterator[IMetadataStore]:
-    """A store in a new file."""
+    """Yield a SQLite store in a new file."""
     place = Path(tempfile.mkdtemp(prefix="callfs-benchmark-"))
     pool = ThreadPool(0, 4)
     pool.start()
@@ -125,7 +125,7 @@ async def sqlite(reactor: Any) -> AsyncIterator[IMetadataStore]:
 
 @asynccontextmanager
 async def postgres(reactor: Any) -> AsyncIterator[IMetadataStore]:
-    """A store on a server of its own."""
+    """Yield a PostgreSQL store on a dedicated server."""
     with running(durable=True, autovacuum=True, shared_buffers="128MB") as server:
         store = PostgresStore(
             server.new_schema(),
@@ -140,7 +140,7 @@ async def postgres(reactor: Any) -> AsyncIterator[IMetadataStore]:
 
 @asynccontextmanager
 async def redis(reactor: Any) -> AsyncIterator[IMetadataStore]:
-    """A store on a server of its own."""
+    """Yield a Redis store on a dedicated server."""
     server = RedisServer(**DURABLE).start()
     store = RedisStore(
         RedisAccess(server.address),
@@ -162,13 +162,13 @@ STORES: Mapping[str, Callable[[Any], AbstractAsyncContextManager[IMetadataStore]
 
 
 async def main(reactor: Any, name: str = "sqlite", files: str = "500000") -> None:
-    """For ``react``."""
+    """Run the benchmark on the named store. This is the entry point for ``react``."""
     async with STORES[name](reactor) as store:
         await measure(store, reactor, int(files))
 
 
 async def measure(store: IMetadataStore, reactor: Any, files: int) -> None:
-    """Fill a store, and print all figures."""
+    """Fill a store, run all measurements and print the results."""
     janitor = Janitor(
         metadata=store,
         backends={},
@@ -182,19 +182,19 @@ async def measure(store: IMetadataStore, reactor: Any, files: int) -> None:
         for number in range(ROUNDS):
             await fill(store, f"/small{number}", SMALL)
         large, small = await rename(store, "/large"), await rename(store, "/small0")
-        print(f"rename: {large * 1e3:.2f} of {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most 1.5)")
+        print(f"rename: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most 1.5)")
         alone = slowest(await creates(store, "alone", CREATES))
         small = median([await remove(store, f"/small{number}") for number in range(ROUNDS)])
         large = await remove(store, "/large")
-        print(f"removal: {large * 1e3:.2f} of {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most 1.5)")
+        print(f"removal: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most 1.5)")
         janitor.startService()
         began, beside = time.perf_counter(), []
         while (await store.statistics()).files > len(beside) + CREATES:
             beside += await creates(store, f"beside{len(beside)}", CREATES)
         seconds = time.perf_counter() - began
         print(
-            f"creations until it is gone, 99th percentile: {slowest(beside) * 1e3:.1f} of {alone * 1e3:.1f} ms   "
-            f"ratio {slowest(beside) / alone:.2f} (at most 3); gone after {seconds:.0f} s (at most 600)"
+            f"creations during the purge, 99th percentile: {slowest(beside) * 1e3:.1f} vs. {alone * 1e3:.1f} ms   "
+            f"ratio {slowest(beside) / alone:.2f} (at most 3); purged after {seconds:.0f} s (at most 600)"
         )
     finally:
         await janitor.stopService()

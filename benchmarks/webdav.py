@@ -1,5 +1,5 @@
 """
-WebDAV: the list of a large folder against nginx' module dav-ext, and files against the same over ``/v1/files``.
+Measures WebDAV: a large directory listing against nginx's dav-ext module, and transfers against ``/v1/files``.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _BODY = (
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """One request after the other: what counts is the work that the server has with each."""
+    """Send one request at a time, which measures the server's work per request."""
     with daemon(folder / "daemon") as (node, ours), nginx(folder / "nginx", propfind=True) as theirs:
         (folder / "nginx/nginx-files/many").mkdir()
         node.terminate()
@@ -34,7 +34,7 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
         rates = alternating(
             scale.load_rounds, partial(_listed, ours, "/dav/many"), partial(_listed, theirs, "/many/")
         )
-        yield compared(f"PROPFIND of {_ENTRIES:,} entries, of nginx' dav-ext", 0.15, rates, "entries/s", "nginx")
+        yield compared(f"PROPFIND of {_ENTRIES:,} entries, vs. nginx's dav-ext", 0.15, rates, "entries/s", "nginx")
         _files(ours, "PUT", "/v1/files/few")
         for method in ("GET", "PUT"):
             rates = alternating(
@@ -42,7 +42,9 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
                 partial(_files, ours, method, "/dav/few"),
                 partial(_files, ours, method, "/v1/files/few"),
             )
-            yield compared(f"{method} of small files by WebDAV, of /v1/files", 0.9, rates, "a second", "/v1/files")
+            yield compared(
+                f"{method} of small files over WebDAV, vs. /v1/files", 0.9, rates, "requests/s", "/v1/files"
+            )
 
 
 def _listed(server: Server, target: str) -> float:

@@ -1,9 +1,9 @@
 """
-What each process more brings a node (``server.workers``), and what it costs.
+Measures the benefit and the cost of each additional worker process (``server.workers``).
 
-``wrk`` asks nodes with 1, 2 and 4 of them in turns. It runs on the same cores, so the detail says how much of one
-it took: on two cores that a node has for itself it would answer more. While a request costs no more CPU time with
-another worker, another core brings as many requests more, whatever the number of cores here.
+``wrk`` loads nodes with 1, 2 and 4 workers in alternating rounds. It shares the cores with the node, so the detail
+column shows its CPU use; a node with two dedicated cores would serve more requests. As long as another worker does
+not raise the CPU time per request, throughput scales linearly with cores, however many this machine has.
 """
 
 from __future__ import annotations
@@ -24,19 +24,21 @@ from benchmarks.wrk import Load, Run, processes_of
 from tests.support.daemon import Daemon
 
 _CPU_AT_MOST = 1.18
-"""So that the requests for each second of CPU time are at least 0.85 of those of one process."""
+"""Maximum ratio of CPU time per request: at least 0.85 of a single process's requests per CPU second."""
 
 _LOOP = 0
-"""Stands for the loop that creates and fsyncs where others are known by their number of workers."""
+"""The key of the create-and-fsync baseline in mappings that are otherwise keyed by worker count."""
 
 _INLINE = {"backend": {"inline_max_size": "16KiB"}}
 
 _MANY_CONNECTIONS = 256
-"""Of 32 each of four workers has only eight, and so fewer requests that share a turn or a commit."""
+"""
+With 32 connections each of four workers gets only eight, so fewer requests share a reactor iteration or commit.
+"""
 
 
 def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
-    """With files on the disk, then with such that are kept in the metadata; each over few and many connections."""
+    """Measure files on disk, then inline files, each with few and with many connections."""
     for place, settings in (("disk", {}), ("metadata", _INLINE)):
         with _nodes(folder / place, settings, (1, 2, 4)) as nodes:
             loads = {workers: Load(node) for workers, node in nodes.items()}
@@ -50,7 +52,7 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
 
 @contextlib.contextmanager
 def _nodes(folder: Path, settings: Mapping[str, Any], counts: Sequence[int]) -> Iterator[dict[int, Daemon]]:
-    """Nodes by their number of workers, each with a store of its own."""
+    """Run one node per worker count, each with its own store, and yield them keyed by that count."""
     folder.mkdir()
     with contextlib.ExitStack() as stack:
         yield {
@@ -64,12 +66,12 @@ def _nodes(folder: Path, settings: Mapping[str, Any], counts: Sequence[int]) -> 
 def _gets(loads: Mapping[int, Load], scale: Scale, connections: int) -> Iterator[Figure]:
     name = f"GET, {connections} connections"
     runs = in_turns(scale.load_rounds, {each: partial(load.get, 1, connections) for each, load in loads.items()})
-    yield _rates(f"{name}, 2 workers, of one process", 1.6, runs, 1, "one process")
+    yield _rates(f"{name}, 2 workers, vs. one process", 1.6, runs, 1, "one process")
     yield from _costs(name, runs)
 
 
 def _puts(loads: Mapping[int, Load], scale: Scale, connections: int, folder: Path) -> Iterator[Figure]:
-    # The loop's files stay until the end: ext4 is slow to make new ones where many have just been deleted.
+    # Keep the baseline's files until the end: ext4 is slow to create files right after many were deleted.
     plain = folder / f"loop-{connections}"
     plain.mkdir()
     seconds = max(1, round(2 * scale.load_seconds))
@@ -77,23 +79,23 @@ def _puts(loads: Mapping[int, Load], scale: Scale, connections: int, folder: Pat
     def loop() -> Run:
         return Run(create_and_fsync(plain, seconds), 0, 0, 0)
 
-    name = f"PUT to the {folder.name}, {connections} connections"
+    name = f"PUT to {folder.name}, {connections} connections"
     puts = {each: partial(load.put, seconds, connections) for each, load in loads.items()}
     runs = in_turns(scale.rounds, {_LOOP: loop, **puts})
-    yield _rates(f"{name}, 2 workers, of create + fsync", 1.5, runs, _LOOP, "the loop")
+    yield _rates(f"{name}, 2 workers, vs. create + fsync", 1.5, runs, _LOOP, "bare loop")
     yield from _costs(name, runs)
 
 
 def _rates(name: str, target: float, runs: Mapping[int, Sequence[Run]], other: int, what: str) -> Figure:
-    """Answers a second of two workers, compared with something else."""
+    """Compare the request rate of two workers with that of the runs keyed by ``baseline``."""
     rates = [run.rate for run in runs[2]], [run.rate for run in runs[other]]
     client = [median(run.client_cores for run in runs[workers]) for workers in (2, 1)]
-    note = f"a second; wrk took {client[0]:.2f} of a core, {client[1]:.2f} beside one process"
+    note = f"requests/s [wrk used {client[0]:.2f} cores, {client[1]:.2f} against one process]"
     return compared(name, target, rates, note, what)
 
 
 def _costs(name: str, runs: Mapping[int, Sequence[Run]]) -> Iterator[Figure]:
-    """How long an answer takes, and how much CPU time, compared with one process."""
+    """Compare the latency and CPU time per request with those of a single process."""
 
     def of_one(what: str, target: float, workers: int, field: str, unit: str) -> Figure:
         values = [list(map(attrgetter(field), runs[each])) for each in (workers, 1)]
@@ -106,13 +108,13 @@ def _costs(name: str, runs: Mapping[int, Sequence[Run]]) -> Iterator[Figure]:
 
 
 def _memory(nodes: Mapping[int, Daemon]) -> Figure:
-    """What processes have in common counts once."""
+    """Return the memory cost per additional worker. Memory shared between processes is counted once."""
     one, four = (sum(map(_resident_share, processes_of(nodes[workers].pid))) / MIB for workers in (1, 4))
-    detail = f"after that load: {four:.0f} MiB in all with 4 workers, {one:.0f} MiB in one process"
-    return Figure("memory for each worker more", (four - one) / 4, 40, detail, at_most=True, unit="MiB")
+    detail = f"after the load: {four:.0f} MiB in total with 4 workers, {one:.0f} MiB with one process"
+    return Figure("memory per additional worker", (four - one) / 4, 40, detail, at_most=True, unit="MiB")
 
 
 def _resident_share(pid: int) -> int:
-    """Bytes of memory, those that are shared divided by the number of processes that share them."""
+    """Return the proportional set size in bytes: shared pages are divided among the processes that share them."""
     lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     return int(next(line for line in lines if line.startswith("Pss:")).split()[1]) * 1024

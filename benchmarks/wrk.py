@@ -1,5 +1,7 @@
 """
-Load by ``wrk`` (``apt-get install -y wrk``), a client in C that costs little: one thread, as a rule 32 connections.
+Generates load with ``wrk`` (``apt-get install -y wrk``), a low-overhead HTTP client written in C.
+
+It runs with one thread and, by default, 32 connections.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ _CONTENT = b"x" * 1024
 _FILES = 1000
 _TICKS = os.sysconf("SC_CLK_TCK")
 
-# The client shares the cores with the node, so it puts together beforehand what it can.
+# The client shares the cores with the node, so the scripts precompute as much of each request as possible.
 _GET = """
 local requests, number = {}, 0
 function init()
@@ -56,12 +58,12 @@ end
 @dataclass(frozen=True)
 class Run:
     """
-    What one load came to.
+    The result of one load run.
 
-    :param rate: answers a second.
-    :param slowest_ms: the 99th percentile of the time that an answer took.
-    :param server_microseconds: CPU time of the server's processes for each request.
-    :param client_cores: how much of a core ``wrk`` took.
+    :param rate: responses per second.
+    :param p99_ms: the 99th percentile latency.
+    :param server_microseconds: the CPU time of the server's processes per request.
+    :param client_cores: the fraction of a core that ``wrk`` used.
     """
 
     rate: float
@@ -71,7 +73,7 @@ class Run:
 
 
 class Load:
-    """Sends requests for files of 1 KiB to one node, which has been started."""
+    """A load generator that sends requests for 1 KiB files to one running node."""
 
     def __init__(self, node: Daemon) -> None:
         self._node = node
@@ -79,7 +81,7 @@ class Load:
         self._has_files = False
 
     def get(self, seconds: int, connections: int = CONNECTIONS) -> Run:
-        """GET of 1,000 different files, one after the other."""
+        """Send GET requests that cycle through 1,000 files."""
         if not self._has_files:
             with ThreadPoolExecutor(CONNECTIONS) as threads:
                 list(threads.map(self._store, range(_FILES)))
@@ -90,7 +92,7 @@ class Load:
         answered(server_of(self._node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
 
     def put(self, seconds: int, connections: int = CONNECTIONS) -> Run:
-        """PUT of new files."""
+        """Send PUT requests that create new files."""
         self._rounds += 1
         return self._run(_PUT.replace("ROUND", f"{self._node.port}-{self._rounds}"), seconds, connections)
 
@@ -112,16 +114,16 @@ class Load:
 
 def require_wrk() -> None:
     """
-    See that ``wrk`` is there.
+    Check that ``wrk`` is installed.
 
-    :raises SystemExit: it isn't; the message says how to install it.
+    :raises SystemExit: ``wrk`` is missing. The message explains how to install it.
     """
     if shutil.which("wrk") is None:
-        raise SystemExit("this benchmark asks by wrk, which is missing: apt-get install -y wrk")
+        raise SystemExit("this benchmark needs wrk, which is not installed: apt-get install -y wrk")
 
 
 def processes_of(pid: int) -> Iterator[int]:
-    """A process, and all that come from it."""
+    """Yield the IDs of a process and all its descendants."""
     yield pid
     for children in Path(f"/proc/{pid}/task").glob("*/children"):
         for child in children.read_text().split():
@@ -129,13 +131,13 @@ def processes_of(pid: int) -> Iterator[int]:
 
 
 def _cpu_seconds(pid: int) -> float:
-    """What a process and those that come from it have used up."""
+    """Return the CPU time used by a process and its descendants."""
     stats = [Path(f"/proc/{each}/stat").read_text() for each in processes_of(pid)]
     fields = [stat.rpartition(")")[2].split() for stat in stats]
     return sum(int(each[11]) + int(each[12]) for each in fields) / _TICKS
 
 
 def _client_seconds() -> float:
-    """CPU time of the processes that this one has waited for: ``wrk`` alone, while servers run."""
+    """Return the CPU time of the reaped child processes. While the servers are running, only ``wrk`` adds to it."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
