@@ -1,6 +1,9 @@
--- ARGV: store, command id, the last instant of the server's clock at which it may happen, the token of its turn or
--- nothing, then counted: facts with their fingerprints, effects, and ids whose replies have arrived.
--- The reply says what happened: done with results, changed, late, wait; or what was replied to this id before.
+-- Applies a command's effects atomically if the facts it was decided on are unchanged.
+--
+-- ARGV: store ID, command ID, deadline on the server's clock, and the exclusive turn's token (or empty). Three
+-- lists follow, each prefixed with its length: the queries with their fingerprints, the effects, and the IDs of
+-- commands whose replies the client has received.
+-- Reply: 'done' with the results, 'changed', 'late' or 'wait'. A repeated command ID gets its stored reply.
 
 local refusal = gate(ARGV[1])
 if refusal then
@@ -27,7 +30,7 @@ for _ = 1, tonumber(take()) do
   end
 end
 
--- From here on it is written, and nothing refuses any more.
+-- All checks have passed. From here on the script only writes and cannot reject the command.
 local reply = {'done'}
 for _ = 1, tonumber(take()) do
   local answer = effects[take()]()

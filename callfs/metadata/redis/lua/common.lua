@@ -1,50 +1,51 @@
--- What all scripts share: the keys, the form of records and replies, and the gate that every script passes.
+-- Code shared by all scripts: key names, record and reply formats, and the store identity check.
 --
--- KEYS[1] is the common beginning of all keys, with their one hash tag. Text compares bytewise in sorted sets whose
--- scores are all 0, and nowhere else: Lua's own comparison follows the server's locale. No name has a byte below 0x20, so
--- "\0" ends a name before whatever could follow it.
+-- KEYS[1] is the common prefix of all keys and contains their single hash tag. Strings compare bytewise only in
+-- sorted sets whose scores are all 0, because Lua's own comparison follows the server's locale. Names contain no
+-- byte below 0x20, so the terminator "\0" sorts before any continuation of a name.
 --
--- An inode's id is 16 bytes. Links and the replication queue have it as 32 hex digits.
+-- An inode ID is 16 bytes. Links and the replication queue store it as 32 hex digits.
 
--- Redis asks that scripts only use keys that they were given. Which ones these need is known only while they run, so they
--- get what all begin with; that holds on a single server, and not on one that checks it, such as Dragonfly.
+-- Redis expects scripts to use only the keys passed to them. These scripts discover their keys while they run, so
+-- they receive the prefix instead. This works on a single server, but not on one that enforces the rule, such as
+-- Dragonfly.
 local base = KEYS[1]
 local STORE = base .. 'store'            -- hash: store_id, format, changes, import, next_garbage,
                                          -- files, directories, bytes
 local INODE = base .. 'i:'               -- + inode id: the record
-local CHILDREN = base .. 'c:'            -- + inode id, sorted: name \0 inode id
-local FOREIGN = base .. 'f:'             -- + inode id, hash: owner -> how many entries of the directory are foreign to it
-local BLOBS = base .. 'b:'               -- + place, sorted: blob id \0 inode id
-local CONTENT = base .. 't:'             -- + blob id: the bytes of a small file, or the checksums of one in shards
-local PLACES = base .. 'places'          -- set: the places where blobs are, or were
+local CHILDREN = base .. 'c:'            -- + inode id, sorted set: name \0 inode id
+local FOREIGN = base .. 'f:'             -- + inode id, hash: owner -> number of foreign entries in the directory
+local BLOBS = base .. 'b:'               -- + placement, sorted set: blob id \0 inode id
+local CONTENT = base .. 't:'             -- + blob id: inline content, or the checksums of an erasure-coded file
+local PLACES = base .. 'places'          -- set: the placements that hold or have held blobs
 local LINKS = base .. 'links'            -- hash: token hash -> record
 local LINKS_OF = base .. 'lo:'           -- + inode id in hex, set: token hashes
-local LINK_EXPIRY = base .. 'links:expiry' -- sorted by expiry: token hash
-local LINK_USE = base .. 'links:use'     -- sorted by use: token hash
+local LINK_EXPIRY = base .. 'links:expiry' -- sorted by expiry time: token hash
+local LINK_USE = base .. 'links:use'     -- sorted by time of use: token hash
 local GARBAGE = base .. 'garbage'        -- hash: number -> record
 local GARBAGE_BLOBS = base .. 'garbage:blobs' -- hash: blob id -> number
-local GARBAGE_OF = base .. 'g:'          -- + place, sorted by instant: number, 16 digits
+local GARBAGE_OF = base .. 'g:'          -- + placement, sorted by due time: number, 16 digits
 local REPLICATIONS = base .. 'replications' -- hash: blob id -> record
-local REPLICATION_AGES = base .. 'replications:ages' -- sorted: node \0 queued at, 16 hex digits \0 blob id
-local REPLICATION_FAILING = base .. 'replications:failing' -- sorted: node \0 blob id, of those that failed
-local REPLICATION_TARGETS = base .. 'replications:to' -- sorted: place \0 blob id
-local REPLICATIONS_OF = base .. 'q:'     -- + node, sorted by instant due: blob id
-local CONDEMNED = base .. 'condemned'    -- sorted: blob id
-local CONDEMNED_AT = base .. 'condemned:at' -- sorted by instant: blob id
+local REPLICATION_AGES = base .. 'replications:ages' -- sorted set: node \0 queue time (16 hex digits) \0 blob id
+local REPLICATION_FAILING = base .. 'replications:failing' -- sorted set of failed entries: node \0 blob id
+local REPLICATION_TARGETS = base .. 'replications:to' -- sorted set: placement \0 blob id
+local REPLICATIONS_OF = base .. 'q:'     -- + node, sorted by due time: blob id
+local CONDEMNED = base .. 'condemned'    -- sorted set: blob id
+local CONDEMNED_AT = base .. 'condemned:at' -- sorted by timestamp: blob id
 local INSTANCES = base .. 'instances'    -- hash: instance id -> record
-local RESULT = base .. 'r:'              -- + command id: what was replied, for an hour
-local TURN = base .. 'turn'              -- the command that everybody waits for, when there is one
+local RESULT = base .. 'r:'              -- + command id: the stored reply, kept for an hour
+local TURN = base .. 'turn'              -- the token of the command that holds the exclusive turn, if any
 
 local ROOT = string.rep('\0', 16)
--- The folder of removed trees, to which no path leads. It has entries, and no record.
+-- The parent of removed trees. No path leads to it. It has entries but no record.
 local REMOVED = string.rep('\255', 16)
 
 local CHUNK = 500
--- Moves can put trees below each other without end: callfs/paths.py says how long paths are, and how far up they are found.
+-- Moves can nest trees to any depth. These limits on path length and on ancestors followed match callfs/paths.py.
 local MAX_PATH, MOST_STEPS = 4096, 4096
 local CUT = '...'
 
--- A list of strings as one: how many, the length of each, then all of them.
+-- Encode a list of strings as one string: the count, each length, then the concatenated strings.
 local function frame(parts)
   local lengths = {struct.pack('>I4', #parts)}
   for i = 1, #parts do
@@ -53,9 +54,10 @@ local function frame(parts)
   return table.concat(lengths) .. table.concat(parts)
 end
 
--- Reads are linearizable, so a replica answers none: a DEL of nothing is refused there and does nothing elsewhere.
--- Not for a script that is to write: it counts as the script's first write, after which Redis refuses none for want
--- of memory.
+-- Return an error if this server is a replica, because reads must be linearizable. The probe deletes a nonexistent
+-- key, which a replica rejects and a primary ignores.
+-- Do not call this from a script that writes. The probe would count as the script's first write, after which Redis
+-- no longer rejects writes when it is out of memory.
 local function replica()
   local probe = redis.pcall('DEL', base .. 'nothing')
   if type(probe) == 'table' and probe.err and string.find(probe.err, 'READONLY', 1, true) then
@@ -64,7 +66,8 @@ local function replica()
   return nil
 end
 
--- A server that lost its data, or has another store's, has another identity, and one whose store is being upgraded none.
+-- Return an error unless the store has the expected identity. The identity differs if the server lost its data or
+-- holds another store, and it is absent during an upgrade.
 local function gate(store_id)
   if redis.call('HGET', STORE, 'store_id') ~= store_id then
     return {err = 'FOREIGN this is another store, or none'}
@@ -77,9 +80,10 @@ local function now()
   return tonumber(time[1]) * 1000000 + tonumber(time[2])
 end
 
--- A record: mtime, ctime, generation, version, kind (1: directory), parent, name, owner, the rest, and the blob. The rest has
--- its length before it in two bytes; where those say 65535, in the four bytes after them.
--- The version grows when anything but the instants and the generation changes.
+-- Decode an inode record: mtime, ctime, generation, version, kind (1 for a directory), parent, name, owner, the
+-- remaining fields, and the blob. The remaining fields have a two-byte length prefix. A prefix of 65535 means that
+-- the length is in the next four bytes.
+-- The version increases when anything other than the timestamps and the generation changes.
 local function parse(record)
   local _, _, generation, version, kind, parent, name, owner, length, at =
     struct.unpack('>i8i8i8I4BBc0Bc0Hc0H', record)
@@ -97,15 +101,17 @@ local function is_directory(record)
   return string.byte(record, 29) == 1
 end
 
--- As whose an entry counts in its directory. One in which something is foreign itself is foreign to every owner.
+-- An entry is counted in its directory under its owner. A directory that has foreign entries itself is counted
+-- under MIXED, which is foreign to every owner.
 local MIXED = ''
 
 local function counted_as(id, inode)
   return inode.directory and redis.call('EXISTS', FOREIGN .. id) == 1 and MIXED or inode.owner
 end
 
--- The blob's part of a record: size, digest, and for each copy its place and id. Content in shards is its own only copy, in a
--- place without bytes; behind it comes how it is cut, and for each shard its index, place, id, size and digest.
+-- Decode the blob part of a record: size, digest, and each copy's placement and ID. Erasure-coded content has a
+-- single copy, in a placement that holds no data. It is followed by the shard layout and each shard's index,
+-- placement, ID, size and digest.
 local function copies_of(blob)
   if blob == '' then
     return {}, 0, ''
@@ -129,7 +135,7 @@ local function copies_of(blob)
   return copies, size
 end
 
--- An entry of the replication queue: attempts, due at, queued at in 16 hex digits, inode, node, and target place.
+-- A replication queue entry: attempts, due time, queue time (16 hex digits), inode, node and target placement.
 local REPLICATION = '>I4c8c16Hc0Hc0Hc0'
 
 local function replication_in(record)
@@ -145,9 +151,10 @@ local function garbage_record(at, place, blob_id, size, sha256)
   return struct.pack('>Hc0Hc0Hc0i8Hc0', #at, at, #place, place, #blob_id, blob_id, size, #sha256, sha256)
 end
 
--- Where the bytes of small files are: in keys of their own, which come and go with their names.
+-- The placement of inline content. The content is stored in its own key, created and deleted with the inode.
 local INLINE = 'inline'
--- Where content in shards is as a whole: nowhere. It is named there for the sake of its checksums, which are such keys, too.
+-- The placement of erasure-coded content as a whole. It holds no data. The content is listed there because of its
+-- checksums, which are stored in the same kind of key as inline content.
 local ERASURE = 'erasure'
 
 local function is_kept_here(place)
@@ -170,18 +177,18 @@ local function from_hex(text)
   end))
 end
 
--- What belongs to a text in a sorted set: the second part of the member that begins with it.
+-- Look up a string in a sorted set of two-part members. Return the second part of the member that starts with it.
 local function second_part(key, first)
   local found = redis.call('ZRANGEBYLEX', key, '[' .. first .. '\0', '(' .. first .. '\1', 'LIMIT', 0, 1)
   return found[1] and string.sub(found[1], #first + 2)
 end
 
--- What is in a folder under a name: its id.
+-- Return the ID of the directory entry with the given name.
 local function child_of(folder, name)
   return second_part(CHILDREN .. folder, name)
 end
 
--- The ids of what exists of a path, the root's first, and whether that is all of it.
+-- Return the IDs of the existing components of a path, starting with the root, and whether the whole path exists.
 local function ids_on(path)
   local ids = {ROOT}
   for name in string.gmatch(path, '[^/]+') do
@@ -199,12 +206,12 @@ local function id_at(path)
   return complete and ids[#ids]
 end
 
--- What was read of inodes on the way up, and how much more of that may be. No script asks for a path after it has changed a
--- name.
+-- A cache of the ancestors read by path_of, and the remaining budget of reads. The cache cannot go stale, because
+-- no script resolves a path after it has changed a name.
 local on_the_way, reads_left = {}, 32 * MOST_STEPS
 
--- The path of an inode, from the names of it and its ancestors; without its beginning where that is too far up, and none for
--- what was removed.
+-- Build an inode's path from its own name and those of its ancestors. The start of the path is replaced by CUT if
+-- the root is too far up. Return nil if the inode was removed.
 local function path_of(id)
   local names = {}
   while id ~= ROOT and id ~= REMOVED and #names < MOST_STEPS and reads_left > 0 do
@@ -230,8 +237,8 @@ local function path_of(id)
   return (id == ROOT and '/' or CUT .. '/') .. table.concat(names, '/')
 end
 
--- The members of a sorted set between two bounds, by bytes, in chunks: of all, or of so many. A chunk's members may be
--- taken out before the next one is asked for.
+-- Iterate in chunks over the members of a sorted set between two lexicographic bounds, up to an optional limit. The
+-- caller may remove a chunk's members before it fetches the next chunk.
 local function chunks(key, first, last, limit)
   local left = limit or math.huge
   return function()
@@ -247,12 +254,12 @@ local function chunks(key, first, last, limit)
   end
 end
 
--- A page of a sorted set, by bytes, behind a member or from the beginning on.
+-- Return a page of a sorted set in lexicographic order, after the given member or from the start if it is empty.
 local function page_after(key, member, limit)
   return redis.call('ZRANGEBYLEX', key, member == '' and '-' or '(' .. member, '+', 'LIMIT', 0, limit)
 end
 
--- The id of the file that names the blob, also of one in a removed tree; nothing when none does.
+-- holder_of returns the ID of the file that references a blob, even in a removed tree, or nil if there is none.
 local places
 
 local function holder_of(blob_id)
@@ -260,7 +267,7 @@ local function holder_of(blob_id)
   for i, place in ipairs(places) do
     local id = second_part(BLOBS .. place, blob_id)
     if id then
-      -- Blobs that are asked about together are mostly in one place: it comes first from now on.
+      -- Blobs that are looked up together usually share a placement, so try this one first next time.
       places[1], places[i] = place, places[1]
       return id
     end
@@ -268,7 +275,7 @@ local function holder_of(blob_id)
   return nil
 end
 
--- The two parts of a member.
+-- Split a member into its two parts.
 local function split(member)
   local at = string.find(member, '\0', 1, true)
   return string.sub(member, 1, at - 1), string.sub(member, at + 1)
@@ -282,7 +289,7 @@ local function ids_of(members)
   return ids
 end
 
--- The records of some inodes; what is missing is false.
+-- Return the records of the given inodes, with false for each missing one.
 local function records(ids)
   local found = {}
   for start = 1, #ids, CHUNK do

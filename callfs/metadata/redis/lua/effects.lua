@@ -1,5 +1,5 @@
--- What a decision orders. Nothing here can fail but for want of memory, which Redis refuses at a script's first
--- write and never after it. What gives memory back begins with a write that is never refused.
+-- The effects of a decision. An effect can only fail for lack of memory, and Redis checks that only at a script's
+-- first write. Effects that free memory start with a write that is never rejected.
 
 local counts = {files = 0, directories = 0, bytes = 0}
 
@@ -14,7 +14,7 @@ local function add_blob(id, blob)
   counts.bytes = counts.bytes + size
 end
 
--- Takes a blob's entry out of the replication queue; gives it, if there was one.
+-- Remove a blob's entry from the replication queue and return it, or nil if there was none.
 local function drop_replication(blob_id)
   local record = redis.call('HGET', REPLICATIONS, blob_id)
   if not record then
@@ -29,7 +29,7 @@ local function drop_replication(blob_id)
   return entry
 end
 
--- The instant comes as a text, too: none is rounded but in the order of the queue.
+-- The due time is also passed as a string. Only the queue's score is rounded, never the stored timestamp.
 local function put_replication(blob_id, entry, due_at)
   redis.call('HSET', REPLICATIONS, blob_id, struct.pack(REPLICATION, entry.attempts, entry.due, entry.queued,
     #entry.inode, entry.inode, #entry.by, entry.by, #entry.place, entry.place))
@@ -43,7 +43,8 @@ end
 
 local any_replications
 
--- Before anything is queued by the same script.
+-- Drop the queued replication of a blob's first copy. Call this before the script queues any replication, because
+-- the check for an empty queue is cached.
 local function drop_replication_of(copies)
   if any_replications == nil then
     any_replications = redis.call('EXISTS', REPLICATIONS) == 1
@@ -53,7 +54,7 @@ local function drop_replication_of(copies)
   end
 end
 
--- Blobs on their way to the garbage queue, written many at a time.
+-- Blobs waiting to be written to the garbage queue in a batch.
 local buried = {}
 
 local function flush_garbage()
@@ -84,7 +85,7 @@ local function flush_garbage()
   buried = {}
 end
 
--- An inode, or none, has this blob no more. The instant comes and goes as a text: none is rounded.
+-- Queue a blob that its inode, if any, no longer references. The timestamp stays a string to avoid rounding.
 local function queue_garbage(blob_id, inode_id, place, at, size, sha256)
   buried[#buried + 1] = {
     id = blob_id, inode = inode_id, place = place, at = at,
@@ -100,7 +101,7 @@ local function buried_in(record)
   return blob_id, place
 end
 
--- Takes an entry out of the garbage queue; whether there was one.
+-- Remove an entry from the garbage queue and return whether it existed.
 local function drop_garbage(number)
   local record = redis.call('HGET', GARBAGE, number)
   if not record then
@@ -113,7 +114,7 @@ local function drop_garbage(number)
   return true
 end
 
--- What is in the store itself goes at once, and never becomes garbage.
+-- Delete content that is held in the store itself. It is deleted immediately and never becomes garbage.
 local function drop_contents(id, copies)
   for _, copy in ipairs(copies) do
     if is_kept_here(copy.place) then
@@ -123,7 +124,7 @@ local function drop_contents(id, copies)
   end
 end
 
--- All copies or shards of a blob go to the garbage queue, and none is made of it any more.
+-- Queue all copies or shards of a blob for deletion, and cancel its pending replication.
 local function bury(id, blob, local_at, elsewhere_at)
   local copies, size = copies_of(blob)
   drop_replication_of(copies)
@@ -174,7 +175,7 @@ function effects.replace()
   add_blob(id, blob)
 end
 
--- The same content in other copies or shards; none becomes garbage by this.
+-- Replace the copies or shards of unchanged content. Nothing is queued as garbage.
 function effects.copies()
   local id, blob = take(), take()
   local record = redis.call('GET', INODE .. id)
@@ -189,7 +190,7 @@ function effects.copies()
   add_blob(id, blob)
 end
 
--- The bytes of a small file, or the checksums of one in shards, beside the inode that has come with them.
+-- Store inline content, or the checksums of an erasure-coded file, for an inode written by the same command.
 function effects.content()
   local blob_id, data = take(), take()
   redis.call('SET', CONTENT .. blob_id, data)
@@ -204,7 +205,7 @@ function effects.queue()
   put_replication(blob_id, replication_in(take()), due_at)
 end
 
--- The same in the place of what is queued for the blob.
+-- Like effects.queue, but replace the blob's existing entry.
 function effects.requeue()
   local blob_id, due_at, record = take(), take(), take()
   drop_replication(blob_id)
@@ -225,7 +226,7 @@ function effects.use_link()
   redis.call('ZADD', LINK_USE, used_at, hash)
 end
 
--- Its record, and when it was used up, if it was.
+-- Replace a link's record. If the link is used up, also record when that happened.
 function effects.change_link()
   local hash, record, used_at = take(), take(), take()
   redis.call('HSET', LINKS, hash, record)
@@ -262,7 +263,7 @@ function effects.forget_node()
   end
 end
 
--- The rest tends queues and replies with what it did.
+-- The remaining effects maintain queues, and each returns a result.
 
 function effects.purge_links()
   local expired_before, used_before, limit = take(), take(), tonumber(take())

@@ -1,6 +1,8 @@
--- A page of everything. ARGV: store, what, where to go on, how many at most; of trees which part, of small files the ids of their
--- blobs. The reply: how many changes there ever were, where to go on or nothing at the end, further parts, then the parts of each
--- record.
+-- Reads one page of an export.
+--
+-- ARGV: store ID, record type, cursor and limit, followed by the part (for trees) or the blob IDs (for contents).
+-- Reply: the store's change counter, the next cursor (empty at the end), the IDs of further tree parts, then each
+-- record's key and value.
 
 local refusal = replica() or gate(ARGV[1])
 if refusal then
@@ -21,7 +23,7 @@ local function members(key)
   return page
 end
 
--- Gives what is below a folder, by path.
+-- Emit the descendants of a directory in path order.
 local function tree(top, give_inode)
   reply[2], reply[3] = walk_part(top, ARGV[5], from, limit, give_inode)
 end
@@ -41,8 +43,8 @@ function parts.contents()
   end
 end
 
--- Removed trees are given out as they will be once they are taken apart: their blobs are garbage that may be deleted at once,
--- and no link or order to make a copy is left.
+-- Removed trees are exported as if they had already been purged: their blobs are garbage that is due immediately,
+-- and their links and queued replications are omitted.
 function parts.removed()
   tree(REMOVED, function(_, _, record)
     for _, copy in ipairs(copies_of(parse(record).blob)) do
@@ -53,10 +55,10 @@ function parts.removed()
   end)
 end
 
--- Whether folders are in a removed tree, of every 64th on the ways up.
+-- A cache of whether a directory is in a removed tree. It holds every 64th ancestor visited.
 local removed = {[ROOT] = false, [REMOVED] = true}
 
--- It goes up all the way: there are no other users during an export.
+-- Return whether an inode is in a removed tree. The ascent is unbounded, because an export has no concurrent users.
 local function is_removed(inode_id)
   if redis.call('EXISTS', CHILDREN .. REMOVED) == 0 then
     return false
@@ -70,7 +72,7 @@ local function is_removed(inode_id)
     steps = steps + 1
     if steps % 64 == 0 then
       passed[#passed + 1] = id
-      removed[id] = true -- until it is known; in a damaged store this is the end of a ring
+      removed[id] = true -- provisional; ends the loop if a damaged store contains a cycle
     end
     id = parse(record).parent
   end
@@ -92,7 +94,7 @@ function parts.links()
   reply[2] = #page == limit and string.format('%.0f', first + limit) or ''
 end
 
--- By number, most of which may be gone.
+-- Page by entry number. Most numbers may no longer exist.
 function parts.garbage()
   local first = tonumber(from) or 1
   local last = tonumber(redis.call('HGET', STORE, 'next_garbage') or '0')

@@ -1,5 +1,7 @@
--- ARGV: store, the command's token or nothing, how long its turn lasts in milliseconds, then questions.
--- A reply of one view: the server's clock, then for each question fingerprint and answer.
+-- Reads the facts for a decision from one consistent view, and optionally acquires an exclusive turn.
+--
+-- ARGV: store ID, the exclusive turn's token (or empty), the turn's duration in milliseconds, then the queries.
+-- Reply: the server's clock, then the fingerprint and result of each query.
 
 local refusal = replica() or gate(ARGV[1])
 if refusal then

@@ -1,4 +1,4 @@
--- What fills an empty store with the records of another one.
+-- Effects that import the records of another store into an empty one.
 
 function effects.add_garbage()
   local blob_id, place, at, size, sha256 = take(), take(), take(), take(), take()
@@ -52,7 +52,7 @@ local function clear_replications(limit)
   return #ages
 end
 
--- Nobody knows the numbers of its garbage, so they may be given again.
+-- No client has seen the garbage numbers of an unfinished import, so they can be reused.
 local function clear_garbage(limit)
   local last = tonumber(redis.call('HGET', STORE, 'next_garbage') or '0')
   local first = math.max(0, last - limit)
@@ -72,7 +72,7 @@ local function clear_condemned(limit)
   return #blob_ids
 end
 
--- Part of what an unfinished import has brought in.
+-- Delete one batch of the records that an unfinished import has written.
 function effects.clear_import()
   local import_id, limit = take(), tonumber(take())
   if redis.call('HGET', STORE, 'import') ~= import_id then

@@ -1,6 +1,9 @@
--- ARGV: the identity of a new store, the format's number, what the identity is for older versions, the root's record.
--- Makes the store where there is none, unless the new identity is empty: then the reply is, too. The reply otherwise: its
--- identity, its format, whether anything is in it, an import that isn't finished, and what is left of an upgrade.
+-- Opens the store, and creates it if it does not exist.
+--
+-- ARGV: the identity for a new store, the format number, the placeholder identity that older versions see, and the
+-- root's record. If no store exists and the new identity is empty, nothing is created and the reply is empty.
+-- Reply: the store's identity, its format, whether it is empty, the ID of an unfinished import, and the remaining
+-- phase of an upgrade.
 
 local refusal = replica()
 if refusal then

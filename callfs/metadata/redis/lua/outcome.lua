@@ -1,7 +1,8 @@
--- What became of a command whose reply was lost. ARGV: store, command id, and for how long what was replied to it is
--- there for certain, an instant of the server's clock.
--- When it hasn't happened it is withdrawn, so that it never will: also where its time is over already, because the
--- server's clock may be set back. Later than that instant nobody knows whether it has.
+-- Determines the outcome of a command whose reply was lost.
+--
+-- ARGV: store ID, command ID, and the time on the server's clock until which a stored reply is certain to exist.
+-- A command that has not been applied is withdrawn so that it never will be. This is necessary even after the
+-- command's deadline, because the server's clock may be set back. After the given time the outcome is unknown.
 
 local refusal = gate(ARGV[1])
 if refusal then

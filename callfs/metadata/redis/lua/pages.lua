@@ -1,4 +1,4 @@
--- Questions about many things. ARGV: store, the question's name, its arguments.
+-- Queries that return many items. ARGV: store ID, the query's name, its arguments.
 
 local refusal = replica() or gate(ARGV[1])
 if refusal then
@@ -6,7 +6,7 @@ if refusal then
 end
 local reads = {}
 
--- Members of a sorted set from a bound on, by bytes, at most so many.
+-- Return up to `limit` members of a sorted set between two lexicographic bounds.
 local function range(key, first, last, limit)
   local found = {}
   for members in chunks(key, first, last, limit) do
@@ -17,7 +17,7 @@ local function range(key, first, last, limit)
   return found
 end
 
--- What is due in a queue, the oldest first, each with its record.
+-- Return the due entries of a queue with their records, oldest first.
 local function due(queue, kept, until_at, limit)
   local reply = {}
   for offset = 0, limit - 1, CHUNK do
@@ -107,7 +107,7 @@ function reads.condemned(before_at, after, limit)
   return frame(reply)
 end
 
--- Whether one member comes before another, by bytes.
+-- Return whether one member sorts before another, comparing bytewise.
 local function precedes(one, other)
   local at = 1
   while string.byte(one, at) == string.byte(other, at) and at < #one do
@@ -116,7 +116,7 @@ local function precedes(one, other)
   return string.byte(one, at) < string.byte(other, at)
 end
 
--- The first members of some sorted sets together, in their order.
+-- Merge sorted lists and return the first `limit` members.
 local function merged(lists, limit)
   local at, found = {}, {}
   while #found < limit do
@@ -136,14 +136,14 @@ local function merged(lists, limit)
   return found
 end
 
--- As in callfs/paths.py.
+-- Shorten an overlong path in the same way as callfs/paths.py.
 local function shortened(path)
   local last = string.sub(path, -MAX_PATH)
   return #path == #last and path or CUT .. string.sub(last, string.find(last, '/', 1, true), -1)
 end
 
--- Blobs in one place, or in all, by id: each with the path of its file, which is empty in a removed tree, and the blob's part
--- of the file's record.
+-- List the blobs in one placement, or in all, ordered by ID. Each comes with its file's path (empty in a removed
+-- tree) and the blob part of the file's record.
 function reads.blobs(after, limit, place)
   limit = tonumber(limit)
   local from = place == '' and redis.call('SMEMBERS', PLACES) or {place}
@@ -168,7 +168,7 @@ function reads.replications(by, until_at, limit)
   return due(REPLICATIONS_OF .. by, REPLICATIONS, until_at, tonumber(limit))
 end
 
--- For each node: how many wait, how many of them failed, and since when the oldest waits.
+-- Return, for each node, the number of queued replications, how many have failed, and the oldest queue time.
 function reads.backlog()
   local reply, first = {}, '-'
   while true do

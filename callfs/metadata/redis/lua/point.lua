@@ -1,4 +1,4 @@
--- Questions about one thing. ARGV: store, the question's name, its arguments.
+-- Point queries. ARGV: store ID, the query's name, its arguments.
 
 local refusal = replica() or gate(ARGV[1])
 if refusal then
@@ -15,7 +15,7 @@ function reads.get(path)
   return frame(id and {id, redis.call('GET', INODE .. id)} or {})
 end
 
--- The bytes of a small file: none, or one part.
+-- Return a frame with a blob's inline content, or an empty frame if there is none.
 local function content_of(blob_id)
   return frame({redis.call('GET', CONTENT .. blob_id) or nil})
 end
@@ -24,7 +24,7 @@ function reads.content(blob_id)
   return content_of(blob_id)
 end
 
--- What exists of a path and its ancestors, behind the bytes of the file there that the store itself has.
+-- Return the file's inline content, if any, followed by the existing inodes along the path.
 function reads.file(path)
   local ids, complete = ids_on(path)
   local found = records(ids)
@@ -52,7 +52,8 @@ function reads.link(hash)
   return frame({redis.call('HGET', LINKS, hash) or ''})
 end
 
--- A user's links by their expiry. The reply: where the next page begins, or nothing, then hashes and records in turn.
+-- List a user's links by expiry time. Reply: the next cursor (empty at the end), then alternating hashes and
+-- records.
 function reads.links_of(user, first)
   local page = redis.call('ZRANGE', LINK_EXPIRY, first, first + CHUNK - 1)
   local reply = {#page == CHUNK and string.format('%.0f', first + CHUNK) or ''}

@@ -1,4 +1,5 @@
--- What a decision may ask. Each question gives its answer and a fingerprint of what a decision may have made of it.
+-- The queries that supply facts to a decision. Each returns its result and a fingerprint of the parts that a
+-- decision may depend on.
 
 local cursor
 
@@ -9,10 +10,13 @@ end
 
 local questions = {}
 
--- What exists of a path and its ancestors; where the whole path does, also whether anything is in it, and whether any of that
--- is foreign. A decision depends on the target's whole state, and on the identity and rights of what is above, but not on
--- its instants: whoever else writes into the same directory is no obstacle. The generation of a target grows with each
--- entry that comes or goes, and what is foreign far below is seen by the count, so no directory is removed on an old view.
+-- Return the existing inodes along a path. If the target is an existing directory, also return whether it has
+-- entries and whether any of them is foreign.
+--
+-- The fingerprint covers the target's whole state and the identity and permissions of its ancestors. It omits their
+-- timestamps, so concurrent writes to the same directory do not conflict. A target's generation increases whenever
+-- an entry is added or removed, and the foreign entry count reflects all descendants, so a directory is never
+-- removed based on stale facts.
 function questions.chain()
   local ids, complete = ids_on(take())
   local marks, parts = {complete and 'there' or 'missing'}, {}
@@ -33,7 +37,7 @@ function questions.chain()
   return frame(parts), table.concat(marks)
 end
 
--- An inode wherever it is, and its path.
+-- Return an inode by ID, with its path.
 function questions.inode()
   local id = take()
   local record = redis.call('GET', INODE .. id)
@@ -44,7 +48,7 @@ function questions.inode()
   return frame({path, record}), path .. '\0' .. string.sub(record, 17, 28)
 end
 
--- Whether copies are on a node, whether replications have to do with it, and how much garbage is on its disk.
+-- Return whether a node holds copies, whether queued replications involve it, and how much garbage is on its disk.
 function questions.holdings()
   local id, place = take(), take()
   local waiting = redis.call('EXISTS', REPLICATIONS_OF .. id) + (second_part(REPLICATION_TARGETS, place) and 1 or 0)
@@ -77,13 +81,13 @@ function questions.instance()
   return record, record
 end
 
--- The import that was begun and not finished, or nothing.
+-- Return the ID of the unfinished import, or an empty string.
 questions['import'] = function()
   local id = redis.call('HGET', STORE, 'import') or ''
   return id, id
 end
 
--- Whether nothing but the root is there.
+-- Return whether the store contains only the root.
 function questions.empty()
   local others = redis.call('EXISTS', CHILDREN .. ROOT, CHILDREN .. REMOVED, LINKS, GARBAGE, CONDEMNED, INSTANCES, REPLICATIONS)
   local answer = others == 0 and '1' or '0'

@@ -1,9 +1,9 @@
--- Effects on names and inodes.
+-- Effects on directory entries and inodes.
 --
--- An entry of a directory is foreign to it when it belongs to another user, or is itself a directory with foreign entries,
--- as callfs/metadata/decisions/foreign_entries.py says. They are counted here and not by the decisions: so those who write
--- into one directory don't wait for each other, and an upgrade and an import count as they go. They are counted by owner, so
--- that a directory gets another one without a look at its entries.
+-- A directory entry is foreign if it belongs to another user or is itself a directory with foreign entries; see
+-- callfs/metadata/decisions/foreign_entries.py. Foreign entries are counted here instead of in the decisions, so
+-- that concurrent writes to one directory do not conflict, and so that upgrades and imports maintain the counts as
+-- they go. The counts are per owner, so a directory's owner can change without a scan of its entries.
 
 local owners = {}
 
@@ -12,8 +12,9 @@ local function owner_of(id)
   return owners[id]
 end
 
--- An entry of a directory comes, goes or changes: as whose it counted there, and as whose it will; nil where it isn't there.
--- That goes up only as long as a directory gets its first foreign entry or loses its last.
+-- Update a directory's foreign entry counts when an entry is added, removed or changed. `before` and `after` are
+-- the owners that the entry is counted under, or nil if it does not exist. The update propagates to the parent only
+-- when a directory gains its first foreign entry or loses its last.
 local function count_entry(id, before, after)
   while true do
     local owner, foreign = owner_of(id), FOREIGN .. id
@@ -37,7 +38,7 @@ local function count_entry(id, before, after)
   end
 end
 
--- A directory gets another owner: those of its entries that were his aren't foreign any more, and the old one's are.
+-- Update the counts for a change of owner: the new owner's entries stop being foreign, and the old owner's start.
 local function give_directory(id, old_owner, new_owner)
   local own = redis.call('ZCARD', CHILDREN .. id)
   for _, count in ipairs(redis.call('HVALS', FOREIGN .. id)) do
@@ -49,7 +50,7 @@ local function give_directory(id, old_owner, new_owner)
   redis.call('HDEL', FOREIGN .. id, new_owner)
 end
 
--- An inode without its name. It has no entries.
+-- Delete an inode that has no entries and has already been unlinked from its parent.
 local function drop_inode(id, inode, local_at, elsewhere_at)
   redis.call('DEL', INODE .. id)
   if inode.directory then
@@ -62,7 +63,7 @@ local function drop_inode(id, inode, local_at, elsewhere_at)
   drop_links_of(id)
 end
 
--- An entry of a folder comes to the top of what is taken apart, where its name is its id.
+-- Move a directory entry directly below `top`, the root of a purge, and rename it to its ID.
 local function lift(top, folder, member, id, record)
   local name = hex(id)
   redis.call('ZREM', CHILDREN .. folder, member)
@@ -76,9 +77,9 @@ end
 
 local MOST_LEVELS = 32
 
--- Takes what is below a folder to pieces, at most so many; how many went. Directories with a long way down to them come to the top
--- before: so a step doesn't go the whole way down again, however deep the tree is. When that took all of a step it counts as
--- done: something is left.
+-- Purge up to `limit` descendants of a directory and return how many were deleted.
+-- Deeply nested directories are first moved to the top, so that a step never repeats a long descent, however deep
+-- the tree is. A step that uses up its budget on such moves returns `limit` to signal that work remains.
 local function take_apart(top, limit, drop)
   local way, count, lifted = {top}, 0, 0
   while count < limit do
@@ -109,7 +110,7 @@ local function take_apart(top, limit, drop)
       if folder == top then
         break
       end
-      -- It is empty now, and goes with what is beside it.
+      -- The directory is empty now and will be deleted along with its siblings.
       way[#way] = nil
     end
   end
@@ -133,7 +134,7 @@ function effects.add()
   count_entry(inode.parent, nil, counted_as(id, inode))
 end
 
--- The new record comes with no blob and no version: these stay, and grow by one.
+-- The new record has no blob and no version. The blob is kept and the version is incremented.
 function effects.change()
   local id, record = take(), take()
   local old, new = parse(redis.call('GET', INODE .. id)), parse(record)
@@ -164,7 +165,7 @@ function effects.remove()
   count_entry(inode.parent, before, nil)
 end
 
--- A tree comes to the removed ones.
+-- Detach a tree by moving it below REMOVED.
 function effects.detach()
   local id = take()
   local record = redis.call('GET', INODE .. id)

@@ -1,4 +1,4 @@
--- Ends a turn that nothing came of. ARGV: store, the turn's token.
+-- Releases an exclusive turn that did not end in a write. ARGV: store ID, the turn's token.
 
 local refusal = gate(ARGV[1])
 if refusal then

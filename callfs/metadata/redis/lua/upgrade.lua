@@ -1,13 +1,16 @@
--- The way from formats 1 and 2, which had a sorted set of all paths, to format 3. ARGV: store, the step's name, and its
--- arguments. Any number of nodes may take the steps at once, and each may end after any of them.
+-- Upgrades formats 1 and 2, which kept a sorted set of all paths, to format 3.
 --
--- The new keys are made beside the old ones, page by page in the order of the paths, so each directory before what is in it.
--- Until all are there no node of any version is answered: the store has no identity, in none of the places where
--- versions look for it. Then the old keys go, while the store is in use already.
+-- ARGV: store ID, the step's name, its arguments. Any number of nodes may run the steps concurrently, and a node
+-- may stop after any step.
+--
+-- The new keys are written alongside the old ones, page by page in path order, so each directory precedes its
+-- entries. Until the conversion is complete, the store's identity is absent from every field that any version
+-- reads, so all other requests are rejected. The old keys are deleted afterwards, while the store is already in
+-- use.
 
-local OLD_PATHS = base .. 'paths'        -- sorted: path \0 inode id in hex
+local OLD_PATHS = base .. 'paths'        -- sorted set: path \0 inode id in hex
 local OLD_BLOBS = {base .. 'blobs', base .. 'blobs:local'}
--- The records were at INODE, and the names in a directory at CHILDREN, followed by the id in hex.
+-- The old formats kept records under INODE and directory entries under CHILDREN, both followed by the ID in hex.
 
 local identity = ARGV[1]
 local found = redis.call('HMGET', STORE, 'upgrading', 'store_id', 'identity', 'id')
@@ -21,7 +24,7 @@ function effects.root()
   redis.call('SET', INODE .. ROOT, take())
 end
 
--- ARGV: the new format's number, and what older versions are told to be the identity.
+-- ARGV: the new format number, and the placeholder identity that older versions see.
 function steps.begin()
   if not is_converting and not found[2] then
     redis.call('HSET', STORE, 'upgrading', identity, 'format', ARGV[3], 'id', ARGV[4],
@@ -31,8 +34,8 @@ function steps.begin()
   return frame({})
 end
 
--- ARGV: how many. The reply: how many paths there are, how many are done, how far the upgrade is, then paths with their
--- inodes, each followed by the record.
+-- ARGV: the page size. Reply: the total number of paths, the number converted, the upgrade cursor, then each path
+-- with its inode ID, followed by its record.
 function steps.read()
   local at = redis.call('HGET', STORE, 'upgraded') or ''
   local done = (redis.call('ZRANK', OLD_PATHS, at) or -1) + 1
@@ -45,10 +48,10 @@ function steps.read()
   return frame(reply)
 end
 
--- ARGV: how far the upgrade was when the page was read, how far it is after this step, how many effects, and these.
+-- ARGV: the cursor at which the page was read, the cursor after this step, the number of effects, then the effects.
 function steps.write()
   if not is_converting or (redis.call('HGET', STORE, 'upgraded') or '') ~= ARGV[3] then
-    return frame({}) -- another node was faster
+    return frame({}) -- another node has already written this page
   end
   cursor = 6
   for _ = 1, tonumber(ARGV[5]) do
@@ -57,13 +60,13 @@ function steps.write()
   for name, change in pairs(counts) do
     redis.call('HINCRBY', STORE, name, string.format('%.0f', change))
   end
-  -- Last, so that a page on which the script fails isn't passed over.
+  -- Advance the cursor last, so that a page is not skipped if the script fails on it.
   redis.call('HSET', STORE, 'upgraded', ARGV[4])
   return frame({})
 end
 
--- When the whole store is there it gets its identity back. The reply: whether it has it. A server that was killed may have
--- gone back to an earlier step.
+-- Restore the store's identity once everything is converted, and reply whether it is restored. The conversion may
+-- be incomplete because a server that was killed can revert to an earlier step.
 function steps.finish()
   local at = redis.call('HGET', STORE, 'upgraded') or ''
   if not is_converting or #page_after(OLD_PATHS, at, 1) > 0 then
@@ -74,12 +77,12 @@ function steps.finish()
   return frame({'finished'})
 end
 
--- ARGV: how many. The reply: whether more is left.
+-- Delete a page of old keys. ARGV: the page size. Reply: whether more may remain.
 function steps.clean()
   if not found[2] then
     return {err = 'FOREIGN the store has to be upgraded first'}
   end
-  -- The paths go last: as long as there are any, something is left.
+  -- The paths are deleted last, because their presence marks the cleanup as unfinished.
   redis.call('UNLINK', unpack(OLD_BLOBS))
   local page = redis.call('ZRANGE', OLD_PATHS, 0, tonumber(ARGV[3]) - 1)
   if #page == 0 then

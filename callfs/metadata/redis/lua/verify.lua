@@ -1,12 +1,15 @@
--- A part of the whole check. ARGV: store, what, where to go on, how many, and for blobs their place, for trees which part.
--- The reply: where to go on, or nothing at the end; further parts; files, directories and bytes that were seen; then findings.
+-- Runs one step of the consistency check.
+--
+-- ARGV: store ID, what to check, cursor, limit, and the placement (for blobs) or the part (for trees).
+-- Reply: the next cursor (empty at the end), the IDs of further tree parts, the numbers of files, directories and
+-- bytes seen, then the findings.
 
 local refusal = replica() or gate(ARGV[1])
 if refusal then
   return refusal
 end
 local what, from, limit = ARGV[2], ARGV[3], tonumber(ARGV[4])
--- So many entries of directories are looked at in one step, be they all in one.
+-- Maximum number of directory entries checked in one step, even if they are all in one directory.
 local entries_left = 20000
 local seen = {files = 0, directories = 0, bytes = 0}
 local findings = {}
@@ -19,7 +22,7 @@ local function is_member(key, member)
   return redis.call('ZSCORE', key, member) ~= false
 end
 
--- Trees: what is counted, and the blobs of files.
+-- Tree checks: the totals, and the blobs of files.
 
 local function has_content(blob_id, size)
   local key = CONTENT .. blob_id
@@ -66,14 +69,14 @@ local function check_tree(top)
   end)
 end
 
--- Inodes, in no order: their places in the tree, and what a directory says of its entries.
+-- Inode checks, in no particular order: each inode's position in the tree, and each directory's entries and counts.
 
--- So many directories are looked at on all ways up. In a normal tree that is enough; beyond it a ring, which no way leads to,
--- is known by the counts alone.
+-- Maximum number of ancestors visited in one step, which is enough for a normal tree. Beyond this limit, an
+-- unreachable cycle is detected only through the totals.
 local steps_left = 20000
 
--- Which of the two tops a directory is below; false where it can't be reached, and nothing where that isn't known. Those in
--- `known` were looked at before.
+-- Return ROOT or REMOVED, whichever a directory is below. Return false if it is unreachable, and nil if that could
+-- not be determined. `known` caches the results for directories already visited.
 local function top_of(id, known)
   local way, top = {}, nil
   while id ~= ROOT and id ~= REMOVED and known[id] == nil do
@@ -85,7 +88,7 @@ local function top_of(id, known)
     end
     steps_left = steps_left - 1
     local record = redis.call('GET', INODE .. id)
-    known[id] = false -- also the end of a ring
+    known[id] = false -- also ends the loop on a cycle
     way[#way + 1] = id
     if not record then
       break
@@ -112,7 +115,7 @@ local function check_place(id, inode, known)
   end
 end
 
--- Adds those of some entries that are foreign to their directory to the count.
+-- Check a batch of directory entries and add the foreign ones to the counts in `foreign`.
 local function check_entries(id, owner, members, foreign)
   local ids = ids_of(members)
   for i, record in ipairs(records(ids)) do
@@ -139,7 +142,8 @@ local function is_count(id, foreign)
   return left == 0
 end
 
--- Goes on in a directory. One that takes several steps is judged only if nothing at all was changed meanwhile.
+-- Continue checking a directory. If that takes several steps, its counts are verified only if nothing in the store
+-- changed in between.
 local function check_directory(state)
   local id = state.directories[#state.directories]
   local record, changes = redis.call('GET', INODE .. id), redis.call('HGET', STORE, 'changes') or '0'
@@ -152,7 +156,7 @@ local function check_directory(state)
     state.foreign, state.changes = foreign, before
     return
   end
-  -- What takes a removed tree apart doesn't count.
+  -- The purge does not maintain the counts, so skip removed trees.
   if record and before == changes and not is_count(id, foreign) and top_of(id, {}) == ROOT then
     found('the count of foreign entries in the directory %s is wrong', hex(id))
   end
@@ -190,7 +194,7 @@ local function check_inodes()
   return state.scan == '0' and #state.directories == 0 and '' or cmsgpack.pack(state)
 end
 
--- Lists, each entry by itself.
+-- Index checks, one entry at a time.
 
 local lists = {}
 
@@ -227,7 +231,7 @@ function lists.links(hash)
   local link = redis.call('HGET', LINKS, hash)
   local _, inode_id, _, at = struct.unpack('>c24Hc0Hc0', link or string.rep('\0', 28))
   local record = redis.call('GET', INODE .. from_hex(inode_id))
-  -- Behind the rest are the terms, of links that are for more than one download of a file.
+  -- Trailing data holds the link's terms. Only links that allow more than one download of a file have them.
   if not record or (is_directory(record) and at > #link) then
     found('the link %s belongs to no file', string.upper(hex(hash)))
   end

@@ -1,18 +1,19 @@
--- Walks a tree of names in the order of its paths, compared bytewise, in constant memory; the same as
--- callfs/metadata/sql/walk.py, which says why. It doesn't go into folders whose path is too long.
+-- Walks a directory tree in bytewise path order, in constant memory. The algorithm is explained in
+-- callfs/metadata/sql/walk.py. The walk does not descend into directories whose path is too long.
 
--- A folder that is being read from a bound on, and the folders in it whose own entries are still to come. Of its path, with a
--- slash behind it, it has the length: a text for each folder on the way would take the square of the depth.
+-- Return the state for reading a directory from a lower bound. `owed` holds the subdirectories whose entries have
+-- not been visited yet. Only the length of the path, including a trailing slash, is stored, because one string per
+-- level would need memory quadratic in the depth.
 local function folder_from(id, length, depth, first)
   return {id = id, length = length, depth = depth, first = first, members = {}, records = {}, at = 1, asked = 64, owed = {}}
 end
 
--- Whether a name comes before what is in another folder, with whose name it begins.
+-- Return whether a name extends a sibling directory's name and sorts before that directory's entries.
 local function is_beside(name, folder)
   return string.sub(name, 1, #folder) == folder and string.byte(name, #folder + 1) < 47
 end
 
--- The next entry of a folder; it stays until the folder goes on.
+-- Return the next entry of a directory without consuming it.
 local function upcoming(folder, left)
   if folder.at > #folder.members and not folder.complete then
     local asked = math.min(folder.asked, left)
@@ -25,8 +26,8 @@ local function upcoming(folder, left)
   return folder.members[folder.at], folder.records[folder.at]
 end
 
--- The folders from the top to the one that holds a path, as they were when that path had been shown; and a text that begins
--- with the path of each.
+-- Rebuild the stack of directories from the top to the parent of `after`, as it was just after that path was
+-- visited. Also return a string that has each directory's path as a prefix.
 local function resumed(top, prefix, depth, after, deepest)
   if string.sub(after, 1, #prefix) ~= prefix or #after == #prefix then
     return {folder_from(top, #prefix, depth, '-')}, prefix
@@ -35,7 +36,7 @@ local function resumed(top, prefix, depth, after, deepest)
   while top do
     local slash = string.find(after, '/', from, true)
     local name = string.sub(after, from, slash and slash - 1)
-    -- Above the last one the walk was inside the folder: what stands between its name and its slash was shown.
+    -- In an ancestor, the walk was already inside `name`, so everything before "name/" has been visited.
     local folder = folder_from(top, from - 1, depth, '[' .. name .. (slash and '/' or '\1'))
     stack[#stack + 1] = folder
     if depth + 1 >= deepest then
@@ -59,7 +60,8 @@ local function resumed(top, prefix, depth, after, deepest)
   return stack, after
 end
 
--- Gives so many entries below a folder to a function: path, id and record. Names whose inodes are missing are left to fsck.
+-- Call `give` with the path, ID and record of up to `limit` descendants of a directory. Entries whose inodes are
+-- missing are skipped; fsck reports them.
 local function walk(top, path, after, deepest, limit, give)
   local prefix = path == '/' and path or path .. '/'
   local _, depth = string.gsub(prefix, '/', '')
@@ -92,8 +94,9 @@ local function walk(top, path, after, deepest, limit, give)
   end
 end
 
--- Gives the next entries of a whole tree. It comes in parts: the first begins at one of the two tops, and another at each
--- folder whose path is too long. Returns where to go on in this part, or nothing at its end, and the ids of such folders.
+-- Visit the next entries of a whole tree. The tree is walked in parts: the first starts at ROOT or REMOVED, and
+-- another starts at each directory whose path is too long. Return the cursor within this part (empty at its end)
+-- and the IDs of the directories that start further parts.
 local function walk_part(top, part, after, limit, give)
   local count, last, deeper = 0, '', {}
   walk(part == '' and top or part, part == '' and '/' or CUT, after, math.huge, limit, function(path, id, record)
