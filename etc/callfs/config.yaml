@@ -1,67 +1,67 @@
 # CallFS configuration
 #
-# Every key is here with its default; a line that begins with "#" and a key, without a blank between, only says
-# what holds anyway. Put in at least the three parts of "auth", then ask "callfs config validate".
+# This file lists every key with its default. A line with "#" directly before the key, without a space, shows the
+# default value. Set at least the API keys and the two secrets under "auth", then run "callfs config validate".
 #
-# Sources, the later wins: built-in defaults; this file; environment variables CALLFS_ + the key, with "__" between
-# the levels (CALLFS_SERVER__LISTEN_ADDR=:8080). Any value may be {file: /path}: it is then read from that file.
+# Environment variables override this file, which overrides the defaults. A variable is named CALLFS_ + the key, with
+# "__" between levels (CALLFS_SERVER__LISTEN_ADDR=:8080). Write any value as {file: /path} to read it from a file.
 # Durations: 250ms, 30s, 5m, 1h, or a number of seconds. Sizes: 64KiB, 10GiB, or a number of bytes. Relative paths
-# count from this file's folder.
+# are resolved against the directory of this file.
 #
 # The complete reference is docs/configuration.rst.
 
 server:
   # host:port, :port (all addresses), [v6]:port, or a Twisted endpoint such as unix:/run/callfs/http.sock
   #listen_addr: ":8443"
-  # http, https or auto: https where certificate and key are given
+  # http, https or auto (https if a certificate and key are set)
   #protocol: auto
-  # The base of links, with or without scheme; by default made of listen_addr
+  # Base URL of share links, with or without a scheme; derived from listen_addr by default
   #external_url: null
-  # PEM: the certificate with its chain, and the private key without a passphrase; reread on SIGHUP
+  # PEM files: the certificate with its chain, and the unencrypted private key; reloaded on SIGHUP
   #cert_file: null
   #key_file: null
-  # Strict-Transport-Security over TLS; empty: none
+  # Strict-Transport-Security header sent over TLS; empty to disable
   #hsts: max-age=31536000
-  # Origins whose pages may use the API
+  # Origins allowed to call the API from a browser (CORS)
   #cors_origins: []
-  # HTTP/3 beside HTTPS, on UDP
+  # Serve HTTP/3 over UDP in addition to HTTPS
   #enable_quic: false
   #quic_listen_addr: ":8443"
-  # How long the server waits for a client that makes no progress. Never a limit on a moving transfer.
+  # Idle timeouts for a client that makes no progress. They do not limit the duration of an active transfer.
   #read_timeout: 30s
   #write_timeout: 30s
-  # Waiting for a lock, or for another node's or S3's first byte
+  # Timeout for acquiring a lock, or for the first byte from another node or S3
   #file_op_timeout: 10s
-  # One operation on the metadata
+  # Timeout for one metadata operation
   #metadata_op_timeout: 5s
-  # On SIGTERM transfers under way may finish for so long
+  # Grace period for in-flight transfers after SIGTERM
   #shutdown_timeout: 30s
-  # Addresses or networks whose X-Forwarded-For and Forwarded are believed
+  # Addresses or networks whose X-Forwarded-For and Forwarded headers are trusted
   #trusted_proxies: []
-  # Uploads get 507 before the disk falls below it
+  # Uploads are rejected with 507 if free disk space would fall below this
   #min_free_bytes: 1GiB
   #max_upload_bytes: 10GiB
   #max_websocket_upload_bytes: 100MiB
-  #page: true   # for browsers, at /
-  #upload_expiry: 7d   # of uploads that can be resumed
-  #basic_over_http: false   # let WebDAV's clients send their keys without TLS from other machines
-  # Processes that serve clients; by itself as many as there are cores, 8 at most
+  #page: true   # serve the web UI at /
+  #upload_expiry: 7d   # lifetime of resumable uploads
+  #basic_over_http: false   # allow remote WebDAV clients to send their keys without TLS
+  # Number of processes that serve clients; auto means one per core, up to 8
   #workers: auto
 
 auth:
-  # User id: key, or a list of keys while one takes the other's place. At least 16 characters each; make one with
+  # Maps each user ID to a key, or to a list of keys during rotation. Keys need at least 16 characters. Generate one:
   #   openssl rand -hex 24
-  # User ids are 1 to 64 of A-Z a-z 0-9 . _ @ - ; root, internal-proxy and api-user-<n> are reserved.
+  # User IDs have 1 to 64 characters from A-Z a-z 0-9 . _ @ - ; root, internal-proxy and api-user-<n> are reserved.
   #   api_key_users:
   #     alice: {file: /etc/callfs/secrets/alice}
   #     bob: [{file: /etc/callfs/secrets/bob}, {file: /etc/callfs/secrets/bob.old}]
   #api_key_users: {}
-  # Users who may do everything
+  # Users with full access
   #admins: []
-  # Legacy: the n-th key is the user api-user-<n>
+  # Legacy: the n-th key belongs to the user api-user-<n>
   #api_keys: []
-  # Both required, at least 16 characters, neither of them an API key. A list for rotation: the first is used, all
-  # are accepted.
+  # Both secrets are required, need at least 16 characters, and must differ from all API keys. To rotate one, give a
+  # list: the first entry is used and all are accepted. single_use_link_secret applies to all share links.
   #   internal_proxy_secret: {file: /etc/callfs/secrets/internal}
   #   single_use_link_secret: {file: /etc/callfs/secrets/links}
   #internal_proxy_secret: null
@@ -70,25 +70,25 @@ auth:
 log:
   # debug, info, warn or error
   #level: info
-  # json (one object a line) or console
+  # json (one object per line) or console
   #format: json
-  # A request that waits so long for its answer leaves an event slow_request; 0: none does
+  # Log a slow_request event if a request waits this long for its response; 0 to disable
   #slow_request: 10s
-  # A file for who changed what: a line of JSON for each such request
+  # Audit log file: one JSON line for each request that changes something
   #audit_path: null
 
 metrics:
-  # Prometheus without authentication; empty: off
+  # Address of the unauthenticated Prometheus endpoint; empty to disable
   #listen_addr: 127.0.0.1:9090
 
 backend:
-  # localfs or s3, for new files
+  # Backend for new files: localfs or s3
   #default_backend: localfs
-  # Where the bytes are; created if missing
+  # The data directory; created if missing
   #localfs_root_path: /var/lib/callfs
-  # Up to this size new files are kept in the metadata store; at most 64KiB, 0 for none
+  # New files up to this size are stored inline in the metadata store; at most 64KiB, 0 to disable
   #inline_max_size: 0
-  # How long bytes on S3 and shards outlive their file
+  # Delay before the S3 objects and shards of a deleted or replaced file are removed
   #garbage_delay: 1h
   # S3
   #s3_bucket_name: null
@@ -101,14 +101,14 @@ backend:
   #s3_server_side_encryption: ""
   #s3_acl: ""
   #s3_kms_key_id: null
-  # For peers
+  # TLS verification of other nodes
   #internal_proxy_skip_tls_verify: false
   #internal_proxy_ca_file: null
 
 metadata_store:
   # sqlite, postgres, redis or raft
   #type: sqlite
-  # By default in the working directory of the daemon; an absolute path is better for a service
+  # The default is in the daemon's working directory; use an absolute path for a service
   #sqlite_path: callfs.sqlite3
   # PostgreSQL
   #dsn: null
@@ -122,20 +122,20 @@ metadata_store:
   #redis_db: 0
   #redis_key_prefix: "callfs:"
 
-# Metadata that the nodes replicate themselves
+# Metadata replicated among the nodes with Raft
 raft:
   #enabled: false
-  # By default instance_discovery.instance_id
+  # Defaults to instance_discovery.instance_id
   #node_id: null
   #bind_addr: 127.0.0.1:7000
-  # By default bind_addr
+  # Defaults to bind_addr
   #advertise_addr: null
   #data_dir: raft
-  # true only on the first node
+  # Set to true only on the first node
   #bootstrap: false
-  # Node id: raft address
+  # Maps node IDs to Raft addresses
   #peers: {}
-  # Node id: API URL
+  # Maps node IDs to API URLs
   #api_peer_endpoints: {}
   #apply_timeout: 10s
   #forward_timeout: 10s
@@ -150,7 +150,7 @@ raft:
   #tls_ca_file: null
 
 dlm:
-  # Where locks are: local, redis, or raft (with raft metadata)
+  # Lock manager: local, redis, or raft (with raft metadata)
   #type: local
   #redis_addr: localhost:6379
   #redis_username: null
@@ -158,47 +158,47 @@ dlm:
   #redis_tls: false
   #redis_ca_file: null
 
-# A second copy of every object
+# Keep a replica of every file
 ha:
   #replication_enabled: false
   #replica_backend: null
   #require_replica_success: false
 
 instance_discovery:
-  # Unique per node, 1 to 64 of A-Z a-z 0-9 . _ -
+  # Unique per node; 1 to 64 characters from A-Z a-z 0-9 . _ -
   #instance_id: callfs-instance-1
-  # Instance id: API URL
+  # Maps instance IDs to API URLs
   #peer_endpoints: {}
-  # Where the other nodes reach this one; by default server.external_url
+  # URL at which other nodes reach this one; defaults to server.external_url
   #advertise_url: null
 
-# Files in data and parity shards, any data_shards of which give them back
+# Erasure coding: files are split into data and parity shards, and any data_shards of them can restore a file
 erasure:
   #enabled: false
   #data_shards: 4
   #parity_shards: 2
-  # Also files that nobody has asked it for, of at least that size
+  # Erasure-code files of at least min_file_size even if the upload does not request it
   #automatic: false
   #min_file_size: 1MiB
   #shard_backend: localfs
   # Has no effect
   #shard_path: null
-  # By default half of the parity shards, rounded up
+  # Parity shards that must be durable before an upload succeeds; defaults to half of them, rounded up
   #write_parity: null
   #chunk_size: 256KiB
-  # How long a node has to be silent before its shards are made anew on others
+  # How long a node must be unavailable before its shards are rebuilt on other nodes
   #repair_delay: 15m
-  # All on the disk is verified again and again: bytes per second, and the time between two beginnings
+  # Periodic verification of all data on disk: bytes per second, and the interval between the starts of two passes
   #scrub_rate: 32MiB
   #scrub_interval: 24h
 
-# Rates are per client address and second
+# Rates are in requests per second per client address
 limits:
   #link_generate_rate: 100
   #link_generate_burst: 20
   #download_rate: 10
   #download_burst: 5
-  # Wrong API keys a minute before 429
+  # Failed authentication attempts per minute before requests get 429
   #auth_failures: 10
-  # Beyond it new connections get 503
+  # New connections beyond this limit get 503
   #max_connections: 10000

@@ -1,4 +1,5 @@
-# Alert rules for Prometheus: name this file under rule_files. Each says what to look at; the operator's guide has more.
+# Prometheus alert rules. Add this file to rule_files. Each alert says what to check; see the operator's guide for
+# details.
 
 groups:
   - name: callfs
@@ -8,16 +9,16 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} doesn't serve"
-          description: "systemctl status callfs says what it waits for; callfs doctor what is wrong."
+          summary: "{{ $labels.instance }} is not ready"
+          description: "Run systemctl status callfs to see what it is waiting for, and callfs doctor to diagnose it."
 
       - alert: CallFSServerErrors
         expr: sum by (instance) (rate(callfs_http_requests_total{status_code=~"5.."}[5m])) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} answers requests with errors of its own"
-          description: "journalctl -u callfs -p warning has the reasons."
+          summary: "{{ $labels.instance }} is returning 5xx errors"
+          description: "Run journalctl -u callfs -p warning to see the causes."
 
       - alert: CallFSSlow
         expr: >-
@@ -26,60 +27,60 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The metadata store of {{ $labels.instance }} is slow"
-          description: "One query in a hundred takes more than a second."
+          description: "The 99th percentile query latency is above one second."
 
       - alert: CallFSDiskNotWritable
         expr: callfs_disk_writable == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} takes no uploads"
-          description: "Its disk is full or read-only; the event disk_refuses_uploads says which."
+          summary: "{{ $labels.instance }} is rejecting uploads"
+          description: "Its disk is full or read-only. See the disk_refuses_uploads log event for the cause."
 
       - alert: CallFSDiskFillsUp
         expr: predict_linear(callfs_disk_free_bytes[6h], 24 * 3600) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full within a day if this goes on"
-          description: "{{ $value | humanize1024 }}B would be left: make room, or add a node."
+          summary: "The disk of {{ $labels.instance }} is predicted to fill up within a day"
+          description: "Predicted free space: {{ $value | humanize1024 }}B. Free up space or add a node."
 
       - alert: CallFSSweepAlarm
         expr: callfs_sweep_alarm > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} finds more unnamed blobs than can be right"
-          description: "Nothing was deleted. Is the metadata store an old copy? See callfs fsck."
+          summary: "{{ $labels.instance }} found an implausible number of orphaned blobs"
+          description: "Nothing was deleted. Check whether the metadata store is an outdated copy, and run callfs fsck."
 
       - alert: CallFSJobOverdue
         expr: callfs_job_overdue > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} doesn't get done on {{ $labels.instance }}"
-          description: "The event job_overdue in the log has the reason."
+          summary: "Background job {{ $labels.name }} is overdue on {{ $labels.instance }}"
+          description: "See the job_overdue log event for the cause."
 
       - alert: CallFSSecondCopiesWait
         expr: callfs_replication_failing > 0 and callfs_replication_oldest_age_seconds > 3600
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Files of {{ $labels.instance }} are without their second copy for an hour"
-          description: "callfs replication status says why."
+          summary: "Files on {{ $labels.instance }} have had no replica for over an hour"
+          description: "Run callfs replication status to see the cause."
 
       - alert: CallFSShardsDamaged
         expr: increase(callfs_shards_damaged_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged or lost shards"
-          description: "They are made anew. callfs erasure status shows what is missing; if it comes again, look at the disks."
+          description: "They are rebuilt automatically. Run callfs erasure status to see what is missing. If this recurs, check the disks."
 
       - alert: CallFSFilesLost
         expr: callfs_lost_files > 0
         labels: {severity: critical}
         annotations:
-          summary: "Of {{ $value }} files too few shards are left"
-          description: "callfs erasure status names them. Restore them from a backup, or bring the lost disks back."
+          summary: "{{ $value }} files have too few shards left to be recovered"
+          description: "Run callfs erasure status to list them. Restore them from a backup, or bring the missing disks back online."
 
       - alert: CallFSPeerAway
         expr: callfs_peer_breaker_state > 0
@@ -87,15 +88,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} can't reach {{ $labels.peer }}"
-          description: "Files there can't be read unless they have another copy. callfs doctor looks at all nodes."
+          description: "Files on that node are unreadable unless they have a replica. Run callfs doctor to check all nodes."
 
       - alert: CallFSNoRaftLeader
         expr: callfs_raft_has_leader == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader of its metadata cluster"
-          description: "callfs cluster status shows which nodes are away."
+          summary: "{{ $labels.instance }} has no Raft leader"
+          description: "Run callfs cluster status to see which nodes are unavailable."
 
       - alert: CallFSCertificateEnds
         expr: >-
@@ -104,12 +105,12 @@ groups:
           or callfs_peer_authority_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: critical}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} ends within two weeks"
-          description: "Install a new one, then systemctl reload callfs."
+          summary: "A certificate of {{ $labels.instance }} expires within two weeks"
+          description: "Install a new certificate, then run systemctl reload callfs."
 
       - alert: CallFSLogLost
         expr: increase(callfs_log_events_lost_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} can't write its log"
-          description: "What reads it is too slow, or its disk is full."
+          summary: "{{ $labels.instance }} is dropping log events"
+          description: "The log consumer is too slow, or the log's disk is full."
