@@ -149,7 +149,7 @@ class TestCodedFiles(CodedCase):
             assert await self.read_at(NODE, "/f") == CONTENT
         assert self.metrics.of["error", "engine", "shard_damaged"] == 1
         await settled(lambda: self.ordered > ordered)
-        self.advance(AGAIN_SECONDS)
+        await self.advance(AGAIN_SECONDS)
         assert await self.read_at(NODE, "/f") == CONTENT
         assert self.metrics.of["error", "engine", "shard_damaged"] == 2
 
@@ -308,7 +308,7 @@ class TestWriting(CodedCase):
 
     async def test_silent_nodes_get_nothing(self) -> None:
         """Nor do those that can't be reached."""
-        self.advance(61)
+        await self.advance(61)
         await self.heartbeat(NODE, THIRD)
         self.network.down = {SECOND}
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
@@ -322,7 +322,7 @@ class TestWriting(CodedCase):
         await self.put_at(NODE, "/f", CONTENT, coding=Coding(instances=(SECOND, THIRD)))
         assert {shard.placement for shard in await self.shards_of("/f")} == {self.on(SECOND), self.on(THIRD)}
         await self.refused(BadRequest, self.put_at(NODE, "/g", CONTENT, coding=Coding(instances=("node-9",))))
-        self.advance(61)
+        await self.advance(61)
         await self.heartbeat(THIRD)
         await self.put_at(NODE, "/g", CONTENT, coding=Coding(instances=(SECOND, THIRD)))
         assert {shard.placement for shard in await self.shards_of("/g")} == {self.on(THIRD)}
@@ -442,7 +442,7 @@ class TestInS3(CodedCase):
         await writing[0]
         while not feeds[2].asked:
             await turn()
-        self.advance(11)
+        await self.advance(11)
         await self.refused(ServiceUnavailable, writing[3])
         for number in (1, 2):
             for piece in (CONTENT, None):

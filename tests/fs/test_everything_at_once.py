@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, PeerUnavailable
 from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.janitor import Janitor
-from tests.support.engine import ADMIN, ALICE, settled, started, turns
+from tests.support.engine import ADMIN, ALICE, settled, started
 from tests.support.nodes import NODES, S3, NodesCase
 
 FILES = 6
@@ -62,9 +62,9 @@ class TestTogether(NodesCase):
             for step in range(STEPS):
                 with contextlib.suppress(CallFSError):
                     await self.anything(b"%d by %d" % (step, number))
-                self.advance(0.05)
                 if self.random.random() < 0.2:
-                    await turns(1)
+                    # Only now and then: the actors overlap between these pauses.
+                    await self.advance(0.25)
 
         return started(act())
 
@@ -124,8 +124,7 @@ class TestTogether(NodesCase):
     async def come_to_rest(self) -> None:
         """Let time pass until every copy is made and all garbage is gone."""
         for _ in range(200):
-            self.advance(61)
-            await turns(2)
+            await self.advance(61)
             if (await self.store.statistics()).garbage == 0 and not await self.store.replication_backlog():
                 return
         raise AssertionError((await self.store.statistics(), await self.store.replication_backlog()))

@@ -158,9 +158,9 @@ class TestRedeem(LinkCase):
     async def test_expired(self) -> None:
         """A link ends at its instant, not before."""
         token = await self.issue(seconds=60)
-        self.advance(59.9)
+        await self.advance(59.9)
         await self.filesystem.look_up_link(token)
-        self.advance(0.1)
+        await self.advance(0.1)
         await self.refused(LinkExpired, self.filesystem.look_up_link(token))
         await self.refused(LinkExpired, self.filesystem.redeem_link(token))
 

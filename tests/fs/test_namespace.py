@@ -25,7 +25,7 @@ from callfs.fs.filesystem import MoveRequest
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
 from tests.support.commands import Commands
-from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started, turns
+from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started
 
 
 class TestCopy(EngineCase):
@@ -238,8 +238,8 @@ class TestChangesOfNames(EngineCase):
         leases = await self.locks.inner.acquire(("/d/f", "/d/new", "/d/moved"), 0)
         for change in self.changes().values():
             attempt = started(change())
-            await turns(1)
-            self.advance(10.1)
+            await self.idle()
+            await self.advance(10.1)
             await self.refused(ResourceLocked, attempt)
         for lease in leases:
             await lease.release()

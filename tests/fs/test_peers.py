@@ -28,7 +28,6 @@ from tests.support.engine import (
     read_all,
     settled,
     started,
-    turns,
     upload,
 )
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
@@ -63,9 +62,9 @@ class TestReading(NodesCase):
         await self.put_at(SECOND, "/f")
         self.disks[SECOND].steps.hold("open")
         opening = started(self.filesystem.open(ALICE, "/f"))
-        self.advance(9.9)
+        await self.advance(9.9)
         assert not opening.called
-        self.advance(0.2)
+        await self.advance(0.2)
         await self.refused(PeerUnavailable, opening)
         self.disks[SECOND].steps.release("open")
         await settled(lambda: not self.disks[SECOND].readers)
@@ -136,7 +135,7 @@ class TestCopies(NodesCase):
         """A silent holder is given up early enough that the second copy comes within file_op_timeout."""
         self.disks[SECOND].steps.hold("open")
         opening = started(self.filesystem.open(ALICE, "/f"))
-        self.advance(5.1)
+        await self.advance(5.1)
         assert await read_all(await opening) == b"content"
         self.disks[SECOND].steps.release("open")
         await settled(lambda: not self.disks[SECOND].readers)
@@ -164,8 +163,8 @@ class TestCopies(NodesCase):
         self.disks[SECOND].steps.hold("open")
         self.s3.steps.hold("open")
         opening = started(self.filesystem.open(ALICE, "/f"))
-        self.advance(5.1)
-        self.advance(5.0)
+        await self.advance(5.1)
+        await self.advance(5.0)
         await self.refused(PeerUnavailable, opening)
 
     async def test_before_the_first_byte_and_after(self) -> None:
@@ -185,9 +184,9 @@ class TestCopies(NodesCase):
         opened = await self.filesystem.open(ALICE, "/f")
         self.disks[SECOND].steps.hold("read")
         reading = opened.reader.read(2, 10)
-        self.advance(9.9)
+        await self.advance(9.9)
         assert not reading.called
-        self.advance(0.2)
+        await self.advance(0.2)
         assert await reading == b"ntent"
         self.disks[SECOND].steps.release("read")
         opened.reader.close()
@@ -307,7 +306,7 @@ class TestWriting(NodesCase):
         await self.put_at(SECOND, "/f")
         self.disks[SECOND].steps.hold("stage")
         write = started(self.put_at(NODE, "/f", b"new"))
-        self.advance(10.1)
+        await self.advance(10.1)
         await self.refused(PeerUnavailable, write)
         self.disks[SECOND].steps.release("stage")
         await settled(lambda: not self.disks[SECOND].stages)
@@ -365,7 +364,7 @@ class TestWriting(NodesCase):
         body.give(b"half")
         write.cancel()
         await self.refused(CancelledError, write)
-        await turns()
+        await self.idle()
         await self.all_named()
 
     async def test_moved_meanwhile(self) -> None:

@@ -108,7 +108,7 @@ class TestOpen(EngineCase):
         self.backend.steps.hold("open")
         opening = started(self.filesystem.open(ALICE, "/f"))
         while not opening.called:
-            self.advance(10.1)
+            await self.advance(10.1)
         await self.refused(PeerUnavailable, opening)
         self.backend.steps.release("open")
         await settled(lambda: not self.backend.readers)

@@ -312,7 +312,7 @@ class TestFaults(NodesCase):
         self.network.down.clear()
         self.disks[SECOND].steps.hold("stage")
         moving = started(self.move(backend=None, instance=SECOND))
-        self.advance(10.1)
+        await self.advance(10.1)
         await self.refused(PeerUnavailable, moving)
         self.disks[SECOND].steps.release("stage")
         await settled(lambda: not self.disks[SECOND].stages)

@@ -13,7 +13,7 @@ from callfs.fs.maintenance.shard_scan import scan_shards
 from callfs.model import Inode, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
-from tests.support.engine import ALICE, NODE, settled, started, turns
+from tests.support.engine import ALICE, NODE, settled, started
 from tests.support.nodes import NODES, SECOND, THIRD
 
 
@@ -54,10 +54,10 @@ class TestRepair(CodedCase):
         replicator.startService()
         made = self.counts[name]
         for _ in range(20):
-            await turns()
+            await self.idle()
             if made.of["replicated", "made"]:
                 break
-            self.advance(INTERVAL_SECONDS)
+            await self.advance(INTERVAL_SECONDS)
         await replicator.stopService()
 
     async def lose(self, *shards: Shard) -> None:
@@ -86,7 +86,7 @@ class TestRepair(CodedCase):
         place = self.disks[damaged.placement.instance_id]  # type: ignore[union-attr]
         await self.damage(place, damaged.id, b"x" * damaged.size)
         assert await self.read_at(SECOND, "/f") == CONTENT
-        await turns()
+        await self.idle()
         await self.work(SECOND)
         shards = await self.whole()
         assert shards[2:] == self.before[2:]
@@ -140,7 +140,7 @@ class TestRepair(CodedCase):
         replicator.startService()
         await settled(lambda: self.metrics.of["lost_files"] == 1)
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
-        self.advance(REPORT_SECONDS)
+        await self.advance(REPORT_SECONDS)
         await settled(lambda: self.metrics.of["lost_files"] == 0)
         assert await self.read_at(NODE, "/f") == CONTENT
 

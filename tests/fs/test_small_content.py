@@ -35,7 +35,6 @@ from tests.support.engine import (
     chunks,
     read_all,
     started,
-    turns,
     upload,
 )
 from tests.support.memory_backend import MemoryBackend
@@ -207,13 +206,13 @@ class TestWriting(SmallContentCase):
         feed = Feed()
         write = started(self.filesystem.put_file(ALICE, "/early", upload(feed)))
         feed.give(b"x")
-        await turns()
+        await self.idle()
         write.cancel()
         await self.refused(CancelledError, write)
         await self.refused(FileNotFound, self.filesystem.stat(ALICE, "/early"))
         self.store.steps.hold("PutFile")
         write = started(self.put("/late", b"content"))
-        await turns()
+        await self.idle()
         write.cancel()
         await self.refused(CancelledError, write)
         self.store.steps.release("PutFile")

@@ -10,7 +10,7 @@ from callfs.fs.filesystem import MoveRequest
 from callfs.fs.maintenance.abandoned_copies import remove_abandoned
 from callfs.metadata.decisions.unfinished_copies import copies_in
 from callfs.model import NO_PRECONDITIONS
-from tests.support.engine import ALICE, BOB, EngineCase, started, turns
+from tests.support.engine import ALICE, BOB, EngineCase, started
 
 
 class TestUnfinishedCopies(EngineCase):
@@ -53,7 +53,7 @@ class TestUnfinishedCopies(EngineCase):
     async def until_copied(self) -> None:
         """Wait until the copy has come to its ``end``."""
         while not self.path or len((await self.filesystem.list_page(ALICE, self.path)).entries) < 1:
-            await turns(1)
+            await self.idle()
 
     async def test_under_way(self) -> None:
         """However long a copy takes, no node takes its folder away, and nobody else looks into it."""
@@ -61,8 +61,7 @@ class TestUnfinishedCopies(EngineCase):
         await self.until_copied()
         await self.refused(FileNotFound, self.filesystem.stat(BOB, f"{self.path}/f"))
         for _ in range(int(3 * LIFE_SECONDS / RENEWED_EVERY_SECONDS)):
-            self.advance(RENEWED_EVERY_SECONDS)
-            await turns(1)
+            await self.advance(RENEWED_EVERY_SECONDS)
             assert await self.clean() == 0
         self.end.callback(None)
         await copy
@@ -75,7 +74,7 @@ class TestUnfinishedCopies(EngineCase):
         await self.killed()
         assert await self.clean() == 0
         assert await self.names() == [self.path, "/d/source"]
-        self.advance(LIFE_SECONDS)
+        await self.advance(LIFE_SECONDS)
         assert await self.clean() == 1
         assert await self.names() == ["/d/source"]
         assert await self.noted() == 0
@@ -86,7 +85,7 @@ class TestUnfinishedCopies(EngineCase):
         await self.killed()
         await self.filesystem.move(ALICE, MoveRequest(source=self.path, destination="/d/kept"))
         await self.put(f"{self.path}/mine")
-        self.advance(LIFE_SECONDS)
+        await self.advance(LIFE_SECONDS)
         assert await self.clean() == 0
         assert await self.names() == sorted(["/d/.copy-0123456789abcdef", self.path, "/d/kept", "/d/source"])
         assert await self.noted() == 0
@@ -99,7 +98,7 @@ class TestUnfinishedCopies(EngineCase):
         self.end.callback(None)
         await copy
         assert await self.noted() == 1
-        self.advance(LIFE_SECONDS)
+        await self.advance(LIFE_SECONDS)
         assert await self.clean() == 0
         assert await self.names() == ["/d/.copy-of-source", "/d/source"]
         assert await self.noted() == 0
@@ -109,7 +108,7 @@ class TestUnfinishedCopies(EngineCase):
         self.store.steps.fail("NoteCopy", None, *[MetadataUnavailable("no answer")] * 20)
         copy = started(self.copy())
         await self.until_copied()
-        self.advance(LIFE_SECONDS)
+        await self.advance(LIFE_SECONDS)
         self.store.steps.fail("NoteCopy")
         assert await self.clean() == 1
         await self.put(f"{self.path}/more")

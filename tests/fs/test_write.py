@@ -316,9 +316,9 @@ class TestTheCommand(EngineCase):
         """A lock that isn't got in time refuses the write, and nothing remains."""
         (lease,) = await self.locks.inner.acquire(("/f",), 0)
         write = started(self.put("/f", b"new"))
-        self.advance(9.9)
+        await self.advance(9.9)
         assert not write.called
-        self.advance(0.2)
+        await self.advance(0.2)
         await self.refused(ResourceLocked, write)
         await self.nothing_left()
         await lease.release()

@@ -168,7 +168,7 @@ class TestRefusals(EngineCase):
         (lease,) = await self.locks.inner.acquire(("/f",), 0)
         for error, principal in ((ResourceLocked, ALICE), (PermissionDenied, BOB)):
             write = started(self.filesystem.put_file(principal, "/f", at_hand(b"new")))
-            self.advance(10.1)
+            await self.advance(10.1)
             await self.refused(error, write)
             await self.nothing_left()
         await lease.release()

@@ -27,6 +27,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import Inode, Instance, Principal, Replication
 from callfs.runtime.deferreds import returns_deferred
+from tests.support.clock import IdleClock
 from tests.support.memory_backend import MemoryBackend
 
 T = TypeVar("T")
@@ -456,14 +457,14 @@ class EngineCase(TestCase):
         self.pool = ThreadPool(0, 8, name="engine-test")
         self.pool.start()
         self.addCleanup(self.pool.stop)
-        self.clock = task.Clock()
+        self.clock = IdleClock()
         self.metrics = Counts()
         self.kicks = 0
         self.reached: list[str] = []
         self.at_point: Callable[[str], None] = lambda point: None
         self.store = SteppedStore(await self.open_store("metadata.sqlite3"))
         self.addCleanup(lambda: self.store.inner.close())
-        self.backend = SteppedBackend(await self.make_backend())
+        self.backend = SteppedBackend(self.clock.watch(await self.make_backend()))
         self.addCleanup(lambda: self.backend.inner.close())
         self.locks = SteppedLocks(LocalLocks(self.clock))
         self.addCleanup(lambda: self.locks.inner.close())
@@ -473,9 +474,13 @@ class EngineCase(TestCase):
         """The wall clock."""
         return START_AT + int(self.clock.seconds() * SECOND)
 
-    def advance(self, seconds: float) -> None:
-        """Let time pass."""
-        self.clock.advance(seconds)
+    async def advance(self, seconds: float) -> None:
+        """Move the clock once all background jobs are idle, and wait until they are idle again."""
+        await self.clock.advance_when_idle(seconds)
+
+    async def idle(self) -> None:
+        """Wait until every background job has finished, or is waiting for the clock or a held step."""
+        await self.clock.idle()
 
     async def open_store(self, name: str) -> SqliteStore:
         """A real store in the test's folder."""
@@ -487,7 +492,7 @@ class EngineCase(TestCase):
             op_timeout_seconds=30.0,
         )
         await store.open()
-        return store
+        return self.clock.watch(store)
 
     async def make_backend(self) -> IBlobBackend:
         """Where the bytes go."""

@@ -192,7 +192,7 @@ class NodesCase(EngineCase):
         await super().setUp()
         for name in NODES:
             if name != NODE:
-                self.disks[name] = self._stepped(await self.make_backend(), "localfs")
+                self.disks[name] = self._stepped(self.clock.watch(await self.make_backend()), "localfs")
                 self.nodes[name] = self.make_node(name)
         self.network.disks.update(self.disks)
 

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.heartbeat import Heartbeat
 from callfs.fs.maintenance.janitor import Janitor
-from tests.support.engine import HOUR_SECONDS, settled, turns
+from tests.support.engine import HOUR_SECONDS, settled
 from tests.support.nodes import NODES, NodesCase
 
 
@@ -22,7 +22,7 @@ class TestAllJobs(NodesCase):
         def listed_later(after: str = "", limit: int = 1000) -> Deferred[object]:
             return task.deferLater(reactor, 0.001, list_set_aside, after, limit)
 
-        self.s3.inner.list_set_aside = listed_later
+        self.s3.inner.list_set_aside = self.clock.tracked(listed_later)
         for name in NODES:
             parts = {"metadata": self.store, "now": self.now, "clock": self.clock, "metrics": self.counts[name]}
             heartbeat = Heartbeat(instance_id=name, root_id=None, api_endpoint="", displaced=self.fail, **parts)
@@ -43,7 +43,7 @@ class TestAllJobs(NodesCase):
             intervals |= {f"garbage_{backend}": 10, f"staging_{backend}": HOUR_SECONDS}
             intervals |= {f"put_back_{backend}": 6 * HOUR_SECONDS, f"sweep_{backend}": 6 * HOUR_SECONDS}
         for hour in range(1, 14):
-            self.advance(HOUR_SECONDS)
+            await self.advance(HOUR_SECONDS)
             # What is due several times within the hour finishes at least once in it.
             wanted = {name: int(hour * HOUR_SECONDS / max(each, HOUR_SECONDS)) for name, each in intervals.items()}
 
@@ -51,5 +51,4 @@ class TestAllJobs(NodesCase):
                 return all(self.counts[node].finished[name] >= wanted[name] for node in NODES for name in wanted)
 
             await settled(is_done)
-            await turns(1)
         assert {name for node in NODES for name, late in self.counts[node].overdue.items() if late} == set()

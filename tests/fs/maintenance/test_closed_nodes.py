@@ -27,7 +27,7 @@ class ClosedCase(CodedCase):
         await self.put_at(SECOND, "/before")
         done = await self.filesystem.drain_batch(SECOND, None)
         assert (done.moved, done.closing) == (1, True)
-        self.advance(LOOK_AGAIN_SECONDS)
+        await self.advance(LOOK_AGAIN_SECONDS)
 
     async def is_empty(self) -> bool:
         """Whether the second node has nothing that a file needs."""
@@ -50,7 +50,7 @@ class TestClosed(ClosedCase):
         """One takes the node's new files for a second, then the next one."""
         for number in range(10):
             await self.put_at(SECOND, f"/{number}")
-            self.advance(LOOK_AGAIN_SECONDS)
+            await self.advance(LOOK_AGAIN_SECONDS)
         places = {(await self.places_of(f"/{number}"))[0] for number in range(10)}
         assert places == {self.on(NODE), self.on(THIRD)}
 
@@ -64,7 +64,7 @@ class TestClosed(ClosedCase):
 
     async def test_no_other_node(self) -> None:
         """Where the others are silent, new files stay here; the next pass of the drain takes them along."""
-        self.advance(ALIVE_SECONDS + 1)
+        await self.advance(ALIVE_SECONDS + 1)
         await self.heartbeat(SECOND)
         await self.put_at(SECOND, "/f")
         await self.put_at(SECOND, "/coded", CONTENT, coding=CODED)
@@ -95,7 +95,7 @@ class TestClosed(ClosedCase):
         """It is a place as before."""
         assert await self.filesystem.draining_nodes() == {SECOND}
         assert [await self.filesystem.undrain(SECOND), await self.filesystem.undrain(SECOND)] == [True, False]
-        self.advance(LOOK_AGAIN_SECONDS)
+        await self.advance(LOOK_AGAIN_SECONDS)
         await self.put_at(SECOND, "/f")
         assert await self.places_of("/f") == [self.on(SECOND)]
 

@@ -58,7 +58,7 @@ class TestCodedFiles(NodesCase):
 
     async def test_check_and_repair(self) -> None:
         """Nothing is found on any node, nothing to set aside and nothing to put back."""
-        self.advance(DAY_SECONDS)
+        await self.advance(DAY_SECONDS)
         for name in NODES:
             assert await self.findings(name) == []
             assert await self.repair(name).put_back() == []
@@ -98,7 +98,7 @@ class TestCodedFiles(NodesCase):
         ]
         before = [await self.ids_at(backend) for backend in places.values()]
         for _ in range(3):
-            self.advance(8 * DAY_SECONDS)
+            await self.advance(8 * DAY_SECONDS)
             for sweep in sweeps:
                 await sweep.run()
         assert [await self.ids_at(backend) for backend in places.values()] == before

@@ -12,7 +12,7 @@ from callfs.fs.filesystem import DrainProgress, MoveRequest
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.metadata.commands import RegisterInstance
 from callfs.model import Placement
-from tests.support.engine import ADMIN, NODE, settled, started, turns
+from tests.support.engine import ADMIN, NODE, settled, started
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
 
 
@@ -200,14 +200,14 @@ class TestFaults(DrainCase):
         arrival, stages = self.s3.steps.arrival("write"), self.s3.steps.passed["stage"]
         draining = started(self.filesystem.drain_batch(SECOND, S3, "", 100))
         await arrival
-        await turns(1)  # the arrival comes from within the work that is to be cancelled
+        await self.idle()  # the arrival comes from within the work that is to be cancelled
         begun = self.s3.steps.passed["stage"]
         assert stages < begun < stages + self.files
         draining.cancel()
         await self.refused(CancelledError, draining)
         self.s3.steps.release("write")
         await settled(lambda: not self.s3.stages)
-        await turns()
+        await self.idle()
         assert self.s3.steps.passed["stage"] == begun
         assert len(await self.store.list_blobs("", 1000, SECOND)) == self.files
         await self.all_named()
@@ -296,7 +296,7 @@ class TestQueue(DrainCase):
         assert SECOND not in after
         self.make_replicator(NODE).startService()
         while await self.waiting():
-            await turns(1)
+            await self.idle()
         assert await self.places_of("/shared/0") == [S3, self.on(NODE)]
 
 
@@ -326,12 +326,12 @@ class TestForget(DrainCase):
             await self.store.apply(
                 RegisterInstance(at=at, instance_id=name, root_id=None, api_endpoint=f"https://{name}.example")
             )
-        self.advance(7)
+        await self.advance(7)
         refusal = await self.refused(Conflict, self.filesystem.forget_instance(SECOND))
         assert "node-2 gave a sign of life 7 s ago" in refusal.message
         await self.refused(Conflict, self.filesystem.forget_instance(THIRD))
         assert {each.id for each in await self.store.instances()} == set(NODES)
-        self.advance(ALIVE_SECONDS - 7)
+        await self.advance(ALIVE_SECONDS - 7)
         assert await self.filesystem.forget_instance(SECOND) == self.files
         await self.refused(Conflict, self.filesystem.forget_instance(THIRD))
         await self.filesystem.forget_instance(THIRD, although_alive=True)

@@ -13,7 +13,7 @@ from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, P
 from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyUnnamed
 from callfs.metadata.commands import DropGarbage
 from tests.support.commands import Commands
-from tests.support.engine import ADMIN, ALICE, HOUR_SECONDS, NODE, EngineCase, Feed, started, turns, upload
+from tests.support.engine import ADMIN, ALICE, HOUR_SECONDS, NODE, EngineCase, Feed, started, upload
 from tests.support.memory_backend import MemoryBackend
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
 
@@ -77,7 +77,7 @@ class FsckCase(EngineCase):
 class TestFindings(FsckCase):
     async def test_clean(self) -> None:
         """Nothing is found where nothing is wrong, however deep one looks."""
-        self.advance(2 * HOUR_SECONDS)
+        await self.advance(2 * HOUR_SECONDS)
         assert await self.findings() == []
         assert await self.findings(deep=True) == []
         await self.nothing_left()
@@ -124,7 +124,7 @@ class TestFindings(FsckCase):
         """A blob without a name is found when its grace period is over."""
         await self.abandoned()
         assert await self.findings() == []
-        self.advance(2 * HOUR_SECONDS)
+        await self.advance(2 * HOUR_SECONDS)
         finding = await self.only_finding()
         assert (finding.kind, finding.path, finding.backend) == (FindingKind.UNNAMED_BLOB, None, "localfs")
         assert finding.blob_id in await self.blob_ids()
@@ -164,7 +164,7 @@ class TestBesideADaemon(FsckCase):
         await self.put("/a", b"new")
         await self.filesystem.remove(ALICE, "/b")
         await self.abandoned()
-        self.advance(2 * HOUR_SECONDS)
+        await self.advance(2 * HOUR_SECONDS)
         unnamed = await self.only_finding()
         self.backend.steps.fail("set_aside", OSError(30, "read-only"))
         assert await self.repair().set_aside([unnamed], judged=1) == []
@@ -190,12 +190,12 @@ class TestBesideADaemon(FsckCase):
         self.backend.steps.release("open")
         found = await checking
         assert [(each.kind, each.path) for each in found] == [(FindingKind.MISSING_BLOB, "/renamed")]
-        await turns()
+        await self.idle()
 
     async def test_removed_after_the_blobs_were_listed(self) -> None:
         """A blob that is removed and deleted between the look at the disk and the store's answer is no finding."""
         removed = await self.blob_id("/a")
-        self.advance(2 * HOUR_SECONDS)
+        await self.advance(2 * HOUR_SECONDS)
         self.store.steps.hold("named_blobs")
         arrival = self.store.steps.arrival("named_blobs")
         checking = started(_collected(self.check().blobs()))
@@ -225,7 +225,7 @@ class TestRepair(FsckCase):
     async def test_set_aside(self) -> None:
         """Unnamed blobs are taken out of sight, and only deleted by the janitor a week later."""
         await self.abandoned(2)
-        self.advance(2 * HOUR_SECONDS)
+        await self.advance(2 * HOUR_SECONDS)
         found = await self.findings()
         aside = await self.repair().set_aside(found, judged=6)
         assert sorted(aside) == sorted(str(each.blob_id) for each in found)
@@ -244,7 +244,7 @@ class TestRepair(FsckCase):
     async def test_too_many(self) -> None:
         """When much looks unnamed nothing is set aside unless that is insisted on."""
         await self.abandoned(12)
-        self.advance(2 * HOUR_SECONDS)
+        await self.advance(2 * HOUR_SECONDS)
         found = await self.findings()
         with pytest.raises(TooManyUnnamed, match="12 of 16"):
             await self.repair().set_aside(found, judged=16)
@@ -392,7 +392,7 @@ class TestSeveralBackends(NodesCase):
         """A blob on S3 that nothing names is found when it is old enough."""
         self.store.steps.fail("PutFile", OutcomeUnknown("crash"))
         await self.refused(OutcomeUnknown, self.put_at(NODE, "/f"))
-        self.advance(2 * HOUR_SECONDS)
+        await self.advance(2 * HOUR_SECONDS)
         assert await self.found(SECOND) == [(FindingKind.UNNAMED_BLOB, None, "s3")]
 
     async def test_a_lost_copy_of_two(self) -> None:

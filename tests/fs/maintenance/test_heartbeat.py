@@ -7,7 +7,7 @@ import pytest
 from callfs.errors import Conflict, MetadataUnavailable
 from callfs.fs.maintenance.heartbeat import Heartbeat
 from callfs.model import Instance
-from tests.support.engine import NODE, EngineCase, settled, turns
+from tests.support.engine import NODE, EngineCase, settled
 
 ROOT_ID = "a" * 32
 ENDPOINT = "http://127.0.0.1:8443"
@@ -56,13 +56,12 @@ class TestPresence(EngineCase):
         await presence.register()
         presence.startService()
         first = await self.seen_at()
-        self.advance(10)
+        await self.advance(10)
         while await self.seen_at() == first:
-            await turns(1)
+            await self.idle()
         await presence.stopService()
         last = await self.seen_at()
-        self.advance(60)
-        await turns(5)
+        await self.advance(60)
         assert await self.seen_at() == last
 
     async def test_without_its_root_folder(self) -> None:
@@ -72,13 +71,13 @@ class TestPresence(EngineCase):
         await presence.register()
         first = await self.seen_at()
         presence.startService()
-        self.advance(10)
+        await self.advance(10)
         await settled(lambda: self.metrics.of["error", "presence", "heartbeat_failed"] == 1)
         assert await self.seen_at() == first
         self.has_root = True
-        self.advance(10)
+        await self.advance(10)
         while await self.seen_at() == first:
-            await turns(1)
+            await self.idle()
 
     async def test_store_down(self) -> None:
         """A store that doesn't answer costs one sign of life; the next is given."""
@@ -87,12 +86,12 @@ class TestPresence(EngineCase):
         first = await self.seen_at()
         self.store.steps.fail("RegisterInstance", MetadataUnavailable("down"))
         presence.startService()
-        self.advance(10)
+        await self.advance(10)
         while not self.metrics.of["error", "presence", "heartbeat_failed"]:
-            await turns(1)
-        self.advance(10)
+            await self.idle()
+        await self.advance(10)
         while await self.seen_at() == first:
-            await turns(1)
+            await self.idle()
 
     async def test_two_nodes_of_one_id(self) -> None:
         """A node whose id another root folder has taken can't register, says so at each turn, and gives way."""
@@ -101,11 +100,11 @@ class TestPresence(EngineCase):
         with pytest.raises(Conflict):
             await presence.register()
         presence.startService()
-        self.advance(10)
+        await self.advance(10)
         while not self.metrics.of["error", "presence", "instance_id_taken"]:
-            await turns(1)
+            await self.idle()
         while not self.displaced:
-            await turns(1)
+            await self.idle()
         assert "another root folder" in self.displaced[0]
 
     async def test_another_refusal(self) -> None:
@@ -114,11 +113,11 @@ class TestPresence(EngineCase):
         await presence.register()
         self.store.steps.fail("RegisterInstance", Conflict("an import isn't finished"))
         presence.startService()
-        self.advance(10)
+        await self.advance(10)
         while not self.metrics.of["error", "presence", "instance_id_taken"]:
-            await turns(1)
+            await self.idle()
         first = await self.seen_at()
-        self.advance(10)
+        await self.advance(10)
         while await self.seen_at() == first:
-            await turns(1)
+            await self.idle()
         assert self.displaced == []

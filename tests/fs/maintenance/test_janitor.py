@@ -7,7 +7,7 @@ from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.garbage import BATCH, LAST_RETRY_SECONDS
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import KICK_SECONDS
-from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started, turns
+from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started
 
 
 class JanitorCase(EngineCase):
@@ -48,7 +48,7 @@ class JanitorCase(EngineCase):
     async def has_blobs(self, count: int) -> None:
         """Wait until so many blobs are there and the queue is no longer than they."""
         while len(await self.blob_ids()) != count or await self.queued() > count:
-            await turns(1)
+            await self.idle()
 
 
 class TestCounting(JanitorCase):
@@ -76,7 +76,7 @@ class TestGarbage(JanitorCase):
         self.janitor.startService()
         await self.put("/f", b"old")
         await self.put("/f", b"new")
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await self.has_blobs(1)
         assert await self.content("/f") == b"new"
         await self.nothing_left()
@@ -97,12 +97,11 @@ class TestGarbage(JanitorCase):
             await settled(lambda failures=failures: self.metrics.of["garbage_failed", "localfs"] == failures)
             assert await self.queued() == 1
             tries = self.backend.steps.passed["delete"]
-            self.advance(1)
+            await self.advance(1)
             self.janitor.kick()
-            self.advance(KICK_SECONDS)
-            await turns()
+            await self.advance(KICK_SECONDS)
             assert self.backend.steps.passed["delete"] == tries
-            self.advance(LAST_RETRY_SECONDS)
+            await self.advance(LAST_RETRY_SECONDS)
         await self.has_blobs(0)
         self.flushLoggedErrors(OSError)
 
@@ -115,7 +114,7 @@ class TestGarbage(JanitorCase):
         self.janitor.startService()
         await settled(lambda: self.metrics.of["garbage_failed", "localfs"] == len(failing))
         await self.replaced(3)
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await self.has_blobs(len(failing))
         assert sorted(await self.blob_ids()) == sorted(failing)
         self.flushLoggedErrors(OSError)
@@ -140,7 +139,7 @@ class TestGarbage(JanitorCase):
         await settled(lambda: self.metrics.of["error", "janitor", "MetadataUnavailable"] == 1)
         self.flushLoggedErrors(MetadataUnavailable)
         assert await self.queued() == 2
-        self.advance(60)
+        await self.advance(60)
         await self.has_blobs(0)
         assert await self.queued() == 0
 
@@ -150,7 +149,7 @@ class TestGarbage(JanitorCase):
         self.store.steps.fail("applied DropGarbage", OutcomeUnknown("lost"))
         self.janitor.startService()
         await settled(lambda: self.metrics.of["error", "janitor", "OutcomeUnknown"] == 1)
-        self.advance(60)
+        await self.advance(60)
         await self.has_blobs(0)
         assert await self.queued() == 0
 
@@ -164,7 +163,7 @@ class TestGarbage(JanitorCase):
         await self.replaced(1)
         for _ in range(5):
             self.janitor.kick()
-            self.advance(KICK_SECONDS)
+            await self.advance(KICK_SECONDS)
         assert self.backend.steps.passed["delete"] == 1
         self.backend.steps.release("delete")
         await self.has_blobs(0)
@@ -182,8 +181,7 @@ class TestGarbage(JanitorCase):
             metrics=self.metrics,
         )
         self.janitor.startService()
-        self.advance(120)
-        await turns()
+        await self.advance(120)
         assert self.backend.steps.passed["delete"] == 0
         assert await self.queued() == 1
 
@@ -202,7 +200,7 @@ class TestStop(JanitorCase):
         await stopped
         assert await self.queued() == 1
         self.janitor.kick()
-        self.advance(3600)
+        await self.advance(3600)
         assert await self.queued() == 1
         assert self.clock.getDelayedCalls() == []
 
@@ -236,13 +234,13 @@ class TestLinks(JanitorCase):
         fresh = (await self.filesystem.issue_link(ALICE, "/f", 86_400)).token
         await read_all(await self.filesystem.redeem_link(used))
         self.janitor.startService()
-        self.advance(299)
+        await self.advance(299)
         await self.refused(LinkExpired, self.filesystem.look_up_link(expired))
-        self.advance(1)
+        await self.advance(1)
         await settled(lambda: self.metrics.of["links_purged",] == 1)
         await self.refused(LinkNotFound, self.filesystem.look_up_link(expired))
         await self.refused(LinkUsed, self.filesystem.look_up_link(used))
-        self.advance(900)
+        await self.advance(900)
         await settled(lambda: self.metrics.of["links_purged",] == 2)
         await self.refused(LinkNotFound, self.filesystem.look_up_link(used))
         await self.filesystem.look_up_link(fresh)
@@ -253,10 +251,10 @@ class TestLinks(JanitorCase):
         await self.filesystem.issue_link(ALICE, "/f", 1)
         self.store.steps.fail("PurgeLinks", MetadataUnavailable("down"))
         self.janitor.startService()
-        self.advance(300)
+        await self.advance(300)
         await settled(lambda: self.metrics.of["error", "janitor", "MetadataUnavailable"] == 1)
         self.flushLoggedErrors(MetadataUnavailable)
-        self.advance(300)
+        await self.advance(300)
         await settled(lambda: self.metrics.of["links_purged",] == 1)
 
 
@@ -279,7 +277,7 @@ class TestSetAside(JanitorCase):
         for turn in (1, 2):
             assert len(await self.blob_ids()) == 201
             await self.at_rest()
-            self.advance(6 * 3600)
+            await self.advance(6 * 3600)
             await settled(lambda turn=turn: self.metrics.of["sweep_passes",] == turn)
         await settled(lambda: self.metrics.of["sweep", "set_aside"] == 1)
         await self.nothing_left()
@@ -292,7 +290,7 @@ class TestStaging(JanitorCase):
         self.janitor.startService()
         for turn in (1, 2):
             await self.at_rest()
-            self.advance(3600)
+            await self.advance(3600)
             await settled(lambda turn=turn: self.backend.steps.passed["remove_stale_staged"] == turn)
         self.flushLoggedErrors(OSError)
         assert self.metrics.of["error", "janitor", "OSError"] == 1

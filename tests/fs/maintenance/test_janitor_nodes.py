@@ -10,7 +10,7 @@ from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.garbage import BATCH
 from callfs.fs.maintenance.janitor import Janitor
-from tests.support.engine import ALICE, HOUR_SECONDS, NODE, settled, turns
+from tests.support.engine import ALICE, HOUR_SECONDS, NODE, settled
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 
 SIX_HOURS = 6 * HOUR_SECONDS
@@ -77,7 +77,7 @@ class TestGarbage(SharedCase):
         self.janitors[SECOND].startService()
         await settled(lambda: self.counts[SECOND].of["garbage_deleted", "localfs"] == 1)
         assert len(await self.ids_at(self.s3)) == 3
-        self.advance(3601)
+        await self.advance(3601)
         await settled(lambda: self.counts[SECOND].of["garbage_deleted", "s3"] == 3)
         assert await self.ids_at(self.s3) == []
         assert [len(await self.ids_at(self.disks[name])) for name in NODES] == [1, 0, 1]
@@ -87,18 +87,18 @@ class TestGarbage(SharedCase):
         for number in range(BATCH + 1):
             await self.put_at(NODE, f"/d/{number}", backend="s3")
             await self.filesystem.remove(ALICE, f"/d/{number}")
-        self.advance(3601)
+        await self.advance(3601)
         for janitor in self.janitors.values():
             janitor.startService()
         while await self.ids_at(self.s3) or (await self.store.statistics()).garbage:
-            await turns(1)
+            await self.idle()
         assert self.counted("garbage_failed", "s3") == 0
 
     async def test_what_others_have_deleted_is_forgotten(self) -> None:
         """A node that couldn't delete something doesn't go on looking past it when another node has deleted it."""
         await self.put_at(NODE, "/f", backend="s3")
         await self.filesystem.remove(ALICE, "/f")
-        self.advance(3601)
+        await self.advance(3601)
         store = LookedAt(self.store)
         self.janitors[NODE] = self.make_janitor(NODE, metadata=store)
         self.s3.steps.fail("delete", OSError(5, "input/output error"))
@@ -107,8 +107,7 @@ class TestGarbage(SharedCase):
         self.janitors[SECOND].startService()
         await settled(lambda: self.counts[SECOND].of["garbage_deleted", "s3"] == 1)
         for _ in range(2):
-            self.advance(3600)
-            await turns()
+            await self.advance(3600)
         assert store.limits[0] == store.limits[-1] == BATCH
         assert max(store.limits) == BATCH + 1
         self.flushLoggedErrors(OSError)
@@ -125,10 +124,9 @@ class TestSweep(SharedCase):
         abandoned = await self.abandoned_on_s3()
         for janitor in self.janitors.values():
             janitor.startService()
-        await turns()
+        await self.idle()
         for _ in range(4):
-            self.advance(SIX_HOURS)
-            await turns(10)
+            await self.advance(SIX_HOURS)
         await settled(lambda: self.counted("sweep", "set_aside") == 1)
         assert abandoned not in await self.ids_at(self.s3)
         assert len(await self.ids_at(self.s3)) == 200
@@ -139,11 +137,11 @@ class TestSweep(SharedCase):
         arrival = self.s3.steps.arrival("list_blobs")
         for janitor in self.janitors.values():
             janitor.startService()
-        await turns()
-        self.advance(SIX_HOURS)
+        await self.idle()
+        await self.advance(SIX_HOURS)
         await arrival
         await settled(lambda: self.counted("sweep_passes") == 3)
-        await turns()
+        await self.idle()
         assert self.s3.steps.passed["list_blobs"] == 1
         assert self.counted("sweep_passes") == 3
         self.s3.steps.release("list_blobs")
@@ -155,22 +153,22 @@ class TestSweep(SharedCase):
         self.store.steps.fail("named_blobs", MetadataUnavailable("down"))
         janitor = self.janitors[NODE]
         janitor.startService()
-        self.advance(SIX_HOURS)
+        await self.advance(SIX_HOURS)
         await settled(lambda: self.metrics.of["error", "janitor", "MetadataUnavailable"] == 1)
         self.flushLoggedErrors(MetadataUnavailable)
-        await turns()
+        await self.idle()
         assert self.locks.held == []
         self.janitors[SECOND].startService()
-        self.advance(SIX_HOURS)
+        await self.advance(SIX_HOURS)
         await settled(lambda: self.counted("sweep_passes") >= 3)
 
     async def test_without_locks(self) -> None:
         """A janitor that can't take turns leaves what is shared alone."""
         janitor = self.make_janitor(THIRD, locks=None)
         janitor.startService()
-        self.advance(SIX_HOURS)
+        await self.advance(SIX_HOURS)
         await settled(lambda: self.counts[THIRD].of["sweep_passes",] == 1)
-        await turns()
+        await self.idle()
         assert self.s3.steps.passed["list_blobs"] == 0
 
     async def test_put_back_at_start(self) -> None:
@@ -196,7 +194,7 @@ class TestSweep(SharedCase):
         """Staged leftovers on S3 are looked for also where the local disk can't be read just now."""
         self.backend.steps.fail("remove_stale_staged", OSError(5, "input/output error"))
         self.janitors[NODE].startService()
-        self.advance(HOUR_SECONDS)
+        await self.advance(HOUR_SECONDS)
         await settled(lambda: self.s3.steps.passed["remove_stale_staged"] == 1)
         self.flushLoggedErrors(OSError)
         assert self.metrics.of["error", "janitor", "OSError"] == 1

@@ -58,16 +58,16 @@ class SweepCase(EngineCase):
     async def passes(self, *hours_before_each: float) -> None:
         """Run passes, with so many hours before each."""
         for hours in hours_before_each:
-            self.age(hours)
+            await self.age(hours)
             await self.sweep.run()
 
-    def age(self, hours: float) -> None:
+    async def age(self, hours: float) -> None:
         """Let hours pass. What was written since the last time gets its time by the test's clock."""
         at = self.now()
         for path in (self.folder / "root" / "blobs").glob("*/*"):
             if path.stat().st_mtime_ns > at * 1000:
                 os.utime(path, ns=(at * 1000, at * 1000))
-        self.advance(hours * HOUR_SECONDS)
+        await self.advance(hours * HOUR_SECONDS)
 
     def aside(self) -> set[str]:
         """What was set aside."""
@@ -161,7 +161,7 @@ class TestTwoSteps(SweepCase):
         create = started(self.create("/slow", b"slow"))
         await arrival
         await self.passes(2)
-        self.age(2)
+        await self.age(2)
         self.store.steps.hold("Condemn")
         condemning = self.store.steps.arrival("Condemn")
         second = started(self.sweep.run())
@@ -198,7 +198,7 @@ class TestFaults(SweepCase):
         """Wherever the store fails, nothing is touched, and a later pass does the work."""
         lost = await self.abandoned()
         await self.passes(2)
-        self.age(2)
+        await self.age(2)
         for step in ("named_blobs", "Condemn"):
             self.store.steps.fail(step, MetadataUnavailable("down"))
             await self.refused(MetadataUnavailable, self.sweep.run())
@@ -210,7 +210,7 @@ class TestFaults(SweepCase):
         """When it isn't known whether the command happened nothing is touched, and a later pass goes on."""
         lost = await self.abandoned()
         await self.passes(2)
-        self.age(2)
+        await self.age(2)
         self.store.steps.fail("applied Condemn", OutcomeUnknown("lost"))
         await self.refused(OutcomeUnknown, self.sweep.run())
         await self.untouched(lost)
@@ -232,7 +232,7 @@ class TestFaults(SweepCase):
         """A pass that is cut off has no effect."""
         lost = await self.abandoned()
         await self.passes(2)
-        self.age(2)
+        await self.age(2)
         self.stopping = True
         await self.sweep.run()
         await self.untouched(lost)
@@ -303,7 +303,7 @@ class TestWrongStore(SweepCase):
         await self.passes(2, 24)
         await self.swap(new)
         self.backend.steps.fail("put_back", OSError(30, "read-only"))
-        self.age(24 * 30)
+        await self.age(24 * 30)
         await self.refused(OSError, self.sweep.run())
         assert len(self.aside()) == 1
         await self.sweep.run()

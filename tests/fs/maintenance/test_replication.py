@@ -33,7 +33,7 @@ from callfs.fs.read import Gone
 from callfs.metadata.commands import PostponeReplication
 from callfs.metadata.interfaces import ReplicationBacklog
 from callfs.runtime.periodic_job import KICK_SECONDS
-from tests.support.engine import ALICE, NODE, Feed, chunks, settled, started, turns, upload
+from tests.support.engine import ALICE, NODE, Feed, chunks, settled, started, upload
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
 
 
@@ -238,7 +238,7 @@ class BackgroundCase(NodesCase):
         """Wait until files have their second copy and nothing waits."""
         await settled(lambda: self.metrics.of["replicated", "made"] >= len(paths))
         while await self.backlog():
-            await turns(1)
+            await self.idle()
         for path in paths:
             assert await self.places_of(path) == [self.on(NODE), S3]
 
@@ -266,22 +266,22 @@ class TestBackground(BackgroundCase):
     async def test_kicked(self) -> None:
         """A write has its copy made shortly after, without waiting for the next turn."""
         self.replicator.startService()
-        await turns()
+        await self.idle()
         await self.put_at(NODE, "/f")
-        await turns()
+        await self.idle()
         assert await self.places_of("/f") == [self.on(NODE)]
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await self.copied("/f")
 
     async def test_by_the_clock(self) -> None:
         """What another node's write ordered is found at the next turn."""
         self.replicator.startService()
         await self.put_at(NODE, "/f", b"old")
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await self.copied("/f")
         self.nodes[SECOND] = self.make_node(SECOND, on_replication_queued=lambda: None)
         await self.put_at(SECOND, "/f", b"new")
-        self.advance(INTERVAL_SECONDS)
+        await self.advance(INTERVAL_SECONDS)
         await settled(lambda: self.metrics.of["replicated", "made"] == 2)
         await self.copied("/f")
 
@@ -302,9 +302,9 @@ class TestBackground(BackgroundCase):
         """A node makes its own copies alone."""
         await self.put_at(SECOND, "/f")
         self.replicator.startService()
-        self.advance(INTERVAL_SECONDS)
+        await self.advance(INTERVAL_SECONDS)
         await settled(lambda: self.metrics.backlog is not None)
-        await turns()
+        await self.idle()
         assert await self.places_of("/f") == [self.on(SECOND)]
         assert self.metrics.backlog == (0, 0, 0.0)
 
@@ -327,7 +327,7 @@ class TestBackground(BackgroundCase):
         await arrival
         await self.put_at(NODE, "/f", b"new")
         self.s3.steps.release("commit")
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await self.copied("/f")
         assert len(await self.ids_at(self.s3)) == 1
         await self.all_named()
@@ -341,7 +341,7 @@ class TestBackground(BackgroundCase):
         await arrival
         await self.filesystem.remove(ALICE, "/f")
         self.s3.steps.release("commit")
-        await turns()
+        await self.idle()
         assert await self.ids_at(self.s3) == []
         assert await self.backlog() == []
         assert self.metrics.of["replicated", "failed"] == 0
@@ -364,9 +364,9 @@ class TestBackground(BackgroundCase):
         )
         self.addCleanup(lambda: janitor.stopService())
         janitor.startService()
-        await turns()
+        await self.idle()
         assert len(await self.ids_at(self.s3)) == 1
-        self.advance(3601)
+        await self.advance(3601)
         await settled(lambda: self.counts[THIRD].of["garbage_deleted", "s3"] == 1)
         assert await self.ids_at(self.s3) == []
 
@@ -382,10 +382,9 @@ class TestTriedAgain(BackgroundCase):
             await settled(lambda: self.metrics.backlog is not None and self.metrics.backlog[:2] == (1, 1))
             assert await self.places_of("/f") == [self.on(NODE)]
             before = self.s3.steps.passed["commit"]
-            self.advance(FIRST_RETRY_SECONDS * 2 ** (failures - 1) - 0.5)
-            await turns()
+            await self.advance(FIRST_RETRY_SECONDS * 2 ** (failures - 1) - 0.5)
             assert self.s3.steps.passed["commit"] == before
-            self.advance(INTERVAL_SECONDS)
+            await self.advance(INTERVAL_SECONDS)
         await self.copied("/f")
         await settled(lambda: self.metrics.backlog == (0, 0, 0.0))
         await self.all_named()
@@ -397,8 +396,8 @@ class TestTriedAgain(BackgroundCase):
         self.replicator.startService()
         await settled(lambda: self.metrics.backlog is not None)
         for _ in range(20):
-            await turns(2)
-            self.advance(INTERVAL_SECONDS)
+            await self.idle()
+            await self.advance(INTERVAL_SECONDS)
         await settled(lambda: self.metrics.backlog[2] >= 20 * INTERVAL_SECONDS - 2 * REPORT_SECONDS)
         assert self.metrics.backlog[:2] == (1, 1)
 
@@ -417,7 +416,7 @@ class TestTriedAgain(BackgroundCase):
             for _ in range(8):
                 await self.store.apply(PostponeReplication(at=self.now(), blob_id=entry.blob_id, due_at=due_at))
         self.replicator.startService()
-        await turns()
+        await self.idle()
         assert [(each.waiting, each.failing) for each in await self.backlog()] == [(count, count)]
 
     async def test_hurried(self) -> None:
@@ -428,9 +427,9 @@ class TestTriedAgain(BackgroundCase):
         before = self.s3.steps.passed["stage"]
         self.replicator.retry_now()
         self.replicator.retry_now()
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await arrival
-        await turns()
+        await self.idle()
         assert 0 < self.s3.steps.passed["stage"] - before <= RETRY_PAGE
         self.s3.steps.release("stage")
         await self.copied(*(f"/{number}" for number in range(10)))
@@ -442,13 +441,12 @@ class TestTriedAgain(BackgroundCase):
         self.s3.steps.fail("commit", *[PeerUnavailable("s3 is down")] * 100)
         for expected in (RETRY_PAGE, 2 * RETRY_PAGE):
             self.replicator.retry_now()
-            self.advance(KICK_SECONDS)
+            await self.advance(KICK_SECONDS)
             await settled(lambda expected=expected: self.metrics.of["replicated", "failed"] == expected)
             self.replicator.retry_now()
-            self.advance(INTERVAL_SECONDS / 2)
-            await turns()
+            await self.advance(INTERVAL_SECONDS / 2)
             assert self.metrics.of["replicated", "failed"] == expected
-            self.advance(INTERVAL_SECONDS / 2 - KICK_SECONDS)
+            await self.advance(INTERVAL_SECONDS / 2 - KICK_SECONDS)
         await self.all_named()
 
     async def test_hurried_past_one_that_stays(self) -> None:
@@ -456,7 +454,7 @@ class TestTriedAgain(BackgroundCase):
         await self.postponed(10)
         await self.backend.inner.delete((await self.blob_of("/0")).id)
         self.replicator.retry_now()
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await settled(lambda: self.metrics.of["replicated", "made"] == 9)
         await settled(lambda: self.metrics.backlog is not None and self.metrics.backlog[:2] == (1, 1))
         assert self.metrics.of["replicated", "failed"] == 1
@@ -470,9 +468,9 @@ class TestTriedAgain(BackgroundCase):
         await self.replicator.stopService()
         again = self.make_replicator()
         again.startService()
-        await turns()
+        await self.idle()
         assert await self.places_of("/f") == [self.on(NODE)]
-        self.advance(INTERVAL_SECONDS)
+        await self.advance(INTERVAL_SECONDS)
         await self.copied("/f")
 
     async def test_one_does_not_stop_the_others(self) -> None:
@@ -484,7 +482,7 @@ class TestTriedAgain(BackgroundCase):
             self.replicator.startService()
             await settled(lambda: self.metrics.of["replicated", "made"] == 5)
             while not (failing := await self.replicator.failing()):
-                await turns(1)
+                await self.idle()
         assert self.metrics.of["replicated", "failed"] == 1
         (backlog,) = await self.backlog()
         assert (backlog.waiting, backlog.failing) == (1, 1)
@@ -509,8 +507,8 @@ class TestTriedAgain(BackgroundCase):
         self.replicator.startService()
         await settled(lambda: self.metrics.of["error", "replication", "MetadataUnavailable"] == 1)
         assert await self.ids_at(self.s3) == []
-        await turns()
-        self.advance(INTERVAL_SECONDS)
+        await self.idle()
+        await self.advance(INTERVAL_SECONDS)
         await self.copied("/f")
         await self.all_named()
 
@@ -523,8 +521,7 @@ class TestTriedAgain(BackgroundCase):
         await settled(lambda: self.metrics.of["error", "replication", "OutcomeUnknown"] == 1)
         while not self.metrics.of["replicated", "made"]:
             # The turn that met the fault may still be ending, and would then miss this.
-            self.advance(LAST_RETRY_SECONDS)
-            await turns()
+            await self.advance(LAST_RETRY_SECONDS)
         await self.copied("/f")
         await self.all_named()
 
@@ -542,7 +539,7 @@ class TestTriedAgain(BackgroundCase):
         dying = Replicator(StorageContext(**self.parts_of(NODE), metrics=self.metrics))
         dying.startService()
         await settled(lambda: bool(crashes))
-        await turns()
+        await self.idle()
         await self.stopped(dying)
         assert len(self.flushLoggedErrors(FirstError)) == 1
         self.at_point = lambda _: None
@@ -567,14 +564,14 @@ class TestStop(BackgroundCase):
         await self.all_named()
         self.replicator.kick()
         self.replicator.retry_now()
-        self.advance(3600)
+        await self.advance(3600)
         assert await self.places_of("/f") == [self.on(NODE)]
         assert self.clock.getDelayedCalls() == []
 
     async def test_while_in_a_hurry(self) -> None:
         """What was to be tried soon isn't tried any more."""
         self.replicator.startService()
-        await turns()
+        await self.idle()
         self.replicator.kick()
         self.replicator.retry_now()
         await self.stopped(self.replicator)
@@ -583,14 +580,14 @@ class TestStop(BackgroundCase):
     async def test_waits_for_a_kicked_run(self) -> None:
         """Stopping waits for a run that a kick began and that asks the store just now."""
         self.replicator.startService()
-        await turns()
+        await self.idle()
         self.store.steps.hold("replications")
         arrival = self.store.steps.arrival("replications")
         self.replicator.kick()
-        self.advance(KICK_SECONDS)
+        await self.advance(KICK_SECONDS)
         await arrival
         stopping = started(self.stopped(self.replicator))
-        await turns()
+        await self.idle()
         assert not stopping.called
         self.store.steps.release("replications")
         await stopping
@@ -657,7 +654,7 @@ class TestMissing(NodesCase):
             self.make_replicator(name).startService()
             await settled(lambda name=name: self.counts[name].of["replicated", "made"] >= 2)
         while await self.store.replication_backlog():
-            await turns(1)
+            await self.idle()
         assert sum(lacking for _, lacking, _ in await self.scan()) == 0
         for number in range(7):
             assert S3 in await self.places_of(f"/d/{number}")

@@ -8,7 +8,7 @@ from callfs.fs.maintenance.scrub import Scrubber
 from callfs.fs.types import Coding
 from callfs.model import DamagedShards
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
-from tests.support.engine import NODE, settled, turns
+from tests.support.engine import NODE, settled
 from tests.support.nodes import S3, SECOND, THIRD
 
 RATE_BYTES = 10_000
@@ -22,10 +22,10 @@ class ScrubCase(CodedCase):
         scrubber = Scrubber(context, RATE_BYTES, INTERVAL_SECONDS, self.folder / "scrubbed")
         scrubber.startService()
         for _ in range(int(seconds)):
-            await turns(1)
-            self.advance(1)
+            await self.idle()
+            await self.advance(1)
         stopped = scrubber.stopService()
-        self.advance(1)
+        await self.advance(1)
         await stopped
 
 

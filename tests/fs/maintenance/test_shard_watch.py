@@ -8,7 +8,7 @@ from callfs.fs.maintenance.shard_watch import CENSUS_SECONDS, ShardWatch
 from callfs.model import DamagedShards, LocalPlacement
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.commands import Commands
-from tests.support.engine import HOUR_SECONDS, NODE, turns
+from tests.support.engine import HOUR_SECONDS, NODE
 from tests.support.nodes import NODES, SECOND, THIRD
 
 DELAY_SECONDS = 900.0
@@ -34,9 +34,9 @@ class TestShardWatch(CodedCase):
     async def pass_time(self, seconds: float, *living: str) -> None:
         """Let time pass in which some nodes give signs of life."""
         for _ in range(int(seconds / HEARTBEAT_SECONDS)):
-            self.advance(HEARTBEAT_SECONDS)
+            await self.advance(HEARTBEAT_SECONDS)
             await self.heartbeat(*living)
-        await turns(10)
+        await self.idle()
 
     async def repairs(self) -> set[str]:
         """The shards that are to be made anew."""
@@ -47,7 +47,7 @@ class TestShardWatch(CodedCase):
     async def repairs_come(self, expected: set[str]) -> None:
         """Wait until these are to be made anew; and no others."""
         while (found := await self.repairs()) < expected:
-            await turns(1)
+            await self.idle()
         assert found == expected
 
     async def shards_on(self, name: str) -> set[str]:
@@ -85,7 +85,7 @@ class TestShardWatch(CodedCase):
     async def test_a_shard_of_another_size(self) -> None:
         """An hour later a node looks again."""
         self.watch(SECOND)
-        await turns(10)
+        await self.idle()
         assert await self.repairs() == set()
         shard_id = min(await self.shards_on(SECOND))
         await self.damage(self.disks[SECOND], shard_id, b"short")
@@ -114,10 +114,10 @@ class TestShardWatch(CodedCase):
         self.watch(NODE)
         self.network.down = {THIRD}
         for _ in range(int(2 * DELAY_SECONDS / HEARTBEAT_SECONDS)):
-            self.advance(HEARTBEAT_SECONDS)
+            await self.advance(HEARTBEAT_SECONDS)
             await self.heartbeat(NODE, SECOND)
             await self.heartbeat(THIRD, late_seconds=HOUR_SECONDS)
-        await turns(10)
+        await self.idle()
         assert await self.repairs() == set()
 
     async def test_most_nodes_seem_lost(self) -> None:
@@ -130,7 +130,7 @@ class TestShardWatch(CodedCase):
 
     async def test_all_were_off_for_a_week(self) -> None:
         """Those that come first don't take the others for lost."""
-        self.advance(7 * 24 * HOUR_SECONDS)
+        await self.advance(7 * 24 * HOUR_SECONDS)
         self.network.down = {THIRD}
         await self.heartbeat(NODE, SECOND)
         self.watch(NODE)

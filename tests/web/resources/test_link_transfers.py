@@ -23,7 +23,7 @@ class TransferCase(RouteCase):
 
     async def token(self, path: str = "/d/a <b>.txt", **terms: object) -> str:
         """A new link's token."""
-        self.advance(1)
+        await self.advance(1)
         order = {"path": path, "expiry_seconds": 3600, **terms}
         answer = await self.send("POST", "/v1/links/generate", order)
         assert answer.status == 201, answer.body
@@ -31,7 +31,7 @@ class TransferCase(RouteCase):
 
     async def fetch(self, token: str, query: str = "", taken: bool = True, **headers: str) -> Answer:
         """Come with a link."""
-        self.advance(1)
+        await self.advance(1)
         return await self.send("GET", f"/download/{token}{query}", headers=headers, taken=taken)
 
     async def post(self, token: str, password: str, **headers: str) -> Answer:
@@ -63,7 +63,7 @@ class TestCounting(TransferCase):
         link = await self.filesystem.links.find(token)
         use = await self.filesystem.links.begin_use(link)
         for _ in range(10):
-            self.advance(10)
+            await self.advance(10)
             assert (await self.fetch(token)).code == "LINK_USED"
         use.end(counts=False)
         assert (await self.fetch(token)).status == 200
@@ -95,15 +95,15 @@ class TestDeadLines(TransferCase):
         use.watch(line)
         for _ in range(20):
             line.taken += 1
-            self.advance(1)
+            await self.advance(1)
         assert (await self.fetch(token)).code == "LINK_USED"
         for _ in range(6):
-            self.advance(1)
+            await self.advance(1)
             await self.filesystem.settled()
         assert (await self.fetch(token, taken=False)).status == 200
         other = await self.filesystem.links.begin_use(link)
         assert not line.was_cut
-        self.advance(1)
+        await self.advance(1)
         await self.filesystem.settled()
         assert line.was_cut
         other.end(counts=True)
@@ -158,7 +158,7 @@ class TestForPeople(TransferCase):
         ]
         assert wrong == [403] * 5 + [429]
         assert (await self.post(token, "right")).status == 429
-        self.advance(12)
+        await self.advance(12)
         assert (await self.post(token, "right")).status == 200
 
 
@@ -212,13 +212,13 @@ class TestUploads(TransferCase):
         token = await self.token("/d", kind="upload")
         target = f"/download/{token}"
         for name, status in (("new", 201), ("new", 409), ("sub/new", 201), ("../up", 400), ("", 400)):
-            self.advance(1)
+            await self.advance(1)
             answer = await self.send("PUT", f"{target}/{name}", b"from outside")
             assert answer.status == status, (name, answer.body)
         stored = await self.get("/d/new")
         assert (stored.body, stored.headers["X-CallFS-Owner"]) == (b"from outside", ALICE.user)
         for name, free in (("new", "new (2)"), ("new", "new (3)"), ("a <b>.txt", "a <b> (2).txt")):
-            self.advance(1)
+            await self.advance(1)
             assert (await self.send("PUT", f"{target}/{quote(name)}?rename=true", b"more")).status == 201
             assert (await self.get(f"/d/{free}")).body == b"more"
         assert (await self.fetch(token)).status == 400
@@ -280,6 +280,6 @@ class TestOwnLinks(TransferCase):
             {"path": path, "kind": "upload"},
             {"path": "/d"},
         ):
-            self.advance(1)
+            await self.advance(1)
             answer = await self.send("POST", "/v1/links/generate", {"expiry_seconds": 60, **order})
             assert answer.status == 400, order

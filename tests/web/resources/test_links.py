@@ -25,7 +25,7 @@ class LinkCase(RouteCase):
 
     async def order(self, body: bytes | dict[str, object], **options: object) -> Answer:
         """Ask for a link, at a moment when the limit allows it."""
-        self.advance(1)
+        await self.advance(1)
         return await self.send("POST", "/v1/links/generate", body, **options)
 
     async def token(self, path: str = "/docs/ä b.txt", expiry_seconds: int = 3600) -> str:
@@ -97,7 +97,7 @@ class TestGenerate(LinkCase):
         answer = await self.send("POST", "/v1/links/generate", b"nonsense")
         assert (answer.status, answer.code, answer.headers["Retry-After"]) == (429, "RATE_LIMITED", "1")
         assert (await self.send("POST", "/v1/links/generate", order, client="192.0.2.9")).status == 201
-        self.advance(0.01)
+        await self.advance(0.01)
         assert (await self.send("POST", "/v1/links/generate", order)).status == 201
         assert self.series("callfs_rate_limited_total", limit="link_generate") == 1
 
@@ -169,13 +169,13 @@ class TestDownload(LinkCase):
             forged,
         ):
             for method in ("GET", "HEAD"):
-                self.advance(1)
+                await self.advance(1)
                 answer = await self.fetch(wrong, method)
                 assert (answer.status, answer.code) == (404, "LINK_NOT_FOUND"), wrong
-        self.advance(1)
+        await self.advance(1)
         assert (await self.fetch(token)).status == 200
         assert (await self.fetch(forged)).status == 404
-        self.advance(7200)
+        await self.advance(7200)
         assert (await self.fetch(forged)).status == 404
         assert self.series(CONSUMPTIONS, status="not_found") > 0
         assert self.series(CONSUMPTIONS, status="invalid") > 0
@@ -183,7 +183,7 @@ class TestDownload(LinkCase):
     async def test_its_time_is_over(self) -> None:
         """410 LINK_EXPIRED, for GET and HEAD."""
         token = await self.token(expiry_seconds=10)
-        self.advance(10)
+        await self.advance(10)
         for method in ("GET", "HEAD"):
             answer = await self.fetch(token, method)
             assert (answer.status, answer.code) == (410, "LINK_EXPIRED")
@@ -214,13 +214,13 @@ class TestDownload(LinkCase):
     async def test_the_limit(self) -> None:
         """10 a second, five at once, before the token is looked at; each client has its own."""
         token = await self.token()
-        self.advance(1)
+        await self.advance(1)
         for _ in range(5):
             assert (await self.fetch("junk")).status == 404
         answer = await self.fetch(token)
         assert (answer.status, answer.code, answer.headers["Retry-After"]) == (429, "RATE_LIMITED", "1")
         assert (await self.send("HEAD", f"/download/{token}")).status == 429
         assert (await self.send("HEAD", f"/download/{token}", client="192.0.2.9")).status == 200
-        self.advance(0.1)
+        await self.advance(0.1)
         assert (await self.fetch(token)).status == 200
         assert self.series("callfs_rate_limited_total", limit="download") == 2

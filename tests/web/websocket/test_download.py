@@ -198,7 +198,7 @@ class TestPace(DownloadCase):
         """A reader that stands still for the write timeout is cut."""
         client = await self.unread("/f")
         for _ in range(6):
-            self.advance(LIMITS.write_timeout_seconds / 4)
+            await self.advance(LIMITS.write_timeout_seconds / 4)
         await self.all_ended()
         assert self.site.connections == 0
         client.transport.resumeProducing()
@@ -213,7 +213,7 @@ class TestPace(DownloadCase):
             await settled(lambda: len(client.data) > 0)
             client.transport.pauseProducing()
             await turns(2)
-            self.advance(LIMITS.write_timeout_seconds / 2)
+            await self.advance(LIMITS.write_timeout_seconds / 2)
             assert self.transfers.open_transfers == 1
             assert not client.over
 
@@ -223,11 +223,11 @@ class TestPace(DownloadCase):
         client = await self.open("/f")
         assert (await client.receive()).payload == b"content"
         assert await client.close_code(answer=False) == 1000
-        self.advance(LIMITS.write_timeout_seconds / 2)
+        await self.advance(LIMITS.write_timeout_seconds / 2)
         await turns()
         assert not client.over
         for _ in range(8):
-            self.advance(LIMITS.write_timeout_seconds / 4)
+            await self.advance(LIMITS.write_timeout_seconds / 4)
             await turns()
         assert await client.ended() == b""
         await self.all_ended()
@@ -239,7 +239,7 @@ class TestPace(DownloadCase):
         self.backend.steps.hold("read")
         moving = await self.open("/g")
         stopped = self.transfers.stop()
-        self.advance(STOP_CHECK_SECONDS)
+        await self.advance(STOP_CHECK_SECONDS)
         self.backend.steps.release("read")
         assert await self.messages(moving) == ([b"content"], 1000)
         client.transport.resumeProducing()
@@ -356,7 +356,7 @@ class TestReaderBehindBuffers(DownloadCase):
         client.transport.pauseProducing()
         await turns(10)
         for _ in range(8):
-            self.advance(self.limits.write_timeout_seconds / 4)
+            await self.advance(self.limits.write_timeout_seconds / 4)
             await turns()
         client.transport.resumeProducing()
         while received < 32 * MIB:

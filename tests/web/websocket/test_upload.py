@@ -93,7 +93,7 @@ class TestUntilClose(UploadCase):
         client.send(b"content")
         client.close(1000)
         await arrival
-        self.advance(10 * LIMITS.read_timeout_seconds)
+        await self.advance(10 * LIMITS.read_timeout_seconds)
         await turns()
         assert client.data == b""
         assert not client.over
@@ -333,7 +333,7 @@ class TestRefusals(UploadCase):
         assert await client.close_code(answer=False) == 1009
         for _ in range(8):
             await turns()
-            self.advance(LIMITS.linger_seconds / 4)
+            await self.advance(LIMITS.linger_seconds / 4)
         await client.ended()
 
     async def test_disk_full(self) -> None:
@@ -430,7 +430,7 @@ class TestPace(UploadCase):
         client = await self.upload("/f")
         client.send(b"content")
         await settled(lambda: self.backend.steps.passed["write"] == 1)
-        self.advance(LIMITS.read_timeout_seconds)
+        await self.advance(LIMITS.read_timeout_seconds)
         assert await client.close_code() == 1011
         assert client.reason.startswith("REQUEST_TIMEOUT: ")
         await self.stored_nothing()
@@ -441,7 +441,7 @@ class TestPace(UploadCase):
         for count in range(1, 6):
             client.send(b".")
             await settled(lambda count=count: self.backend.steps.passed["write"] == count)
-            self.advance(LIMITS.read_timeout_seconds - 1)
+            await self.advance(LIMITS.read_timeout_seconds - 1)
         client.close(1000)
         assert await client.close_code(answer=False) == 1000
         await self.stored(b".....")
@@ -453,7 +453,7 @@ class TestPace(UploadCase):
         client = await self.upload("/f")
         client.send(b"content")
         await arrival
-        self.advance(10 * LIMITS.read_timeout_seconds)
+        await self.advance(10 * LIMITS.read_timeout_seconds)
         self.backend.steps.release("write")
         client.close(1000)
         assert await client.close_code(answer=False) == 1000
@@ -520,7 +520,7 @@ class TestStop(UploadCase):
         await settled(lambda: self.backend.steps.passed["write"] == 1)
         stopped = self.transfers.stop()
         assert not client.over
-        self.advance(STOP_CHECK_SECONDS)
+        await self.advance(STOP_CHECK_SECONDS)
         assert await client.close_code() == 1001
         await stopped
         await self.stored_nothing()
@@ -532,7 +532,7 @@ class TestStop(UploadCase):
         for count in range(1, 4):
             client.send(b".")
             await settled(lambda count=count: self.backend.steps.passed["write"] == count)
-            self.advance(STOP_CHECK_SECONDS)
+            await self.advance(STOP_CHECK_SECONDS)
         _, head = await self.shake_hands("/g", "mode=upload")
         assert head.startswith("HTTP/1.1 503 ")
         client.close(1000)
@@ -548,8 +548,8 @@ class TestStop(UploadCase):
         client.send(b"content")
         await arrival
         stopped: Deferred[None] = self.transfers.stop()
-        self.advance(STOP_CHECK_SECONDS)
-        self.advance(STOP_CHECK_SECONDS)
+        await self.advance(STOP_CHECK_SECONDS)
+        await self.advance(STOP_CHECK_SECONDS)
         self.transfers.cut()
         await client.ended()
         assert not stopped.called
