@@ -35,16 +35,16 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
         if name in _NOT_COUNTED:
             return method(*args, **kwargs)
         operation = _OPERATIONS.get(name, name)
-        began = now_seconds()
+        started = now_seconds()
         deferred = method(*args, **kwargs)
         if is_settled(deferred):
-            observe(backend.name, operation, now_seconds() - began)
+            observe(backend.name, operation, now_seconds() - started)
         else:
-            deferred.addBoth(ended, operation, began)
+            deferred.addBoth(record, operation, started)
         return deferred.addCallback(instrumented_blob) if name == "stage" else deferred
 
-    def ended(result: T, operation: str, began: float) -> T:
-        observe(backend.name, operation, now_seconds() - began)
+    def record(result: T, operation: str, started: float) -> T:
+        observe(backend.name, operation, now_seconds() - started)
         return result
 
     def instrumented_blob(staged: T) -> T:

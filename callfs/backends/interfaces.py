@@ -145,7 +145,7 @@ class DetachedSocket(msgspec.Struct, frozen=True):
     :param timeout_seconds: how long the socket may be idle before the caller should give up.
     """
 
-    first: bytes
+    buffered: bytes
     descriptor: int
     timeout_seconds: float
 
@@ -274,7 +274,7 @@ class ISeekingBackend(Interface):
         """
 
 
-class IGrowingContent(Interface):
+class IPartialUpload(Interface):
     """
     The content of a resumable upload. It arrives in several requests, possibly days apart, and any of them may
     fail.
@@ -295,26 +295,26 @@ class IGrowingContent(Interface):
         :raises callfs.errors.InsufficientStorage: the disk is full or would fall below its minimum free space.
         """
 
-    def take(write_next: WriteNext, most_bytes: int) -> Deferred[int]:
+    def append_from(write_next: WriteNext, max_bytes: int) -> Deferred[int]:
         """
         Append the next chunk from ``write_next``, unless it is longer than ``max_bytes``.
 
         :return: the length of the chunk, or 0 at the end of the input.
         """
 
-    def describe(note: bytes) -> Deferred[None]:
+    def set_note(note: bytes) -> Deferred[None]:
         """Replace the note durably."""
 
-    def keep() -> Deferred[int]:
+    def checkpoint() -> Deferred[int]:
         """Make all written data durable, and return the new size."""
 
-    def drop() -> Deferred[None]:
+    def rollback() -> Deferred[None]:
         """Discard the data written since the last checkpoint."""
 
     def read(offset: int, length: int) -> Deferred[bytes]:
         """Read ``length`` bytes of durable content, or fewer if the content ends first."""
 
-    def hash_beside() -> None:
+    def start_hashing() -> None:
         """
         Start hashing in the background any content that this process has not hashed, to speed up :meth:`sha256`.
         """
@@ -336,10 +336,10 @@ class IGrowingContent(Interface):
         """Remove the upload completely."""
 
 
-class IGrowingContents(Interface):
+class IPartialUploadStore(Interface):
     """Storage for the content of resumable uploads."""
 
-    def begin(content_id: str, note: bytes, size: int | None) -> Deferred[IGrowingContent]:
+    def create(content_id: str, note: bytes, size: int | None) -> Deferred[IPartialUpload]:
         """
         Create an empty upload.
 
@@ -348,7 +348,7 @@ class IGrowingContents(Interface):
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
 
-    def unfinished() -> Deferred[list[IGrowingContent]]:
+    def load_unfinished() -> Deferred[list[IPartialUpload]]:
         """Open all unfinished uploads. Call this once, before any other method."""
 
     def result(content_id: str) -> Deferred[bytes | None]:
@@ -383,7 +383,7 @@ class IPeers(Interface):
         """Close all connections."""
 
 
-class PassedAnswer(msgspec.Struct, frozen=True):
+class ForwardedResponse(msgspec.Struct, frozen=True):
     """
     Another node's response to a forwarded request.
 
@@ -395,17 +395,17 @@ class PassedAnswer(msgspec.Struct, frozen=True):
     body: bytes
 
 
-class IRequestPasser(Interface):
+class IRequestForwarder(Interface):
     """A proxy that forwards a request to the node that owns the requested resource."""
 
-    def pass_on(
+    def forward(
         instance_id: str,
         method: str,
         path: str,
         headers: Mapping[str, str],
-        pieces: AsyncIterator[bytes] | None = None,
+        chunks: AsyncIterator[bytes] | None = None,
         length: int | None = None,
-    ) -> Deferred[PassedAnswer]:
+    ) -> Deferred[ForwardedResponse]:
         """
         Send a request to another node and return its response, whatever the status.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from callfs.backends.localfs.identity import Identity
-from callfs.backends.localfs.root import RootFolder
+from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.api_client import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 from callfs.errors import StartupError
@@ -22,7 +22,7 @@ class NodeAlive(StartupError):
 
 
 async def adopt(
-    store: IMetadataStore, root: RootFolder, identity: Identity | None, config: Config, now: int
+    store: IMetadataStore, root: DataDirectory, identity: Identity | None, config: Config, now: int
 ) -> None:
     """
     Register a data directory as this node's.

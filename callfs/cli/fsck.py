@@ -15,8 +15,8 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
-from callfs.backends.localfs.identity import Verdict, recognise
-from callfs.backends.localfs.root import RootFolder, RootUnusable
+from callfs.backends.localfs.identity import Verdict, check_identity
+from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.adoption import adopt
 from callfs.cli.interrupt import end_on_signals
 from callfs.cli.options import config_option, config_path, loaded_configuration
@@ -74,7 +74,7 @@ class Options:
 class Disk:
     """The local disk to check."""
 
-    root: RootFolder
+    root: DataDirectory
     blobs: LocalBackend
 
 
@@ -107,7 +107,7 @@ def chosen_places(reactor: Any, pool: ThreadPool, config: Config, options: Optio
     disk = bucket = None
     if options.wants(LOCAL_BACKEND) and root_path is not None:
         blobs = LocalBackend(root_path, reactor=reactor, pool=pool, now=wall_clock, min_free_bytes=0)
-        disk = Disk(RootFolder(root_path, secrets.token_bytes), blobs)
+        disk = Disk(DataDirectory(root_path, secrets.token_bytes), blobs)
     if options.wants(S3_BACKEND):
         bucket = shared_bucket(config, reactor, pool, Metrics(), wall_clock)
     if options.backend == S3_BACKEND and bucket is None:
@@ -124,7 +124,7 @@ def chosen_places(reactor: Any, pool: ThreadPool, config: Config, options: Optio
     return Places(disk, bucket)
 
 
-async def check_disk(store: IMetadataStore, root: RootFolder, config: Config, options: Options) -> None:
+async def check_disk(store: IMetadataStore, root: DataDirectory, config: Config, options: Options) -> None:
     """
     Verify that the data directory is the one registered in the store and that its disk is mounted.
 
@@ -134,7 +134,7 @@ async def check_disk(store: IMetadataStore, root: RootFolder, config: Config, op
     instance_id = config.instance_discovery.instance_id
     registered = {instance.id: instance.root_id for instance in await store.instances()}
     identity, has_blobs = root.identity(), root.has_blobs()
-    decision = recognise(
+    decision = check_identity(
         store_was_empty=store.was_empty,
         store_id=store.store_id,
         instance_id=instance_id,
@@ -158,7 +158,7 @@ async def check_bucket(store: IMetadataStore, bucket: SharedBucket) -> None:
     :raises callfs.errors.PeerUnavailable: S3 does not respond.
     """
     try:
-        await bucket.bucket.confirm(store.store_id, store.was_empty)
+        await bucket.bucket.verify(store.store_id, store.was_empty)
         bucket.gate.open_gate()
     except PeerUnavailable as error:
         raise PeerUnavailable(f"{error.message} (use --backend localfs to check only the local disk)") from error

@@ -375,7 +375,7 @@ def _resources(
     page = PageResource(link_files() | (page_files() if config.server.page else {}))
     webdav = (
         WebdavResource(
-            filesystem, files, wall_clock, lambda: None if disk is None else disk.watch.room, config.external_url
+            filesystem, files, wall_clock, lambda: None if disk is None else disk.watch.usage, config.external_url
         ),
         LockResource(filesystem, wall_clock, config.external_url),
     )

@@ -375,7 +375,7 @@ class NodeService(Service):
             node.membership.raft.wind_down()
         if node.bucket is not None and not node.bucket.gate.is_open:
             # The only request in flight is the bucket ownership check.
-            node.bucket.bucket.cut()
+            node.bucket.bucket.abort()
         if starting is not None:
             await starting
         if self._awaiting_bucket is not None:

@@ -89,7 +89,7 @@ class Shutdown:
     def _cut(self) -> None:
         self._node.transfers.cut()
         if self._node.bucket is not None:
-            self._node.bucket.bucket.cut()
+            self._node.bucket.bucket.abort()
 
     async def _in_time(self, what: str, step: Callable[[], Deferred[None]]) -> None:
         """Wait for a step until the deadline. A step that times out continues in the background."""

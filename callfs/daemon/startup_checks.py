@@ -9,7 +9,7 @@ from pathlib import Path
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from callfs.backends.localfs.identity import Verdict, recognise, recognise_unmarked
+from callfs.backends.localfs.identity import Verdict, check_identity, check_unmarked
 from callfs.config.rules import guessed_url_warning
 from callfs.config.schema import Config
 from callfs.daemon.node import Node
@@ -64,7 +64,7 @@ class IdentityChecks:
             identity = disk.root.identity()
             store_id = None if identity is None else identity.store_id
             if identity is None:
-                decision = recognise_unmarked(None, disk.root.has_blobs())
+                decision = check_unmarked(None, disk.root.has_blobs())
                 if decision.verdict is Verdict.REFUSE:
                     raise StartupError(f"{decision.message} (data directory {disk.root.path})")
         if store_id is None and bucket is not None:
@@ -123,7 +123,7 @@ class IdentityChecks:
             return
         instances = await store.instances()
         identity = disk.root.identity()
-        decision = recognise(
+        decision = check_identity(
             store_was_empty=store.was_empty,
             store_id=store.store_id,
             instance_id=self._node.instance_id,
@@ -146,7 +146,7 @@ class IdentityChecks:
         """Verify that the bucket belongs to the metadata store. The bucket is inaccessible until this succeeds."""
         store, bucket = self._node.store, self._node.bucket
         if bucket is not None:
-            await bucket.bucket.recognise(store.store_id, store.was_empty, self._names_shared_blobs)
+            await bucket.bucket.verify_or_claim(store.store_id, store.was_empty, self._names_shared_blobs)
             bucket.gate.open_gate()
 
     async def _names_shared_blobs(self) -> bool:

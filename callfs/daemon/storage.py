@@ -13,10 +13,10 @@ from twisted.internet.defer import Deferred
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.instrumented import instrumented_backend
-from callfs.backends.interfaces import IBlobBackend, IGrowingContents
+from callfs.backends.interfaces import IBlobBackend, IPartialUploadStore
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.disk_watch import DiskWatch
-from callfs.backends.localfs.root import RootFolder
+from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.client import PeerClient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.registry import Peers
@@ -44,10 +44,10 @@ class LocalDisk:
     :param watch: monitors whether the disk accepts uploads.
     """
 
-    root: RootFolder
+    root: DataDirectory
     kept: LocalBackend
     blobs: IBlobBackend
-    growing: IGrowingContents
+    growing: IPartialUploadStore
     watch: DiskWatch
 
 
@@ -110,10 +110,10 @@ def local_disk(
         failpoint=failpoint,
     )
     return LocalDisk(
-        root=RootFolder(path, secrets.token_bytes),
+        root=DataDirectory(path, secrets.token_bytes),
         kept=blobs,
         blobs=instrumented_backend(blobs, metrics.backend_operation, time.monotonic),
-        growing=blobs.growing,
+        growing=blobs.partial_uploads,
         watch=DiskWatch(blobs.space, jobs=ThreadRunner(reactor, queries), clock=reactor, metrics=metrics),
     )
 
@@ -143,7 +143,7 @@ def shared_bucket(
             on_recovered()
 
     bucket = S3Backend(
-        S3Settings.configured(config.backend, config.server.file_op_timeout),
+        S3Settings.from_config(config.backend, config.server.file_op_timeout),
         reactor=reactor,
         pool=pool,
         now=now,
@@ -179,8 +179,8 @@ def other_nodes(
     context = PeerContext(
         client=client,
         clock=reactor,
-        chance=random.SystemRandom().random,
-        observer=PeerMetrics(metrics.registry),
+        random=random.SystemRandom().random,
+        metrics=PeerMetrics(metrics.registry),
         timeout_seconds=config.server.file_op_timeout,
     )
     peers = Peers(

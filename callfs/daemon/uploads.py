@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from urllib.parse import urlsplit
 
-from callfs.backends.peer.passing import RequestPasser
+from callfs.backends.peer.passing import PeerRequestForwarder
 from callfs.config.schema import Config
 from callfs.daemon.storage import OtherNodes
 from callfs.fs.filesystem import Filesystem
@@ -21,7 +21,7 @@ def upload_resources(
     """Build the upload resources for clients and for other nodes."""
     most_bytes, base_path = config.server.max_upload_bytes, urlsplit(config.external_url).path
     own = OwnUploads(filesystem.uploads, placements, most_bytes, secrets.token_bytes, base_path)
-    passer = RequestPasser(others.peers, config.server.file_op_timeout)
+    passer = PeerRequestForwarder(others.peers, config.server.file_op_timeout)
     return (
         UploadResource(own, OtherUploads(filesystem, passer), most_bytes),
         InternalUploadResource(own, placements.instance_id),

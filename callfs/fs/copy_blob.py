@@ -9,7 +9,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IBlobReader, IGrowingContent, IStagedBlob
+from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IBlobReader, IPartialUpload, IStagedBlob
 from callfs.errors import PeerUnavailable
 from callfs.fs.coded_content import begin_coded, open_coded
 from callfs.fs.context import StorageContext
@@ -27,7 +27,7 @@ _log = Logger()
 PIECE_BYTES = 1 << 20
 
 
-async def pieces_of(source: IBlobReader | IGrowingContent) -> AsyncGenerator[bytes, None]:
+async def pieces_of(source: IBlobReader | IPartialUpload) -> AsyncGenerator[bytes, None]:
     """
     Yield the entire content of ``source`` in chunks.
 

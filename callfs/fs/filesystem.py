@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IBlobBackend, IBlobReader, IGrowingContents, IPeers
+from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
 from callfs.fs import namespace, read, shard_places, write
 from callfs.fs.context import S3_CODINGS, EngineSettings, FileContext, Turns, always, do_nothing
@@ -122,7 +122,7 @@ class Filesystem:
         failpoint: Failpoint = no_failpoint,
         jobs: Jobs | None = None,
         s3_codings: Turns | None = None,
-        growing: IGrowingContents | None = None,
+        growing: IPartialUploadStore | None = None,
         upload_expiry_seconds: float = 7 * 24 * 3600.0,
     ) -> None:
         tokens = self._tokens = LinkTokens(link_secrets)

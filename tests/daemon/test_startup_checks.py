@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import TestCase
 
-from callfs.backends.localfs.root import RootFolder
+from callfs.backends.localfs.root import DataDirectory
 from callfs.config.schema import BackendConfig, Config, MetadataStoreConfig, ServerConfig
 from callfs.daemon.startup_checks import IdentityChecks
 from callfs.errors import StartupError
@@ -64,7 +64,7 @@ class TestMissingDisk(TestCase):
 
     def setUp(self) -> None:
         self.point = new_folder(self)
-        self.root = RootFolder(self.point / "data", os.urandom)
+        self.root = DataDirectory(self.point / "data", os.urandom)
         self.root.lock()
         self.addCleanup(self.root.unlock)
 

@@ -32,7 +32,7 @@ class TestUploads(EngineCase):
 
     def make_uploads(self) -> UnfinishedUploads:
         """Those on this disk."""
-        return self.make_filesystem(growing=self.local.growing, metrics=Metrics()).uploads
+        return self.make_filesystem(growing=self.local.partial_uploads, metrics=Metrics()).uploads
 
     def unfinished(self) -> set[str]:
         """The uploads that the disk has, by id."""
@@ -69,7 +69,7 @@ class TestUploads(EngineCase):
         """What another version may understand is kept as long as any other upload, and goes then."""
         ids = [new_blob_id(self.now(), os.urandom) for _ in range(2)]
         for upload_id in ids:
-            await self.local.growing.begin(upload_id, b"no plan", 10)
+            await self.local.partial_uploads.create(upload_id, b"no plan", 10)
         os.utime(self.root / "uploads" / f"{ids[0]}.log", (0, 0))
         uploads = self.make_uploads()
         await uploads.start()

@@ -17,7 +17,7 @@ from callfs.backends.interfaces import (
     IBlobReader,
     IStagedBlob,
 )
-from callfs.backends.localfs.disk import no_room
+from callfs.backends.localfs.disk import no_space_error
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.runtime.deferreds import returns_deferred
 
@@ -202,7 +202,7 @@ class MemoryBackend:
         kept = (len(content.data) for blobs in (self._blobs, self._aside) for content in blobs.values())
         staged = (blob.size for blob in self._staged.values())
         if sum(kept) + sum(staged) + wanted_bytes > self._capacity_bytes:
-            raise no_room()
+            raise no_space_error()
 
     def _find(self, blob_id: str) -> _Content:
         content = self._blobs.get(blob_id)

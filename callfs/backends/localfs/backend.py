@@ -26,29 +26,29 @@ from callfs.backends.interfaces import (
     IBlobReader,
     IStagedBlob,
 )
-from callfs.backends.localfs.commits import Commits
-from callfs.backends.localfs.disk import FreeSpace, read_fault
+from callfs.backends.localfs.commits import GroupCommitter
+from callfs.backends.localfs.disk import FreeSpace, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
-from callfs.backends.localfs.growing import LocalGrowingContents
-from callfs.backends.localfs.held import held_for_backup
-from callfs.backends.localfs.layout import BlobFolders
+from callfs.backends.localfs.growing import LocalPartialUploadStore
+from callfs.backends.localfs.held import hold_for_backup
+from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.reader import LocalBlobReader
-from callfs.backends.localfs.recent import MOST_BYTES, RecentBlobs
+from callfs.backends.localfs.recent import MAX_CACHED_BLOB_BYTES, BlobCache
 from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
 from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
-from callfs.backends.localfs.whole_sync import WholeSync
+from callfs.backends.localfs.whole_sync import SyncfsFlusher
 from callfs.errors import CallFSError
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.threads import ThreadRunner
 
-_REMOVE_STEP = 1000
+_REMOVE_BATCH_SIZE = 1000
 
-_GATHERED_BYTES = 16 * 1024 * 1024
+_TOTAL_BUFFER_BYTES = 16 * 1024 * 1024
 """Approximate limit on buffered data across all staged blobs. The threads can hold the same amount again."""
-_LEAST_FLUSH_BYTES = 128 * 1024
+_MIN_FLUSH_BYTES = 128 * 1024
 
 T = TypeVar("T")
 
@@ -82,19 +82,19 @@ class LocalBackend:
         failpoint: Failpoint = no_failpoint,
         linux_calls: bool = True,
     ) -> None:
-        folder_sync = DirectoryFsync()
+        directory_sync = DirectoryFsync()
         self._now = now
         self._jobs = ThreadRunner(reactor, pool)
-        self._folder_sync = folder_sync
-        self._folders = BlobFolders(root, folder_sync)
+        self._directory_sync = directory_sync
+        self._layout = BlobLayout(root, directory_sync)
         self.space = FreeSpace(str(root), min_free_bytes)
-        self._disk = Disk(self._folders, folder_sync, self.space, Allocator(linux_calls), failpoint)
-        self._commits = Commits(reactor, self._jobs, WholeSync(str(root), linux_calls))
+        self._disk = Disk(self._layout, directory_sync, self.space, Allocator(linux_calls), failpoint)
+        self._commits = GroupCommitter(reactor, self._jobs, SyncfsFlusher(str(root), linux_calls))
         self._opener = CachedOpener(linux_calls)
         self._linux_calls = linux_calls
-        self._recent = RecentBlobs()
+        self._cache = BlobCache()
         self._staged: dict[str, LocalStagedBlob] = {}
-        self.growing = LocalGrowingContents(self._disk, self._jobs)
+        self.partial_uploads = LocalPartialUploadStore(self._disk, self._jobs)
         self.staged_elsewhere: Callable[[], Deferred[Collection[str]]] = lambda: succeed(())
 
     def stage(
@@ -105,31 +105,33 @@ class LocalBackend:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         file = StagedFile(self._disk, blob_id, declared_size, hashers)
         staged = LocalStagedBlob(
-            blob_id, file, self._jobs, self._commits, lambda: self._forget(blob_id), self._flush_bytes
+            blob_id, file, self._jobs, self._commits, lambda: self._unregister(blob_id), self._flush_bytes
         )
         self._staged[blob_id] = staged
-        if (declared_size or 0) <= FLUSH_BYTES and self.space.has_ample(declared_size or 0):
+        if (declared_size or 0) <= FLUSH_BYTES and self.space.has_ample_space(declared_size or 0):
             return succeed(staged)
-        return release_if_cancelled(self._prepared(staged), lambda late: late.abort())
+        return release_if_cancelled(self._prepare(staged), lambda late: late.abort())
 
     def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
         """See :meth:`IBlobBackend.store`."""
         if not is_blob_id(blob_id) or blob_id in self._staged:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
         file = StagedFile(self._disk, blob_id, len(data), ())
-        return self._commits.commit(file, [data]).addErrback(self._store_fault, file)
+        return self._commits.commit(file, [data]).addErrback(self._translate_store_error, file)
 
-    def _store_fault(self, failure: Failure, file: StagedFile) -> Failure:
+    def _translate_store_error(self, failure: Failure, file: StagedFile) -> Failure:
         """Translate a disk error into the failure that the caller sees."""
-        return Failure(file.fault(failure.value, "store")) if isinstance(failure.value, OSError) else failure
+        return (
+            Failure(file.translate_error(failure.value, "store")) if isinstance(failure.value, OSError) else failure
+        )
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:
-        content = self._recent.get(blob_id)
+        content = self._cache.get(blob_id)
         if content is not None:
             return succeed(ContentReader(content))
         if not is_blob_id(blob_id):
             return fail(BlobMissing(blob_id))
-        path = self._folders.blob_path(blob_id)
+        path = self._layout.blob_path(blob_id)
         try:
             fd = self._opener.open(path)
             if fd is not None:
@@ -141,33 +143,35 @@ class LocalBackend:
         return release_if_cancelled(self._open(path), lambda reader: reader.close())
 
     def delete(self, blob_id: str) -> Deferred[None]:
-        return self._change("delete", self._folders.blob_path, blob_id, self._delete)
+        return self._change("delete", self._layout.blob_path, blob_id, self._delete)
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
         """See :meth:`IBlobBackend.set_aside`. A missing blob is not an error."""
-        return self._change("set_aside", self._folders.blob_path, blob_id, self._set_aside)
+        return self._change("set_aside", self._layout.blob_path, blob_id, self._set_aside)
 
     def list_set_aside(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
         """See :meth:`IBlobBackend.list_set_aside`. Blobs are ordered by ID."""
-        return self._look("list_set_aside", self._folders.aside, self._folders.list_set_aside, after, limit)
+        return self._read_job(
+            "list_set_aside", self._layout.quarantine, self._layout.list_quarantined, after, limit
+        )
 
     def put_back(self, blob_id: str) -> Deferred[None]:
-        return self._change("put_back", self._folders.aside_path, blob_id, self._put_back)
+        return self._change("put_back", self._layout.quarantine_path, blob_id, self._put_back)
 
     def purge_set_aside(self, before_at: int) -> Deferred[int]:
-        folder = self._folders.aside
-        return shielded(self._remove_old("purge_set_aside", folder, before_at))
+        directory = self._layout.quarantine
+        return shielded(self._remove_old("purge_set_aside", directory, before_at))
 
     def stat(self, blob_id: str) -> Deferred[BlobStat]:
         if not is_blob_id(blob_id):
             return fail(BlobMissing(blob_id))
-        return self._look("stat", self._folders.blob_path(blob_id), self._folders.stat, blob_id)
+        return self._read_job("stat", self._layout.blob_path(blob_id), self._layout.stat, blob_id)
 
     def list_blobs(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
         """
         See :meth:`IBlobBackend.list_blobs`. Blobs are ordered by the last two characters of the ID, then by ID.
         """
-        return self._look("list_blobs", self._folders.blobs, self._folders.list_blobs, after, limit)
+        return self._read_job("list_blobs", self._layout.blobs, self._layout.list_blobs, after, limit)
 
     @property
     def staged(self) -> Collection[str]:
@@ -177,9 +181,9 @@ class LocalBackend:
     @returns_deferred
     async def remove_stale_staged(self, before_at: int) -> int:
         """See :meth:`IBlobBackend.remove_stale_staged`."""
-        alive = frozenset(await self.staged_elsewhere())
-        folder = self._folders.staging
-        return await shielded(self._remove_old("remove_stale_staged", folder, before_at, alive))
+        active = frozenset(await self.staged_elsewhere())
+        directory = self._layout.staging
+        return await shielded(self._remove_old("remove_stale_staged", directory, before_at, active))
 
     @returns_deferred
     async def close(self) -> None:
@@ -194,45 +198,45 @@ class LocalBackend:
 
         An erasure-coded upload stages one blob for each of its shards on this node.
         """
-        return min(max(_GATHERED_BYTES // max(len(self._staged), 1), _LEAST_FLUSH_BYTES), FLUSH_BYTES)
+        return min(max(_TOTAL_BUFFER_BYTES // max(len(self._staged), 1), _MIN_FLUSH_BYTES), FLUSH_BYTES)
 
-    def _forget(self, blob_id: str) -> None:
+    def _unregister(self, blob_id: str) -> None:
         self._staged.pop(blob_id, None)
 
     def _reader(self, path: str, fd: int) -> IBlobReader:
         """Return a reader that takes ownership of ``fd``."""
-        found = os.fstat(fd)
-        if not stat.S_ISREG(found.st_mode):
+        status = os.fstat(fd)
+        if not stat.S_ISREG(status.st_mode):
             os.close(fd)
-            raise read_fault(OSError("not a regular file"), "open", path)
-        reader = LocalBlobReader(path, fd, found.st_size, self._jobs, self._linux_calls)
-        if found.st_size > MOST_BYTES or (content := reader.cached()) is None:
+            raise translate_read_error(OSError("not a regular file"), "open", path)
+        reader = LocalBlobReader(path, fd, status.st_size, self._jobs, self._linux_calls)
+        if status.st_size > MAX_CACHED_BLOB_BYTES or (content := reader.cached()) is None:
             return reader
         reader.close()
-        self._recent.keep(path, found, content)
+        self._cache.put(path, status, content)
         return ContentReader(content)
 
     @returns_deferred
-    async def _prepared(self, staged: LocalStagedBlob) -> IStagedBlob:
+    async def _prepare(self, staged: LocalStagedBlob) -> IStagedBlob:
         await staged.prepare()
         return staged
 
     @returns_deferred
     async def _open(self, path: str) -> IBlobReader:
-        fd = await self._look("open", path, os.open, path, READ_FLAGS)
+        fd = await self._read_job("open", path, os.open, path, READ_FLAGS)
         return self._reader(path, fd)
 
     @returns_deferred
-    async def _look(self, operation: str, path: str, function: Callable[..., T], *args: object) -> T:
+    async def _read_job(self, operation: str, path: str, function: Callable[..., T], *args: object) -> T:
         """Run a read-only job on a file or directory, and translate its errors."""
         try:
             return await self._jobs.run(function, *args)
         except FileNotFoundError as error:
-            if await self._jobs.run(self._folders.are_away):
-                raise read_fault(error, operation, path) from error
+            if await self._jobs.run(self._layout.is_missing):
+                raise translate_read_error(error, operation, path) from error
             raise BlobMissing(os.path.basename(path)) from error
         except OSError as error:
-            raise read_fault(error, operation, path) from error
+            raise translate_read_error(error, operation, path) from error
 
     def _change(
         self, operation: str, path: Callable[[str], str], blob_id: str, function: Callable[[str], None]
@@ -247,16 +251,16 @@ class LocalBackend:
         try:
             return await self._jobs.run(function, *args)
         except OSError as error:
-            raise self.space.write_fault(error, operation, path) from error
+            raise self.space.translate_write_error(error, operation, path) from error
 
     def _delete(self, blob_id: str) -> None:
-        path = self._folders.blob_path(blob_id)
+        path = self._layout.blob_path(blob_id)
         try:
-            if not held_for_backup(self._folders.root, path):
+            if not hold_for_backup(self._layout.root, path):
                 os.unlink(path)
         except FileNotFoundError:
             return
-        self._folder_sync.sync(self._folders.shard_path(blob_id))
+        self._directory_sync.sync(self._layout.shard_path(blob_id))
 
     def _set_aside(self, blob_id: str) -> None:
         """
@@ -265,14 +269,14 @@ class LocalBackend:
         The new modification time is made durable before the rename. Otherwise a crash between the two steps would
         make the blob look as if it had been quarantined long ago.
         """
-        path = self._folders.blob_path(blob_id)
+        path = self._layout.blob_path(blob_id)
         try:
             self._set_time(path, self._now())
-            os.rename(path, self._folders.aside_path(blob_id))
+            os.rename(path, self._layout.quarantine_path(blob_id))
         except FileNotFoundError:
             return
-        self._folder_sync.sync(self._folders.aside)
-        self._folder_sync.sync(self._folders.shard_path(blob_id))
+        self._directory_sync.sync(self._layout.quarantine)
+        self._directory_sync.sync(self._layout.shard_path(blob_id))
 
     def _set_time(self, path: str, at: int) -> None:
         fd = os.open(path, READ_FLAGS)
@@ -283,30 +287,32 @@ class LocalBackend:
             os.close(fd)
 
     def _put_back(self, blob_id: str) -> None:
-        if not os.path.lexists(self._folders.aside_path(blob_id)):
+        if not os.path.lexists(self._layout.quarantine_path(blob_id)):
             return
-        self._folders.publish(self._folders.aside_path(blob_id), blob_id)
-        self._folder_sync.sync(self._folders.shard_path(blob_id))
-        self._folder_sync.sync(self._folders.aside)
+        self._layout.publish(self._layout.quarantine_path(blob_id), blob_id)
+        self._directory_sync.sync(self._layout.shard_path(blob_id))
+        self._directory_sync.sync(self._layout.quarantine)
 
     @returns_deferred
     async def _remove_old(
-        self, operation: str, folder: str, before_at: int, alive: Collection[str] = frozenset()
+        self, operation: str, directory: str, before_at: int, active: Collection[str] = frozenset()
     ) -> int:
         """Remove old files in batches, so that no thread is occupied for long."""
         removed = 0
-        while count := await self._write_job(operation, folder, self._remove_step, folder, before_at, alive):
+        while count := await self._write_job(
+            operation, directory, self._remove_batch, directory, before_at, active
+        ):
             removed += count
         return removed
 
-    def _remove_step(self, folder: str, before_at: int, alive: Collection[str]) -> int:
+    def _remove_batch(self, directory: str, before_at: int, active: Collection[str]) -> int:
         """Unlink one batch of old files, skipping blobs that are still being written. Runs in a thread."""
-        found = self._folders.old_files(folder, before_at)
-        abandoned = (name for name in found if name not in self._staged and name not in alive)
-        old = list(itertools.islice(abandoned, _REMOVE_STEP))
+        found = self._layout.old_files(directory, before_at)
+        abandoned = (name for name in found if name not in self._staged and name not in active)
+        old = list(itertools.islice(abandoned, _REMOVE_BATCH_SIZE))
         for blob_id in old:
             with contextlib.suppress(FileNotFoundError):
-                os.unlink(f"{folder}/{blob_id}")
+                os.unlink(f"{directory}/{blob_id}")
         if old:
-            self._folder_sync.sync(folder)
+            self._directory_sync.sync(directory)
         return len(old)

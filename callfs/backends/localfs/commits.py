@@ -18,18 +18,18 @@ from twisted.internet.interfaces import IReactorFromThreads
 from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import CommittedBlob
-from callfs.backends.localfs.staged_file import StagedFile, reserve_together
-from callfs.backends.localfs.whole_sync import WholeSync
+from callfs.backends.localfs.staged_file import StagedFile, reserve_batch
+from callfs.backends.localfs.whole_sync import SyncfsFlusher
 from callfs.runtime.gathering import Gathering
 from callfs.runtime.threads import ThreadRunner
 
-_MOST_TOGETHER = 64
+_MAX_BATCH_FILES = 64
 """Maximum number of files in one batch. All of them are open during the commit."""
 
-_LARGEST_BYTES = 64 * 1024
+_MAX_BATCHED_FILE_BYTES = 64 * 1024
 """Maximum size of a batched file. Larger files are written and hashed in parallel, on several cores."""
 
-_FEW_FOLDERS = 2
+_MAX_DIRECTORY_FSYNCS = 2
 """
 Maximum number of directories that a batch syncs individually.
 
@@ -43,100 +43,100 @@ def commit(file: StagedFile, chunks: Sequence[bytes]) -> CommittedBlob:
 
     :raises Exception: the commit failed, and the file has been removed.
     """
-    (outcome,) = _Commit([file], None).outcomes([chunks])
+    (outcome,) = _BatchCommit([file], None).run([chunks])
     if isinstance(outcome, BaseException):
         raise outcome
     return outcome
 
 
-class _Commit:
+class _BatchCommit:
     """
     The commit of a batch of files. A file that fails is removed without affecting the others.
 
     :param flusher: syncs several files with one call. If ``None``, each file is synced individually.
     """
 
-    def __init__(self, files: Sequence[StagedFile], whole: WholeSync | None) -> None:
+    def __init__(self, files: Sequence[StagedFile], flusher: SyncfsFlusher | None) -> None:
         self._files = files
-        self._whole = whole
-        self._faults: dict[StagedFile, BaseException] = {}
+        self._flusher = flusher
+        self._errors: dict[StagedFile, BaseException] = {}
 
-    def outcomes(self, chunks: Sequence[Sequence[bytes]]) -> list[CommittedBlob | BaseException]:
+    def run(self, chunks: Sequence[Sequence[bytes]]) -> list[CommittedBlob | BaseException]:
         """
         Commit the files. This call blocks.
 
         :param chunks: the final chunks of each file.
         :return: the committed blob or the exception, for each file.
         """
-        last = dict(zip(self._files, chunks, strict=True))
-        if len(last) > 1:
-            reserve_together(last)
-        self._each(lambda file: file.complete(last[file]))
-        self._durably(StagedFile.sync)
-        self._each(StagedFile.publish)
+        final_chunks = dict(zip(self._files, chunks, strict=True))
+        if len(final_chunks) > 1:
+            reserve_batch(final_chunks)
+        self._for_each(lambda file: file.complete(final_chunks[file]))
+        self._sync_all(StagedFile.sync)
+        self._for_each(StagedFile.publish)
         self._sync_names()
-        return [self._faults[file] if file in self._faults else file.end() for file in self._files]
+        return [self._errors[file] if file in self._errors else file.finish() for file in self._files]
 
     @property
-    def _alive(self) -> Sequence[StagedFile]:
-        return [file for file in self._files if file not in self._faults] if self._faults else self._files
+    def _remaining(self) -> Sequence[StagedFile]:
+        return [file for file in self._files if file not in self._errors] if self._errors else self._files
 
-    def _each(self, step: Callable[[StagedFile], None]) -> None:
-        for file in self._alive:
-            self._succeeds(step, file)
+    def _for_each(self, step: Callable[[StagedFile], None]) -> None:
+        for file in self._remaining:
+            self._try_step(step, file)
 
-    def _durably(self, sync: Callable[[StagedFile], None]) -> None:
+    def _sync_all(self, sync: Callable[[StagedFile], None]) -> None:
         """
         Run a sync step for the whole batch. One file always runs it individually; see :meth:`SyncfsFlusher.sync`.
         """
-        files = self._alive
-        is_whole = self._whole is not None and len(files) > 1 and self._whole.sync(files[0].fd)
-        if not (is_whole and self._succeeds(sync, files[-1])):
-            self._each(sync)
+        files = self._remaining
+        is_flushed = self._flusher is not None and len(files) > 1 and self._flusher.sync(files[0].fd)
+        if not (is_flushed and self._try_step(sync, files[-1])):
+            self._for_each(sync)
 
     def _sync_names(self) -> None:
         """Make the names durable. They are usually in one directory, whose fsync is faster than a ``syncfs``."""
-        folders: dict[str, list[StagedFile]] = {}
-        for file in self._alive:
-            folders.setdefault(file.folder, []).append(file)
-        if len(folders) > _FEW_FOLDERS:
-            self._durably(StagedFile.sync_name)
+        directories: dict[str, list[StagedFile]] = {}
+        for file in self._remaining:
+            directories.setdefault(file.directory, []).append(file)
+        if len(directories) > _MAX_DIRECTORY_FSYNCS:
+            self._sync_all(StagedFile.sync_name)
             return
-        for first, *others in folders.values():
-            if not self._succeeds(StagedFile.sync_name, first):
+        for first, *others in directories.values():
+            if not self._try_step(StagedFile.sync_name, first):
                 for file in others:
-                    self._fail(file, self._faults[first])
+                    self._fail(file, self._errors[first])
 
-    def _succeeds(self, step: Callable[[StagedFile], None], file: StagedFile) -> bool:
+    def _try_step(self, step: Callable[[StagedFile], None], file: StagedFile) -> bool:
         try:
             step(file)
-        except BaseException as fault:
-            self._fail(file, fault)
+        except BaseException as error:
+            self._fail(file, error)
             return False
         return True
 
-    def _fail(self, file: StagedFile, fault: BaseException) -> None:
-        self._faults[file] = fault
+    def _fail(self, file: StagedFile, error: BaseException) -> None:
+        self._errors[file] = error
         with contextlib.suppress(OSError):
             file.discard()
 
 
-_Waiting = tuple[StagedFile, Sequence[bytes], Deferred[CommittedBlob]]
+_PendingCommit = tuple[StagedFile, Sequence[bytes], Deferred[CommittedBlob]]
 
 
-class Commits:
+class GroupCommitter:
     """
     Group commit for small files. Files that arrive during a commit form the next batch.
 
     :param reactor: the reactor on whose thread all methods must be called.
     """
 
-    def __init__(self, reactor: IReactorFromThreads, jobs: ThreadRunner, whole: WholeSync) -> None:
+    def __init__(self, reactor: IReactorFromThreads, jobs: ThreadRunner, flusher: SyncfsFlusher) -> None:
         self._jobs = jobs
-        self._whole = whole
-        self._waiting: deque[_Waiting] = deque()
-        self._gathering = Gathering(reactor, self._waiting, self._begin)
-        self._is_under_way = False
+        self._flusher = flusher
+        self._pending: deque[_PendingCommit] = deque()
+        self._batcher = Gathering(reactor, self._pending, self._start_batch)
+        self._is_committing = False
 
     def commit(self, file: StagedFile, chunks: Sequence[bytes]) -> Deferred[CommittedBlob]:
         """
@@ -144,31 +144,31 @@ class Commits:
 
         :raises Exception: the commit failed, and the file has been removed.
         """
-        is_small = not file.is_made and sum(map(len, chunks)) <= _LARGEST_BYTES
-        if not is_small or not self._whole.is_possible:
+        is_small = not file.is_created and sum(map(len, chunks)) <= _MAX_BATCHED_FILE_BYTES
+        if not is_small or not self._flusher.is_supported:
             return self._jobs.run(commit, file, chunks)
         committed: Deferred[CommittedBlob] = Deferred()
-        self._waiting.append((file, chunks, committed))
-        if not self._is_under_way:
-            self._gathering.begin()
+        self._pending.append((file, chunks, committed))
+        if not self._is_committing:
+            self._batcher.begin()
         return committed
 
-    def _begin(self) -> None:
-        if not self._whole.is_quick():
+    def _start_batch(self) -> None:
+        if not self._flusher.is_fast():
             # Commit each file in its own thread. The kernel combines concurrent fsyncs.
-            while self._waiting:
-                file, chunks, committed = self._waiting.popleft()
+            while self._pending:
+                file, chunks, committed = self._pending.popleft()
                 self._jobs.run(commit, file, chunks).chainDeferred(committed)
             return
-        batch = [self._waiting.popleft() for _ in range(min(len(self._waiting), _MOST_TOGETHER))]
-        self._is_under_way = True
-        work = _Commit([file for file, _, _ in batch], self._whole)
-        self._jobs.run(work.outcomes, [chunks for _, chunks, _ in batch]).addBoth(self._end, batch)
+        batch = [self._pending.popleft() for _ in range(min(len(self._pending), _MAX_BATCH_FILES))]
+        self._is_committing = True
+        work = _BatchCommit([file for file, _, _ in batch], self._flusher)
+        self._jobs.run(work.run, [chunks for _, chunks, _ in batch]).addBoth(self._finish_batch, batch)
 
-    def _end(self, outcomes: Any, batch: Sequence[_Waiting]) -> None:
-        self._is_under_way = False
-        if self._waiting:
-            self._gathering.begin()
+    def _finish_batch(self, outcomes: Any, batch: Sequence[_PendingCommit]) -> None:
+        self._is_committing = False
+        if self._pending:
+            self._batcher.begin()
         if isinstance(outcomes, Failure):
             outcomes = [outcomes for _ in batch]
         for (_, _, committed), outcome in zip(batch, outcomes, strict=True):

@@ -12,12 +12,12 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.disk_space import free_space, means_full
 
-_COMFORT_BYTES = 256 * 1024 * 1024
+_AMPLE_MARGIN_BYTES = 256 * 1024 * 1024
 
 _log = Logger()
 
 
-def no_room() -> InsufficientStorage:
+def no_space_error() -> InsufficientStorage:
     """Return the error that a client receives when the disk is full."""
     return InsufficientStorage("There is not enough free space to store this content.")
 
@@ -34,19 +34,19 @@ class FreeSpace:
     :ivar refused: whether a write failed because the disk was full or read-only, and that may still be the case.
     """
 
-    def __init__(self, folder: str, min_free_bytes: int) -> None:
-        self.folder = folder
+    def __init__(self, directory: str, min_free_bytes: int) -> None:
+        self.directory = directory
         self.min_free_bytes = min_free_bytes
         self.refused = False
         self._lock = threading.Lock()
         self._reserved = 0
-        self._seen_bytes = 0
+        self._last_available_bytes = 0
 
-    def has_ample(self, wanted_bytes: int) -> bool:
+    def has_ample_space(self, wanted_bytes: int) -> bool:
         """
         Return whether ``wanted_bytes`` fit with a wide margin. Uses the last measurement, without a system call.
         """
-        return self._seen_bytes - self._reserved - wanted_bytes > _COMFORT_BYTES
+        return self._last_available_bytes - self._reserved - wanted_bytes > _AMPLE_MARGIN_BYTES
 
     def reserve(self, wanted_bytes: int) -> None:
         """
@@ -54,11 +54,11 @@ class FreeSpace:
 
         :raises callfs.errors.InsufficientStorage: the reservation would leave less than ``min_free_bytes``.
         """
-        found = os.statvfs(self.folder)
+        status = os.statvfs(self.directory)
         with self._lock:
-            self._seen_bytes = found.f_bavail * found.f_frsize - self.min_free_bytes
-            if self._seen_bytes - self._reserved < wanted_bytes:
-                raise no_room()
+            self._last_available_bytes = status.f_bavail * status.f_frsize - self.min_free_bytes
+            if self._last_available_bytes - self._reserved < wanted_bytes:
+                raise no_space_error()
             self._reserved += wanted_bytes
 
     def release(self, reserved_bytes: int) -> None:
@@ -66,7 +66,7 @@ class FreeSpace:
         with self._lock:
             self._reserved -= reserved_bytes
 
-    def write_fault(self, error: OSError, operation: str, path: str) -> CallFSError:
+    def translate_write_error(self, error: OSError, operation: str, path: str) -> CallFSError:
         """
         Log a failed write, and return the error to raise to the caller.
 
@@ -75,24 +75,26 @@ class FreeSpace:
             size limit of the file system or the process, and ``InternalError`` otherwise.
         """
         is_full = means_full(error)
-        _report(error, operation, path, f"; {free_space(Path(self.folder))}" if is_full else "")
+        _log_error(error, operation, path, f"; {free_space(Path(self.directory))}" if is_full else "")
         if is_full or error.errno == errno.EROFS:
             self.refused = True
             return (
-                no_room() if is_full else InsufficientStorage("The disk that stores this content is not writable.")
+                no_space_error()
+                if is_full
+                else InsufficientStorage("The disk that stores this content is not writable.")
             )
         if error.errno == errno.EFBIG:
             return PayloadTooLarge("The content exceeds the maximum file size on this node's disk.")
         return InternalError("The content could not be stored.")
 
 
-def read_fault(error: OSError, operation: str, path: str) -> CallFSError:
+def translate_read_error(error: OSError, operation: str, path: str) -> CallFSError:
     """Log a failed read, and return the error to raise to the caller."""
-    _report(error, operation, path)
+    _log_error(error, operation, path)
     return PeerUnavailable("The content is temporarily unreadable.")
 
 
-def _report(error: OSError, operation: str, path: str, more: str = "") -> None:
+def _log_error(error: OSError, operation: str, path: str, more: str = "") -> None:
     _log.error(
         "{operation} of {path} failed: {error}{more}",
         event="disk_fault",

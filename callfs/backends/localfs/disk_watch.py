@@ -40,7 +40,7 @@ class DiskWatch(Service):
     def __init__(self, space: FreeSpace, *, jobs: ThreadRunner, clock: IReactorTime, metrics: Metrics) -> None:
         self._space = space
         self._jobs = jobs
-        self.room: tuple[int, int] | None = None
+        self.usage: tuple[int, int] | None = None
         self._problem = ""
         self._metrics = metrics
         self._job = PeriodicJob(
@@ -50,7 +50,7 @@ class DiskWatch(Service):
             overdue_seconds=_OVERDUE_SECONDS,
             clock=clock,
             metrics=metrics,
-            failed=self._failed,
+            failed=self._on_failure,
         )
         registry = metrics.registry
         self._free = Gauge("callfs_disk_free_bytes", "Free space on the local blob disk.", registry=registry)
@@ -73,14 +73,14 @@ class DiskWatch(Service):
         """
         Check the disk now, and return why it rejects uploads, or an empty string. The text is safe for clients.
         """
-        look = await self._jobs.run(self._look)
-        self._free.set(look.free_bytes)
-        self._writable.set(not look.problem)
-        self._measured(look)
-        if look.problem != self._problem:
-            self._problem = look.problem
-            self._report(look)
-        return look.problem
+        status = await self._jobs.run(self._check)
+        self._free.set(status.free_bytes)
+        self._writable.set(not status.problem)
+        self._update_usage(status)
+        if status.problem != self._problem:
+            self._problem = status.problem
+            self._log_change(status)
+        return status.problem
 
     @returns_deferred
     async def measure(self) -> bool:
@@ -89,50 +89,50 @@ class DiskWatch(Service):
 
         :return: whether this process's writes are being rejected for a reason that the disk statistics do not show.
         """
-        self._measured(await self._jobs.run(self._look))
+        self._update_usage(await self._jobs.run(self._check))
         return self._space.refused
 
-    def _measured(self, look: _Look) -> None:
-        if look.used_bytes is not None:
-            self.room = max(0, int(look.free_bytes) - self._space.min_free_bytes), look.used_bytes
+    def _update_usage(self, status: _DiskStatus) -> None:
+        if status.used_bytes is not None:
+            self.usage = max(0, int(status.free_bytes) - self._space.min_free_bytes), status.used_bytes
 
-    def _failed(self, error: Exception) -> None:
+    def _on_failure(self, error: Exception) -> None:
         self._metrics.error("disk_watch", type(error).__name__)
         self._log.failure("the disk check failed and will be retried", event="disk_watch_failed")
 
-    def _report(self, look: _Look) -> None:
-        write: Callable[..., None] = self._log.error if look.problem else self._log.info
+    def _log_change(self, status: _DiskStatus) -> None:
+        write: Callable[..., None] = self._log.error if status.problem else self._log.info
         write(
             "{problem}: {folder} has {free_bytes} bytes free, server.min_free_bytes is {min_free_bytes}",
-            event="disk_refuses_uploads" if look.problem else "disk_takes_uploads",
-            problem=look.problem or "the disk accepts uploads again",
-            folder=self._space.folder,
-            free_bytes=look.free_bytes,
+            event="disk_refuses_uploads" if status.problem else "disk_takes_uploads",
+            problem=status.problem or "the disk accepts uploads again",
+            folder=self._space.directory,
+            free_bytes=status.free_bytes,
             min_free_bytes=self._space.min_free_bytes,
         )
 
-    def _look(self) -> _Look:
+    def _check(self) -> _DiskStatus:
         """Check the disk. Runs in a thread."""
         try:
-            status = os.statvfs(self._space.folder)
+            status = os.statvfs(self._space.directory)
         except OSError:
-            return _Look("the disk can't be read", math.nan)
+            return _DiskStatus("the disk can't be read", math.nan)
         free_bytes = status.f_bavail * status.f_frsize
         used_bytes = (status.f_blocks - status.f_bfree) * status.f_frsize
         if status.f_flag & os.ST_RDONLY:
-            return _Look(_READ_ONLY, free_bytes, used_bytes)
+            return _DiskStatus(_READ_ONLY, free_bytes, used_bytes)
         if free_bytes <= self._space.min_free_bytes:
-            return _Look("the disk is nearly full, so uploads are refused", free_bytes, used_bytes)
+            return _DiskStatus("the disk is nearly full, so uploads are refused", free_bytes, used_bytes)
         state = DiskState.WRITABLE
         if self._space.refused:
             # ``statvfs`` shows neither an exhausted quota nor a file system that has stopped accepting writes on
             # its own.
-            state = disk_state(Path(self._space.folder))
+            state = disk_state(Path(self._space.directory))
             self._space.refused = state is not DiskState.WRITABLE
-        return _Look(_PROBLEMS.get(state, ""), free_bytes, used_bytes)
+        return _DiskStatus(_PROBLEMS.get(state, ""), free_bytes, used_bytes)
 
 
-class _Look(NamedTuple):
+class _DiskStatus(NamedTuple):
     """
     The result of a disk check.
 

@@ -13,16 +13,16 @@ class _Round:
     """One fsync of a directory, shared by all threads that wait for it."""
 
     def __init__(self) -> None:
-        self.ended = threading.Event()
+        self.done = threading.Event()
         self.error: OSError | None = None
 
 
-class _Folder:
+class _DirectoryState:
     """The fsync state of one directory. At most one round is running, and at most one is pending."""
 
     def __init__(self) -> None:
         self.running = threading.Lock()
-        self.gathering: _Round | None = None
+        self.pending: _Round | None = None
 
 
 class DirectoryFsync:
@@ -38,7 +38,7 @@ class DirectoryFsync:
     def __init__(self, sync_one: Callable[[str], None] = sync_folder) -> None:
         self._sync_one = sync_one
         self._lock = threading.Lock()
-        self._folders: dict[str, _Folder] = {}
+        self._directories: dict[str, _DirectoryState] = {}
 
     def sync(self, path: str) -> None:
         """
@@ -47,23 +47,23 @@ class DirectoryFsync:
         :raises OSError: the fsync that this call shared failed.
         """
         with self._lock:
-            folder = self._folders.get(path) or self._folders.setdefault(path, _Folder())
-            joined = folder.gathering
+            directory = self._directories.get(path) or self._directories.setdefault(path, _DirectoryState())
+            joined = directory.pending
             if joined is None:
-                folder.gathering = current = _Round()
+                directory.pending = current = _Round()
         if joined is None:
-            self._lead(path, folder, current)
+            self._lead(path, directory, current)
         else:
-            joined.ended.wait()
+            joined.done.wait()
             current = joined
         if current.error is not None:
             raise OSError(current.error.errno, current.error.strerror, path)
 
-    def _lead(self, path: str, folder: _Folder, current: _Round) -> None:
+    def _lead(self, path: str, directory: _DirectoryState, current: _Round) -> None:
         """Wait for the previous round, close this round to new callers, then run its fsync."""
-        with folder.running:
+        with directory.running:
             with self._lock:
-                folder.gathering = None
+                directory.pending = None
             try:
                 self._sync_one(path)
             except OSError as error:
@@ -74,4 +74,4 @@ class DirectoryFsync:
                 current.error = OSError(errno.EIO, repr(error))
                 raise
             finally:
-                current.ended.set()
+                current.done.set()

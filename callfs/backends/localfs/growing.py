@@ -12,8 +12,8 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from callfs.backends.interfaces import CommittedBlob, Hasher, IGrowingContent, IGrowingContents
-from callfs.backends.localfs.growing_file import GrowingFile
+from callfs.backends.interfaces import CommittedBlob, Hasher, IPartialUpload, IPartialUploadStore
+from callfs.backends.localfs.growing_file import PartialFile
 from callfs.backends.localfs.labels import current_file
 from callfs.backends.localfs.staged_file import Disk
 from callfs.backends.write_next import WriteNext
@@ -22,13 +22,13 @@ from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.durable_files import make_folder, replace_durably
 from callfs.runtime.threads import ThreadRunner
 
-_LOG = ".log"
+_LOG_SUFFIX = ".log"
 
 T = TypeVar("T")
 
 
-@implementer(IGrowingContents)
-class LocalGrowingContents:
+@implementer(IPartialUploadStore)
+class LocalPartialUploadStore:
     """
     Stores unfinished uploads in ``uploads`` and their results in ``uploads/results``, in the data directory.
 
@@ -40,39 +40,39 @@ class LocalGrowingContents:
     def __init__(self, disk: Disk, jobs: ThreadRunner) -> None:
         self._disk = disk
         self._jobs = jobs
-        self._folder = disk.folders.growing
-        self._results = f"{self._folder}/results"
+        self._directory = disk.layout.uploads
+        self._results = f"{self._directory}/results"
 
     @returns_deferred
-    async def begin(self, content_id: str, note: bytes, size: int | None) -> IGrowingContent:
+    async def create(self, content_id: str, note: bytes, size: int | None) -> IPartialUpload:
         """See :meth:`IPartialUploadStore.create`."""
-        file = GrowingFile(self._disk, self._folder, content_id)
-        content = LocalGrowingContent(content_id, file, self._jobs, self._results)
+        file = PartialFile(self._disk, self._directory, content_id)
+        content = LocalPartialUpload(content_id, file, self._jobs, self._results)
         await content.run(self._create, file, note, size)
         return content
 
-    def _create(self, file: GrowingFile, note: bytes, size: int | None) -> None:
-        self._disk.folders.make()
-        for folder in (self._folder, self._results):
-            if make_folder(folder):
-                self._disk.folder_sync.sync(os.path.dirname(folder))
+    def _create(self, file: PartialFile, note: bytes, size: int | None) -> None:
+        self._disk.layout.create()
+        for directory in (self._directory, self._results):
+            if make_folder(directory):
+                self._disk.directory_sync.sync(os.path.dirname(directory))
         file.create(note, size)
 
     @returns_deferred
-    async def unfinished(self) -> list[IGrowingContent]:
+    async def load_unfinished(self) -> list[IPartialUpload]:
         """See :meth:`IPartialUploadStore.load_unfinished`."""
         files = await self._jobs.run(self._load)
-        return [LocalGrowingContent(content_id, file, self._jobs, self._results) for content_id, file in files]
+        return [LocalPartialUpload(content_id, file, self._jobs, self._results) for content_id, file in files]
 
-    def _load(self) -> list[tuple[str, GrowingFile]]:
+    def _load(self) -> list[tuple[str, PartialFile]]:
         """Load the uploads that have a valid log. Remove the others, and those that already have a result."""
         found = []
-        for name in _names(self._folder):
-            content_id = name.removesuffix(_LOG)
-            has_log = name != content_id or os.path.exists(f"{self._folder}/{name}{_LOG}")
+        for name in _list_directory(self._directory):
+            content_id = name.removesuffix(_LOG_SUFFIX)
+            has_log = name != content_id or os.path.exists(f"{self._directory}/{name}{_LOG_SUFFIX}")
             if not is_blob_id(content_id) or (has_log and name == content_id):
                 continue
-            file = GrowingFile(self._disk, self._folder, content_id)
+            file = PartialFile(self._disk, self._directory, content_id)
             try:
                 is_usable = not os.path.exists(f"{self._results}/{content_id}") and file.load()
             except (FileNotFoundError, ValueError):
@@ -109,7 +109,7 @@ class LocalGrowingContents:
 
     def _purge(self, before_at: int) -> int:
         count = 0
-        for name in _names(self._results):
+        for name in _list_directory(self._results):
             with contextlib.suppress(OSError):
                 if os.stat(f"{self._results}/{name}").st_mtime_ns // 1000 < before_at:
                     os.unlink(f"{self._results}/{name}")
@@ -117,15 +117,15 @@ class LocalGrowingContents:
         return count
 
 
-def _names(folder: str) -> list[str]:
+def _list_directory(directory: str) -> list[str]:
     try:
-        return os.listdir(folder)
+        return os.listdir(directory)
     except FileNotFoundError:
         return []
 
 
-@implementer(IGrowingContent)
-class LocalGrowingContent:
+@implementer(IPartialUpload)
+class LocalPartialUpload:
     """
     The content of one resumable upload on the local disk.
 
@@ -133,12 +133,12 @@ class LocalGrowingContent:
     :param results: the directory that stores the results of finished uploads.
     """
 
-    def __init__(self, content_id: str, file: GrowingFile, jobs: ThreadRunner, results: str) -> None:
+    def __init__(self, content_id: str, file: PartialFile, jobs: ThreadRunner, results: str) -> None:
         self.id = content_id
         self._file = file
         self._jobs = jobs
         self._results = results
-        self._turn = DeferredLock()
+        self._lock = DeferredLock()
         self._hashing: Deferred[None] | None = None
 
     @property
@@ -149,7 +149,7 @@ class LocalGrowingContent:
     @property
     def size(self) -> int:
         """See :class:`IPartialUpload`."""
-        return self._file.kept_bytes
+        return self._file.durable_bytes
 
     @property
     def changed_at(self) -> int:
@@ -162,57 +162,57 @@ class LocalGrowingContent:
 
     @returns_deferred
     async def _run(self, function: Callable[..., T], *args: object) -> T:
-        await self._turn.acquire()
+        await self._lock.acquire()
         try:
             return await self._jobs.run(function, *args)
         except OSError as error:
-            raise self._file.fault(error, function.__name__) from error
+            raise self._file.translate_error(error, function.__name__) from error
         finally:
-            self._turn.release()
+            self._lock.release()
 
     def write(self, data: bytes, hashers: Sequence[Hasher] = ()) -> Deferred[None]:
         """See :meth:`IPartialUpload.write`."""
         return self.run(self._file.append, data, hashers)
 
     @returns_deferred
-    async def take(self, write_next: WriteNext, most_bytes: int) -> int:
+    async def append_from(self, write_next: WriteNext, max_bytes: int) -> int:
         """See :meth:`IPartialUpload.append_from`."""
         if self._file.is_open_ended:
-            await self.run(self._file.make_room)
-        written = await write_next(self._file.path, self._file.written_bytes, most_bytes)
+            await self.run(self._file.reserve_ahead)
+        written = await write_next(self._file.path, self._file.written_bytes, max_bytes)
         if isinstance(written, int):
-            await self.run(self._file.grew, written)
-            self.hash_beside()
+            await self.run(self._file.record_append, written)
+            self.start_hashing()
             return written
-        if len(written) <= most_bytes:
+        if len(written) <= max_bytes:
             await self.write(written)
         return len(written)
 
-    def describe(self, note: bytes) -> Deferred[None]:
+    def set_note(self, note: bytes) -> Deferred[None]:
         """See :meth:`IPartialUpload.set_note`."""
-        return self.run(self._file.describe, note)
+        return self.run(self._file.set_note, note)
 
-    def keep(self) -> Deferred[int]:
+    def checkpoint(self) -> Deferred[int]:
         """See :meth:`IPartialUpload.checkpoint`."""
-        return self.run(self._file.keep)
+        return self.run(self._file.checkpoint)
 
-    def drop(self) -> Deferred[None]:
+    def rollback(self) -> Deferred[None]:
         """See :meth:`IPartialUpload.rollback`."""
-        return self.run(self._file.drop)
+        return self.run(self._file.rollback)
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
         """See :meth:`IPartialUpload.read`."""
         return self.run(self._file.read, offset, length)
 
-    def hash_beside(self) -> None:
+    def start_hashing(self) -> None:
         """See :meth:`IPartialUpload.start_hashing`."""
         if self._hashing is None:
             self._hashing = self._hash()
 
-            def ended(_result: object) -> None:
+            def on_done(_result: object) -> None:
                 self._hashing = None  # any error resurfaces when the digest is requested
 
-            self._hashing.addBoth(ended)
+            self._hashing.addBoth(on_done)
 
     @returns_deferred
     async def _hash(self) -> None:

@@ -21,16 +21,16 @@ from callfs.backends.localfs.staged_file import Disk
 from callfs.errors import InsufficientStorage, InternalError
 from callfs.runtime.durable_files import replace_durably
 
-_NEW = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
-_OLD = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
-_HASHED_AT_ONCE = 4 * 1024 * 1024
-_PIECE_BYTES = 1024 * 1024
-_UNKNOWN = b"-"
-_ROOM_BYTES = 16 * 1024 * 1024
+_CREATE_FLAGS = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
+_OPEN_FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
+_HASH_STEP_BYTES = 4 * 1024 * 1024
+_CHUNK_BYTES = 1024 * 1024
+_UNKNOWN_LENGTH = b"-"
+_RESERVE_STEP_BYTES = 16 * 1024 * 1024
 """Space reserved at a time for an upload of unknown length. No chunk is longer than this."""
 
 
-class GrowingFile:
+class PartialFile:
     """
     The data file and log of one upload. Only one method may run at a time, except for :meth:`hash_some`.
 
@@ -38,12 +38,12 @@ class GrowingFile:
     :ivar changed_at: the timestamp of the last change to the log.
     """
 
-    def __init__(self, disk: Disk, folder: str, content_id: str) -> None:
-        self._folder = folder
-        self.path = f"{folder}/{content_id}"
+    def __init__(self, disk: Disk, directory: str, content_id: str) -> None:
+        self._directory = directory
+        self.path = f"{directory}/{content_id}"
         self.log_path = f"{self.path}.log"
         self.note = b""
-        self.kept_bytes = 0
+        self.durable_bytes = 0
         self.changed_at = 0
         self._disk = disk
         self._length: int | None = 0
@@ -52,7 +52,7 @@ class GrowingFile:
         self._hash_lock = threading.Lock()
         self._sha256 = hashlib.sha256()
         self._hashed = 0
-        self._sha256_kept = self._sha256.copy()
+        self._durable_sha256 = self._sha256.copy()
 
     def create(self, note: bytes, length: int | None) -> None:
         """
@@ -65,12 +65,12 @@ class GrowingFile:
         self.note, self._length = note, length
         self._reserve(length or 0)
         try:
-            with _opened(self.path, _NEW) as fd:
+            with _opened(self.path, _CREATE_FLAGS) as fd:
                 if length and self._disk.allocator.reserve(fd, length):
                     self._release(length)
-            with _opened(self.log_path, _NEW) as fd:
+            with _opened(self.log_path, _CREATE_FLAGS) as fd:
                 self.changed_at = _write_line(fd, self._first_line())
-            self._disk.folder_sync.sync(self._folder)
+            self._disk.directory_sync.sync(self._directory)
         except BaseException:
             with contextlib.suppress(OSError):
                 self.remove()
@@ -83,49 +83,49 @@ class GrowingFile:
         if len(lines) < 2:
             return False
         length, _, self.note = lines[0].partition(b" ")
-        self._length = None if length == _UNKNOWN else int(length)
-        self.kept_bytes = self._written = int(lines[-2]) if len(lines) > 2 else 0
+        self._length = None if length == _UNKNOWN_LENGTH else int(length)
+        self.durable_bytes = self._written = int(lines[-2]) if len(lines) > 2 else 0
         size = os.stat(self.path).st_size
-        if self.kept_bytes > (size if self._length is None else min(self._length, size)):
+        if self.durable_bytes > (size if self._length is None else min(self._length, size)):
             return False
-        with _opened(self.log_path, _OLD) as fd:
-            found = os.fstat(fd)
-            self.changed_at = found.st_mtime_ns // 1000
+        with _opened(self.log_path, _OPEN_FLAGS) as fd:
+            status = os.fstat(fd)
+            self.changed_at = status.st_mtime_ns // 1000
             if lines[-1]:
-                os.ftruncate(fd, found.st_size - len(lines[-1]))
+                os.ftruncate(fd, status.st_size - len(lines[-1]))
         missing = (self._length or 0) - os.stat(self.path).st_blocks * 512
         if missing > 0:
             with contextlib.suppress(InsufficientStorage):
                 self._reserve(missing)
         return True
 
-    def describe(self, note: bytes) -> None:
+    def set_note(self, note: bytes) -> None:
         """Rewrite the log with a new note."""
         before, self.note = self.note, note
         try:
-            replace_durably(Path(self.log_path), b"%b\n%d\n" % (self._first_line(), self.kept_bytes))
+            replace_durably(Path(self.log_path), b"%b\n%d\n" % (self._first_line(), self.durable_bytes))
         except BaseException:
             self.note = before
             raise
 
     def _first_line(self) -> bytes:
-        return b"%b %b" % (_UNKNOWN if self._length is None else b"%d" % self._length, self.note)
+        return b"%b %b" % (_UNKNOWN_LENGTH if self._length is None else b"%d" % self._length, self.note)
 
     @property
     def is_open_ended(self) -> bool:
         """Whether the length was unknown when the upload was created."""
         return self._length is None
 
-    def make_room(self, wanted_bytes: int = _ROOM_BYTES // 2) -> None:
+    def reserve_ahead(self, wanted_bytes: int = _RESERVE_STEP_BYTES // 2) -> None:
         """
         Reserve space for the next writes, unless the full length was reserved at creation.
 
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
         if self._length is None and self._reserved_bytes < wanted_bytes:
-            self._reserve(max(wanted_bytes, _ROOM_BYTES))
+            self._reserve(max(wanted_bytes, _RESERVE_STEP_BYTES))
 
-    def _give_room_back(self) -> None:
+    def _release_unused(self) -> None:
         """
         Release the reservation of an upload of unknown length, because more data may not arrive for a long time.
         """
@@ -136,13 +136,13 @@ class GrowingFile:
         """Append ``data`` to the data written so far."""
         if self._length is not None and self._written + len(data) > self._length:
             raise InternalError("the data exceeds the declared length of the upload")
-        self.make_room(len(data))
-        with _opened(self.path, _OLD) as fd:
+        self.reserve_ahead(len(data))
+        with _opened(self.path, _OPEN_FLAGS) as fd:
             rest, offset = memoryview(data), self._written
             while rest:
                 count = os.pwrite(fd, rest, offset)
                 rest, offset = rest[count:], offset + count
-            self._disk.allocator.start_write_out(fd, self._written, len(data))
+            self._disk.allocator.start_writeback(fd, self._written, len(data))
         self._release(min(self._reserved_bytes, len(data)))
         for hasher in hashers:
             hasher.update(data)
@@ -157,89 +157,89 @@ class GrowingFile:
         """The number of bytes written, which is also the offset of the next chunk."""
         return self._written
 
-    def grew(self, count: int) -> None:
+    def record_append(self, count: int) -> None:
         """Record that another process has appended ``count`` bytes."""
-        with _opened(self.path, _OLD) as fd:
-            self._disk.allocator.start_write_out(fd, self._written, count)
+        with _opened(self.path, _OPEN_FLAGS) as fd:
+            self._disk.allocator.start_writeback(fd, self._written, count)
         self._release(min(self._reserved_bytes, count))
         with self._hash_lock:
             self._written += count
 
-    def keep(self) -> int:
+    def checkpoint(self) -> int:
         """
         Make the written data durable, then record its size in the log.
 
         If the sync fails, the data is rolled back and must be sent again. The kernel may have dropped the dirty
         pages, in which case a second sync would falsely report success.
         """
-        if self._written != self.kept_bytes:
+        if self._written != self.durable_bytes:
             try:
-                with _opened(self.path, _OLD) as fd:
+                with _opened(self.path, _OPEN_FLAGS) as fd:
                     os.fdatasync(fd)
             except OSError:
-                self.drop()
+                self.rollback()
                 raise
             self._disk.failpoint("upload.synced")
-            with _opened(self.log_path, _OLD | os.O_APPEND) as fd:
+            with _opened(self.log_path, _OPEN_FLAGS | os.O_APPEND) as fd:
                 self.changed_at = _write_line(fd, b"%d" % self._written)
             with self._hash_lock:
-                self.kept_bytes = self._written
-                if self._hashed == self.kept_bytes:
-                    self._sha256_kept = self._sha256.copy()
-        self._give_room_back()
-        return self.kept_bytes
+                self.durable_bytes = self._written
+                if self._hashed == self.durable_bytes:
+                    self._durable_sha256 = self._sha256.copy()
+        self._release_unused()
+        return self.durable_bytes
 
-    def drop(self) -> None:
+    def rollback(self) -> None:
         """Return to the last checkpoint. Later writes overwrite the data beyond it."""
-        self._give_room_back()
+        self._release_unused()
         with self._hash_lock:
-            self._written = self.kept_bytes
-            if self._hashed > self.kept_bytes:
-                self._sha256, self._hashed = self._sha256_kept.copy(), self.kept_bytes
+            self._written = self.durable_bytes
+            if self._hashed > self.durable_bytes:
+                self._sha256, self._hashed = self._durable_sha256.copy(), self.durable_bytes
 
     def read(self, offset: int, length: int) -> bytes:
         """Read durable data."""
-        with _opened(self.path, _OLD) as fd:
-            return os.pread(fd, max(min(length, self.kept_bytes - offset), 0), offset)
+        with _opened(self.path, _OPEN_FLAGS) as fd:
+            return os.pread(fd, max(min(length, self.durable_bytes - offset), 0), offset)
 
     def hash_some(self) -> bool:
         """Read and hash part of the unhashed data, and return whether more may remain."""
-        with _opened(self.path, _OLD) as fd:
-            for _ in range(_HASHED_AT_ONCE // _PIECE_BYTES):
+        with _opened(self.path, _OPEN_FLAGS) as fd:
+            for _ in range(_HASH_STEP_BYTES // _CHUNK_BYTES):
                 with self._hash_lock:
                     # Stop at the checkpoint and save the hash state there, because later data may be rolled back.
-                    end = self.kept_bytes if self._hashed < self.kept_bytes else self._written
-                    piece = os.pread(fd, min(_PIECE_BYTES, end - self._hashed), self._hashed)
-                    if not piece:
+                    end = self.durable_bytes if self._hashed < self.durable_bytes else self._written
+                    chunk = os.pread(fd, min(_CHUNK_BYTES, end - self._hashed), self._hashed)
+                    if not chunk:
                         return False
-                    self._sha256.update(piece)
-                    self._hashed += len(piece)
-                    if self._hashed == self.kept_bytes:
-                        self._sha256_kept = self._sha256.copy()
+                    self._sha256.update(chunk)
+                    self._hashed += len(chunk)
+                    if self._hashed == self.durable_bytes:
+                        self._durable_sha256 = self._sha256.copy()
         return True
 
     def sha256(self) -> bytes:
         """Return the digest of the durable data. :meth:`hash_some` must have finished first."""
-        return self._sha256_kept.digest()
+        return self._durable_sha256.digest()
 
     def link(self, blob_id: str, label: tuple[str, str] | None) -> CommittedBlob | None:
         """
         Hard-link the data as a committed blob. Return ``None`` if the file system does not support hard links.
         """
         digest = self.sha256()
-        with _opened(self.path, _OLD) as fd:
-            if os.fstat(fd).st_size != self.kept_bytes:
-                os.ftruncate(fd, self.kept_bytes)
+        with _opened(self.path, _OPEN_FLAGS) as fd:
+            if os.fstat(fd).st_size != self.durable_bytes:
+                os.ftruncate(fd, self.durable_bytes)
             if label is not None:
                 write_label(fd, label, digest)
             os.utime(fd)  # the orphan sweep judges a blob by its age
             os.fsync(fd)
         try:
-            self._disk.folders.link(self.path, blob_id)
+            self._disk.layout.link(self.path, blob_id)
         except OSError:
             return None
-        self._disk.folder_sync.sync(self._disk.folders.shard_path(blob_id))
-        return CommittedBlob(self.kept_bytes, digest)
+        self._disk.directory_sync.sync(self._disk.layout.shard_path(blob_id))
+        return CommittedBlob(self.durable_bytes, digest)
 
     def remove(self) -> None:
         """
@@ -250,9 +250,9 @@ class GrowingFile:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)
 
-    def fault(self, error: OSError, operation: str) -> Exception:
+    def translate_error(self, error: OSError, operation: str) -> Exception:
         """Log a disk error, and return the error to raise to the caller."""
-        return self._disk.space.write_fault(error, operation, self.path)
+        return self._disk.space.translate_write_error(error, operation, self.path)
 
     def _reserve(self, wanted_bytes: int) -> None:
         self._disk.space.reserve(wanted_bytes)

@@ -14,33 +14,33 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-_NAME = "held"
-_FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_HOLD_DIRECTORY = "held"
+_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-class BackupUnderWay(Exception):
+class BackupInProgress(Exception):
     """Another backup of this data directory is running."""
 
 
-def held_for_backup(root: str, path: str) -> bool:
+def hold_for_backup(root: str, path: str) -> bool:
     """
     Move a blob that is being deleted into the hold directory, if a backup is running.
 
     :return: whether the blob was moved. If not, the caller must unlink it.
     """
-    folder = f"{root}/{_NAME}"
+    directory = f"{root}/{_HOLD_DIRECTORY}"
     try:
-        os.rename(path, f"{folder}/{os.path.basename(path)}")
+        os.rename(path, f"{directory}/{os.path.basename(path)}")
     except OSError:
         # Usually the hold directory does not exist. A full disk must not prevent the deletion either.
         return False
-    if not _is_locked(folder):
-        shutil.rmtree(folder, ignore_errors=True)
+    if not _is_locked(directory):
+        shutil.rmtree(directory, ignore_errors=True)
     return True
 
 
 @contextmanager
-def deleted_blobs_held(root: Path) -> Iterator[Path]:
+def hold_deleted_blobs(root: Path) -> Iterator[Path]:
     """
     Retain deleted blobs for the duration of a ``with`` block.
 
@@ -48,29 +48,29 @@ def deleted_blobs_held(root: Path) -> Iterator[Path]:
     :raises BackupInProgress: another process already has a hold.
     :raises OSError: the directory cannot be created.
     """
-    folder, new = root / _NAME, root / f"{_NAME}.new"
-    if _is_locked(str(folder)):
-        raise BackupUnderWay(f"another backup of {root} is in progress")
-    for left in (folder, new):
-        shutil.rmtree(left, ignore_errors=True)
+    directory, new = root / _HOLD_DIRECTORY, root / f"{_HOLD_DIRECTORY}.new"
+    if _is_locked(str(directory)):
+        raise BackupInProgress(f"another backup of {root} is in progress")
+    for leftover in (directory, new):
+        shutil.rmtree(leftover, ignore_errors=True)
     new.mkdir(mode=0o700)
     if os.geteuid() == 0:
         # The daemon must be able to move blobs into the directory.
         owner = root.stat()
         os.chown(new, owner.st_uid, owner.st_gid)
-    lock = os.open(new, _FOLDER_FLAGS)
+    lock = os.open(new, _DIRECTORY_FLAGS)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        new.rename(folder)
-        yield folder
+        new.rename(directory)
+        yield directory
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         os.close(lock)
 
 
-def _is_locked(folder: str) -> bool:
+def _is_locked(directory: str) -> bool:
     with suppress(FileNotFoundError):
-        descriptor = os.open(folder, _FOLDER_FLAGS)
+        descriptor = os.open(directory, _DIRECTORY_FLAGS)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:

@@ -71,18 +71,18 @@ class Decision(msgspec.Struct, frozen=True):
     message: str = ""
 
 
-_RESTORE = (
+_RESTORE_HINT = (
     "Restore the metadata store from its backup, or point the configuration at the right one. To start over with "
     "a new store, use a different, empty directory."
 )
-_WRONG_DISK = (
+_WRONG_DISK_HINT = (
     "Mount the disk, or correct backend.localfs_root_path. An additional node needs its own "
     "instance_discovery.instance_id. If the disk is lost and has been replaced, run 'callfs fsck --adopt-root'; "
     "the files that it held are then reported as lost."
 )
 
 
-def recognise(
+def check_identity(
     *,
     store_was_empty: bool,
     store_id: str,
@@ -102,13 +102,13 @@ def recognise(
     """
     registered_root_id = registered.get(instance_id)
     if identity is None:
-        return recognise_unmarked(registered_root_id, root_has_blobs)
+        return check_unmarked(registered_root_id, root_has_blobs)
     if identity.store_id != store_id:
-        return _foreign(store_was_empty, store_id, identity)
+        return _refuse_foreign(store_was_empty, store_id, identity)
     if registered_root_id not in (None, identity.root_id):
         return _refuse(
             f"The metadata store has the data directory {registered_root_id} registered for this node, but this "
-            f"directory is {identity.root_id}. {_WRONG_DISK}"
+            f"directory is {identity.root_id}. {_WRONG_DISK_HINT}"
         )
     others = [name for name, root_id in registered.items() if root_id == identity.root_id and name != instance_id]
     if others:
@@ -120,7 +120,7 @@ def recognise(
     return Decision(Verdict.ACCEPT)
 
 
-def recognise_unmarked(registered_root_id: str | None, root_has_blobs: bool) -> Decision:
+def check_unmarked(registered_root_id: str | None, root_has_blobs: bool) -> Decision:
     """
     Decide whether to adopt a directory that has no identity.
 
@@ -136,16 +136,16 @@ def recognise_unmarked(registered_root_id: str | None, root_has_blobs: bool) -> 
     if registered_root_id is not None:
         return _refuse(
             f"The metadata store has the data directory {registered_root_id} registered for this node, but this "
-            f"directory is new and empty. {_WRONG_DISK}"
+            f"directory is new and empty. {_WRONG_DISK_HINT}"
         )
     return Decision(Verdict.ADOPT)
 
 
-def _foreign(store_was_empty: bool, store_id: str, identity: Identity) -> Decision:
+def _refuse_foreign(store_was_empty: bool, store_id: str, identity: Identity) -> Decision:
     which = "a new, empty metadata store" if store_was_empty else "another metadata store"
     return _refuse(
         f"The data directory belongs to the metadata store {identity.store_id}, but the configured one is "
-        f"{which}, {store_id}. {_RESTORE}"
+        f"{which}, {store_id}. {_RESTORE_HINT}"
     )
 
 

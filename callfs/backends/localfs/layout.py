@@ -24,11 +24,11 @@ from callfs.runtime.durable_files import make_folder
 
 _SHARD = re.compile(r"[0-9a-hjkmnp-tv-z]{2}")
 
-_IDS_AHEAD = 10_000
+_PREFETCH_IDS = 10_000
 """Number of IDs prefetched from a directory. Every scan reads all of its entries, regardless of the page size."""
 
 
-class BlobFolders:
+class BlobLayout:
     """
     The directory layout of one data directory.
 
@@ -38,39 +38,39 @@ class BlobFolders:
 
     _log = Logger()
 
-    def __init__(self, root: Path, folder_sync: DirectoryFsync) -> None:
+    def __init__(self, root: Path, directory_sync: DirectoryFsync) -> None:
         self.root = str(root)
         self.blobs = str(root / "blobs")
         self.staging = str(root / "staging")
-        self.aside = str(root / "aside")
-        self.growing = str(root / "uploads")
-        self._sync = folder_sync
+        self.quarantine = str(root / "aside")
+        self.uploads = str(root / "uploads")
+        self._sync = directory_sync
         self._lock = threading.Lock()
-        self._made = False
+        self._created = False
         self._had_blobs = os.path.isdir(self.blobs)
         self._durable_shards: set[str] = set()
         # The directory and ID at which the last page ended, and the IDs that follow it.
-        self._ahead: tuple[tuple[str, str], list[str]] = ("", ""), []
+        self._prefetched: tuple[tuple[str, str], list[str]] = ("", ""), []
 
-    def make(self) -> None:
+    def create(self) -> None:
         """Create the blob, staging and quarantine directories durably. Only the first call has any effect."""
-        if not self._made:
-            self._make()
+        if not self._created:
+            self._create()
 
-    def _make(self) -> None:
+    def _create(self) -> None:
         with self._lock:
-            if self._made:
+            if self._created:
                 return
-            for path in (self.blobs, self.staging, self.aside):
+            for path in (self.blobs, self.staging, self.quarantine):
                 make_folder(path)
                 if not stat.S_ISDIR(os.lstat(path).st_mode):
                     raise NotADirectoryError(20, "not a directory", path)
             self._sync.sync(self.root)
-            self._made = True
+            self._created = True
 
-    def are_away(self) -> bool:
+    def is_missing(self) -> bool:
         """Return whether the blob directory existed earlier and has disappeared, as when its disk is unmounted."""
-        return (self._made or self._had_blobs) and not os.path.isdir(self.blobs)
+        return (self._created or self._had_blobs) and not os.path.isdir(self.blobs)
 
     def staged_path(self, blob_id: str) -> str:
         """Return the path of a blob that is being written."""
@@ -84,11 +84,11 @@ class BlobFolders:
         """Return the shard directory of a committed blob."""
         return f"{self.blobs}/{blob_id[-2:]}"
 
-    def aside_path(self, blob_id: str) -> str:
+    def quarantine_path(self, blob_id: str) -> str:
         """Return the path of a blob that the orphan sweep has quarantined."""
-        return f"{self.aside}/{blob_id}"
+        return f"{self.quarantine}/{blob_id}"
 
-    def make_shard(self, blob_id: str) -> None:
+    def create_shard(self, blob_id: str) -> None:
         """
         Create a blob's shard directory durably.
 
@@ -109,24 +109,24 @@ class BlobFolders:
         :return: the new path.
         """
         target = self.blob_path(blob_id)
-        self.make_shard(blob_id)
+        self.create_shard(blob_id)
         try:
             os.rename(path, target)
         except FileNotFoundError:
             # The shard directory existed earlier, but an operator removed it while it was empty.
             self._durable_shards.discard(blob_id[-2:])
-            self.make_shard(blob_id)
+            self.create_shard(blob_id)
             os.rename(path, target)
         return target
 
     def link(self, path: str, blob_id: str) -> None:
         """Hard-link a file to the path of a committed blob. The caller must sync the shard directory."""
-        self.make_shard(blob_id)
+        self.create_shard(blob_id)
         try:
             os.link(path, self.blob_path(blob_id))
         except FileNotFoundError:
             self._durable_shards.discard(blob_id[-2:])
-            self.make_shard(blob_id)
+            self.create_shard(blob_id)
             os.link(path, self.blob_path(blob_id))
 
     def list_blobs(self, after: str, limit: int) -> list[BlobStat]:
@@ -141,14 +141,16 @@ class BlobFolders:
                 break
         return page
 
-    def list_set_aside(self, after: str, limit: int) -> list[BlobStat]:
+    def list_quarantined(self, after: str, limit: int) -> list[BlobStat]:
         """List a page of quarantined blobs, by ID."""
-        return self._page(self.aside, "", after, limit, self.aside_path)
+        return self._page(self.quarantine, "", after, limit, self.quarantine_path)
 
-    def _page(self, folder: str, shard: str, after: str, limit: int, path: Callable[[str], str]) -> list[BlobStat]:
+    def _page(
+        self, directory: str, shard: str, after: str, limit: int, path: Callable[[str], str]
+    ) -> list[BlobStat]:
         """List a page of one directory. Only the last page is short, even if blobs are deleted concurrently."""
         page: list[BlobStat] = []
-        while len(page) < limit and (ids := self._next_ids(folder, shard, after, limit - len(page))):
+        while len(page) < limit and (ids := self._next_ids(directory, shard, after, limit - len(page))):
             after = ids[-1]
             page += [found for each in ids if (found := _stat_listed(each, path(each))) is not None]
         return page
@@ -163,25 +165,25 @@ class BlobFolders:
             with os.scandir(self.blobs) as entries:
                 names = [entry.name for entry in entries if entry.is_dir(follow_symlinks=False)]
         except FileNotFoundError:
-            if self._made:
+            if self._created:
                 raise
             return []
         return sorted(name for name in names if _SHARD.fullmatch(name) and name >= first)
 
-    def _next_ids(self, folder: str, shard: str, after: str, limit: int) -> list[str]:
+    def _next_ids(self, directory: str, shard: str, after: str, limit: int) -> list[str]:
         """Return the next IDs after ``after`` in a directory. A continued listing usually finds them prefetched."""
-        place, ids = self._ahead
-        if not after or place != (folder, after):
-            ids = heapq.nsmallest(max(limit, _IDS_AHEAD), self._ids(folder, shard, after))
+        cursor, ids = self._prefetched
+        if not after or cursor != (directory, after):
+            ids = heapq.nsmallest(max(limit, _PREFETCH_IDS), self._ids(directory, shard, after))
         found, rest = ids[:limit], ids[limit:]
-        self._ahead = ((folder, found[-1]), rest) if rest else (("", ""), [])
+        self._prefetched = ((directory, found[-1]), rest) if rest else (("", ""), [])
         return found
 
-    def _ids(self, folder: str, shard: str, after: str) -> Iterator[str]:
+    def _ids(self, directory: str, shard: str, after: str) -> Iterator[str]:
         """Yield the IDs in a directory that are greater than ``after``, in arbitrary order."""
         foreign = 0
         try:
-            with os.scandir(folder) as entries:
+            with os.scandir(directory) as entries:
                 for entry in entries:
                     name = entry.name
                     if not (is_blob_id(name) and name.endswith(shard) and entry.is_file(follow_symlinks=False)):
@@ -195,13 +197,13 @@ class BlobFolders:
                 "ignoring {count} files in {folder} that are not blobs",
                 event="foreign_files_ignored",
                 count=foreign,
-                folder=folder,
+                folder=directory,
             )
 
-    def old_files(self, folder: str, before_at: int) -> Iterator[str]:
+    def old_files(self, directory: str, before_at: int) -> Iterator[str]:
         """Yield the IDs in the staging or quarantine directory that were last modified before ``before_at``."""
         try:
-            with os.scandir(folder) as entries:
+            with os.scandir(directory) as entries:
                 for entry in entries:
                     if is_blob_id(entry.name) and entry.is_file(follow_symlinks=False):
                         try:
@@ -216,10 +218,10 @@ class BlobFolders:
 
 def _stat(blob_id: str, path: str) -> BlobStat:
     """Return the size and modification time of a blob's file."""
-    found = os.lstat(path)
-    if not stat.S_ISREG(found.st_mode):
+    status = os.lstat(path)
+    if not stat.S_ISREG(status.st_mode):
         raise FileNotFoundError(2, "not a regular file", blob_id)
-    return BlobStat(id=blob_id, size=found.st_size, modified_at=found.st_mtime_ns // 1000)
+    return BlobStat(id=blob_id, size=status.st_size, modified_at=status.st_mtime_ns // 1000)
 
 
 def _stat_listed(blob_id: str, path: str) -> BlobStat | None:

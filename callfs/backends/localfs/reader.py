@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
 from callfs.backends.interfaces import IBlobReader
-from callfs.backends.localfs.disk import read_fault
+from callfs.backends.localfs.disk import translate_read_error
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
 
@@ -30,7 +30,7 @@ class LocalBlobReader:
         self._path = path
         self._fd = fd
         self._jobs = jobs
-        self._users = 0
+        self._active_reads = 0
         self._closed = False
         self._inline = inline and hasattr(os, "preadv") and hasattr(os, "RWF_NOWAIT")
 
@@ -60,40 +60,40 @@ class LocalBlobReader:
             self._close_unused()
 
     def _close_unused(self) -> None:
-        if self._closed and self._users == 0:
+        if self._closed and self._active_reads == 0:
             os.close(self._fd)
 
     def _read_cached(self, offset: int, length: int) -> bytes:
         """Return the prefix of the range that is in the page cache."""
         buffer = bytearray(length)
         try:
-            got = os.preadv(self._fd, [buffer], offset, os.RWF_NOWAIT)
+            count = os.preadv(self._fd, [buffer], offset, os.RWF_NOWAIT)
         except BlockingIOError:
             return b""
         except OSError:
             self._inline = False  # unsupported file system or disk error; the threaded read will tell which
             return b""
-        return bytes(memoryview(buffer)[:got])
+        return bytes(memoryview(buffer)[:count])
 
     @returns_deferred
     async def _read(self, offset: int, length: int, head: bytes) -> bytes:
-        self._users += 1
+        self._active_reads += 1
         try:
             return await self._jobs.run(self._read_all, offset, length, head)
         except OSError as error:
-            raise read_fault(error, "read", self._path) from error
+            raise translate_read_error(error, "read", self._path) from error
         finally:
-            self._users -= 1
+            self._active_reads -= 1
             self._close_unused()
 
     def _read_all(self, offset: int, length: int, head: bytes) -> bytes:
         """Read the rest of the range after ``head``. The result is short only at end of file. Runs in a thread."""
-        pieces = [head] if head else []
-        got = len(head)
-        while got < length:
-            piece = os.pread(self._fd, length - got, offset + got)
-            if not piece:
+        chunks = [head] if head else []
+        count = len(head)
+        while count < length:
+            chunk = os.pread(self._fd, length - count, offset + count)
+            if not chunk:
                 break
-            pieces.append(piece)
-            got += len(piece)
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+            chunks.append(chunk)
+            count += len(chunk)
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 
-MOST_BYTES = 16 * 1024
+MAX_CACHED_BLOB_BYTES = 16 * 1024
 """Maximum size of a cached blob."""
 
-_MOST_IN_ALL = 8 * 1024 * 1024
-_ENTRY_BYTES = 512
+_MAX_TOTAL_BYTES = 8 * 1024 * 1024
+_ENTRY_OVERHEAD_BYTES = 512
 
 
-class RecentBlobs:
+class BlobCache:
     """
     A cache of small blobs. An entry is valid as long as its file is unchanged.
 
@@ -20,39 +20,39 @@ class RecentBlobs:
     """
 
     def __init__(self) -> None:
-        self._kept: dict[str, tuple[str, tuple[int, ...], bytes]] = {}
+        self._entries: dict[str, tuple[str, tuple[int, ...], bytes]] = {}
         self._bytes = 0
 
     def get(self, blob_id: str) -> bytes | None:
         """Return the content of a blob, or ``None`` if it is not cached or its file was modified or removed."""
-        kept = self._kept.get(blob_id)
-        if kept is None:
+        entry = self._entries.get(blob_id)
+        if entry is None:
             return None
-        path, state, content = kept
+        path, state, content = entry
         try:
             if _state(os.lstat(path)) == state:
                 return content
         except OSError:
             pass  # the caller gets the error when it opens the file
-        del self._kept[blob_id]
-        self._bytes -= len(content) + _ENTRY_BYTES
+        del self._entries[blob_id]
+        self._bytes -= len(content) + _ENTRY_OVERHEAD_BYTES
         return None
 
-    def keep(self, path: str, found: os.stat_result, content: bytes) -> None:
+    def put(self, path: str, status: os.stat_result, content: bytes) -> None:
         """
         Add a blob to the cache.
 
         :param path: the path of the blob's file. Its last component is the blob ID.
         :param status: the status of the file before it was read.
         """
-        if self._bytes > _MOST_IN_ALL:
-            self._kept.clear()
+        if self._bytes > _MAX_TOTAL_BYTES:
+            self._entries.clear()
             self._bytes = 0
         blob_id = os.path.basename(path)
-        if blob_id not in self._kept:
-            self._kept[blob_id] = path, _state(found), content
-            self._bytes += len(content) + _ENTRY_BYTES
+        if blob_id not in self._entries:
+            self._entries[blob_id] = path, _state(status), content
+            self._bytes += len(content) + _ENTRY_OVERHEAD_BYTES
 
 
-def _state(found: os.stat_result) -> tuple[int, ...]:
-    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+def _state(status: os.stat_result) -> tuple[int, ...]:
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns

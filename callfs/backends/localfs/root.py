@@ -27,7 +27,7 @@ class RootInUse(RootUnusable):
     """Another process has locked the data directory."""
 
 
-class RootFolder:
+class DataDirectory:
     """
     The directory in which a node stores its blobs, with its lock and identity.
 
@@ -53,10 +53,10 @@ class RootFolder:
         :raises RootUnusable: the path is not a directory, permission is denied, or the parent is missing.
         """
         try:
-            self._make()
+            self._create()
             self._lock()
         except OSError as error:
-            self._refuse(error)
+            self._raise_unusable(error)
 
     def unlock(self) -> None:
         """
@@ -80,7 +80,7 @@ class RootFolder:
         except UnreadableIdentity as error:
             raise RootUnusable(f"{path} {error}.") from error
         except OSError as error:
-            self._refuse(error)
+            self._raise_unusable(error)
 
     def adopt(self, store_id: str, root_id: str | None = None) -> Identity:
         """
@@ -95,7 +95,7 @@ class RootFolder:
         try:
             replace_durably(self.path / "identity.json", format_identity(identity))
         except OSError as error:
-            self._refuse(error)
+            self._raise_unusable(error)
         return identity
 
     def has_blobs(self) -> bool:
@@ -108,9 +108,9 @@ class RootFolder:
             shards = [self.path / "aside", *_entries(self.path / "blobs")]
             return any(not shard.is_dir() or _entries(shard) for shard in shards if os.path.lexists(shard))
         except OSError as error:
-            self._refuse(error)
+            self._raise_unusable(error)
 
-    def _make(self) -> None:
+    def _create(self) -> None:
         path = str(self.path)
         if make_folder(path):
             sync_folder(os.path.dirname(os.path.abspath(path)))
@@ -145,7 +145,7 @@ class RootFolder:
                 raise
             return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
 
-    def _refuse(self, error: OSError) -> NoReturn:
+    def _raise_unusable(self, error: OSError) -> NoReturn:
         raise RootUnusable(_explain(self.path, error)) from error
 
 
@@ -160,10 +160,10 @@ def _write_pid(fd: int) -> None:
         os.ftruncate(fd, written)
 
 
-def _entries(folder: Path) -> list[Path]:
+def _entries(directory: Path) -> list[Path]:
     """Return the entries of a directory, or an empty list if it is missing."""
     try:
-        return list(folder.iterdir())
+        return list(directory.iterdir())
     except FileNotFoundError:
         return []
 

@@ -11,15 +11,15 @@ from callfs.backends.interfaces import CommittedBlob, Hasher
 from callfs.backends.localfs.disk import FreeSpace
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import current_file, write_label
-from callfs.backends.localfs.layout import BlobFolders
+from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.system_calls import Allocator
 from callfs.errors import BlobTaken, InsufficientStorage
 from callfs.runtime.failpoints import Failpoint
 
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
-_ALLOCATED_FROM_BYTES = 1024 * 1024  # smaller files are written right away, which allocates their space
+_MIN_PREALLOCATE_BYTES = 1024 * 1024  # smaller files are written right away, which allocates their space
 _RESERVE_STEP_BYTES = 8 * 1024 * 1024
-_WRITE_OUT_STEP_BYTES = 8 * 1024 * 1024
+_WRITEBACK_STEP_BYTES = 8 * 1024 * 1024
 _SMALL_BYTES = 16 * 1024
 _MAX_VECTORS = 512  # IOV_MAX is 1024
 
@@ -33,14 +33,14 @@ class Disk:
 
     def __init__(
         self,
-        folders: BlobFolders,
-        folder_sync: DirectoryFsync,
+        layout: BlobLayout,
+        directory_sync: DirectoryFsync,
         space: FreeSpace,
         allocator: Allocator,
         failpoint: Failpoint,
     ) -> None:
-        self.folders = folders
-        self.folder_sync = folder_sync
+        self.layout = layout
+        self.directory_sync = directory_sync
         self.space = space
         self.failpoint = failpoint
         self.allocator = allocator
@@ -61,17 +61,17 @@ class StagedFile:
         self._sha256 = hashlib.sha256()
         self._hashers: tuple[Hasher, ...] = (self._sha256, *hashers)
         self._digest = b""
-        self.path = disk.folders.staged_path(blob_id)
+        self.path = disk.layout.staged_path(blob_id)
         self._fd: int | None = None
         self._size = 0
         self._allowed_bytes = 0
         self._reserved_bytes = 0
-        self._written_out = 0
+        self._writeback_offset = 0
         # Capture this now, because worker threads do not have the request's context.
-        self._file = current_file()
+        self._label_info = current_file()
 
     @property
-    def is_made(self) -> bool:
+    def is_created(self) -> bool:
         """Whether the file has been created."""
         return self._fd is not None
 
@@ -87,9 +87,9 @@ class StagedFile:
         return self._disk.space
 
     @property
-    def folder(self) -> str:
+    def directory(self) -> str:
         """The directory that will contain the committed blob."""
-        return self._disk.folders.shard_path(self._blob_id)
+        return self._disk.layout.shard_path(self._blob_id)
 
     def create(self) -> None:
         """
@@ -98,13 +98,13 @@ class StagedFile:
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         :raises OSError: the disk failed.
         """
-        self._disk.folders.make()
+        self._disk.layout.create()
         if self._declared_size > self._allowed_bytes:
             self._reserve(self._declared_size - self._allowed_bytes)
         self._fd = os.open(self.path, _CREATE_FLAGS, 0o600)
         if os.fstat(self._fd).st_mode & 0o777 != 0o600:
             os.fchmod(self._fd, 0o600)
-        large = self._declared_size >= _ALLOCATED_FROM_BYTES
+        large = self._declared_size >= _MIN_PREALLOCATE_BYTES
         if large and self._disk.allocator.reserve(self._fd, self._declared_size):
             self._release(self._reserved_bytes)
         self._disk.failpoint("blob.staged")
@@ -128,7 +128,7 @@ class StagedFile:
         for chunk in chunks:
             for hasher in self._hashers:
                 hasher.update(chunk)
-        self._start_write_out()
+        self._start_writeback()
 
     # The steps of a commit, in order. See callfs.backends.localfs.commits.
 
@@ -139,8 +139,8 @@ class StagedFile:
         self._disk.failpoint("blob.written")
         if self._declared_size > self._size:
             os.ftruncate(self.fd, self._size)  # frees the unused preallocated space
-        if self._file is not None:
-            write_label(self.fd, self._file, self._digest, self._size <= _SMALL_BYTES)
+        if self._label_info is not None:
+            write_label(self.fd, self._label_info, self._digest, self._size <= _SMALL_BYTES)
 
     def sync(self) -> None:
         """
@@ -154,10 +154,10 @@ class StagedFile:
     def publish(self) -> None:
         """Rename the file to its final name."""
         self._disk.failpoint("blob.fsynced")
-        folders = self._disk.folders
-        if os.path.lexists(folders.blob_path(self._blob_id)):
+        layout = self._disk.layout
+        if os.path.lexists(layout.blob_path(self._blob_id)):
             raise FileExistsError(17, "a blob with this ID already exists", self._blob_id)
-        self.path = folders.publish(self.path, self._blob_id)
+        self.path = layout.publish(self.path, self._blob_id)
         self._disk.failpoint("blob.renamed")
 
     def sync_name(self) -> None:
@@ -167,9 +167,9 @@ class StagedFile:
         The staging directory needs no fsync. If a crash brings the old name back alongside the new one, the next
         startup removes the old name without affecting the blob.
         """
-        self._disk.folder_sync.sync(self.folder)
+        self._disk.directory_sync.sync(self.directory)
 
-    def end(self) -> CommittedBlob:
+    def finish(self) -> CommittedBlob:
         """Close the file, which is now on stable storage, and return the committed blob."""
         fd, self._fd = self.fd, None
         self._release(self._reserved_bytes)
@@ -212,9 +212,9 @@ class StagedFile:
     def _reserve(self, wanted_bytes: int) -> None:
         """Reserve space for ``wanted_bytes`` more bytes."""
         self._disk.space.reserve(wanted_bytes)
-        self.allow(wanted_bytes)
+        self.add_reservation(wanted_bytes)
 
-    def allow(self, reserved_bytes: int) -> None:
+    def add_reservation(self, reserved_bytes: int) -> None:
         """Take over space that has already been reserved for this file."""
         self._reserved_bytes += reserved_bytes
         self._allowed_bytes += reserved_bytes
@@ -232,22 +232,22 @@ class StagedFile:
             self._disk.space.release(reserved_bytes)
             self._reserved_bytes -= reserved_bytes
 
-    def fault(self, error: OSError, operation: str) -> Exception:
+    def translate_error(self, error: OSError, operation: str) -> Exception:
         """Log a disk error, and return the error to raise to the caller."""
         if isinstance(error, FileExistsError):
             # The conflicting blob is not one that this process is staging, because the backend checks for those.
             return BlobTaken("a blob with this ID already exists or is being stored")
-        return self._disk.space.write_fault(error, operation, self.path)
+        return self._disk.space.translate_write_error(error, operation, self.path)
 
-    def _start_write_out(self) -> None:
+    def _start_writeback(self) -> None:
         """Start writeback of the accumulated data, so that the final fsync is fast."""
-        waiting = self._size - self._written_out
-        if waiting >= _WRITE_OUT_STEP_BYTES and self._fd is not None:
-            self._disk.allocator.start_write_out(self._fd, self._written_out, waiting)
-            self._written_out = self._size
+        dirty_bytes = self._size - self._writeback_offset
+        if dirty_bytes >= _WRITEBACK_STEP_BYTES and self._fd is not None:
+            self._disk.allocator.start_writeback(self._fd, self._writeback_offset, dirty_bytes)
+            self._writeback_offset = self._size
 
 
-def reserve_together(files: Mapping[StagedFile, Sequence[bytes]]) -> None:
+def reserve_batch(files: Mapping[StagedFile, Sequence[bytes]]) -> None:
     """
     Reserve space for several files with one system call. If that fails, each file later reserves its own.
 
@@ -258,4 +258,4 @@ def reserve_together(files: Mapping[StagedFile, Sequence[bytes]]) -> None:
     with contextlib.suppress(OSError, InsufficientStorage):
         space.reserve(sum(sizes.values()))
         for file, size in sizes.items():
-            file.allow(size)
+            file.add_reservation(size)

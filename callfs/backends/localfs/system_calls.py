@@ -28,7 +28,7 @@ class _OpenHow(ctypes.Structure):
     _fields_ = [("flags", ctypes.c_uint64), ("mode", ctypes.c_uint64), ("resolve", ctypes.c_uint64)]
 
 
-def _function(name: str) -> Any:
+def _libc_function(name: str) -> Any:
     """Return a function from the C library, or ``None`` if it is unavailable."""
     if not sys.platform.startswith("linux"):
         return None  # type: ignore[unreachable, unused-ignore]
@@ -46,7 +46,7 @@ class CachedOpener:
     """
 
     def __init__(self, enabled: bool = True) -> None:
-        self._syscall = _function("syscall") if enabled else None
+        self._syscall = _libc_function("syscall") if enabled else None
         self._how = ctypes.byref(_OpenHow(READ_FLAGS, 0, _RESOLVE_CACHED))
         self._how_size = ctypes.sizeof(_OpenHow)
 
@@ -61,10 +61,10 @@ class CachedOpener:
         fd: int = self._syscall(_SYS_OPENAT2, _AT_FDCWD, os.fsencode(path), self._how, self._how_size)
         if fd >= 0:
             return fd
-        number = ctypes.get_errno()
-        if number == errno.ENOENT:
-            raise FileNotFoundError(number, os.strerror(number), path)
-        if number in _NOT_SUPPORTED:
+        code = ctypes.get_errno()
+        if code == errno.ENOENT:
+            raise FileNotFoundError(code, os.strerror(code), path)
+        if code in _NOT_SUPPORTED:
             self._syscall = None
         return None
 
@@ -77,8 +77,8 @@ class Allocator:
     """
 
     def __init__(self, enabled: bool = True) -> None:
-        self._fallocate = (_function("fallocate64") or _function("fallocate")) if enabled else None
-        self._sync_file_range = _function("sync_file_range") if enabled else None
+        self._fallocate = (_libc_function("fallocate64") or _libc_function("fallocate")) if enabled else None
+        self._sync_file_range = _libc_function("sync_file_range") if enabled else None
         for function, rest in ((self._fallocate, []), (self._sync_file_range, [ctypes.c_uint])):
             if function is not None:
                 leading = [ctypes.c_int] if rest else [ctypes.c_int, ctypes.c_int]
@@ -96,14 +96,14 @@ class Allocator:
             if self._fallocate(fd, _FALLOC_FL_KEEP_SIZE, 0, size) == 0:
                 # ZFS only checks that the space is currently available, and does not reserve it.
                 return os.fstat(fd).st_blocks * _BLOCK_BYTES >= size
-            number = ctypes.get_errno()
-            if number in _NOT_SUPPORTED:
+            code = ctypes.get_errno()
+            if code in _NOT_SUPPORTED:
                 return False
-            if number != errno.EINTR:
-                raise OSError(number, os.strerror(number))
+            if code != errno.EINTR:
+                raise OSError(code, os.strerror(code))
         return False
 
-    def start_write_out(self, fd: int, offset: int, length: int) -> None:
+    def start_writeback(self, fd: int, offset: int, length: int) -> None:
         """Start writeback of a range, so that the final fsync is fast. This is only a hint and never fails."""
         if self._sync_file_range is not None:
             self._sync_file_range(fd, offset, length, _SYNC_FILE_RANGE_WRITE)
@@ -117,10 +117,10 @@ class FileSystemSync:
     """
 
     def __init__(self, enabled: bool = True) -> None:
-        self._syncfs = _function("syncfs") if enabled else None
+        self._syncfs = _libc_function("syncfs") if enabled else None
 
     @property
-    def is_known(self) -> bool:
+    def is_supported(self) -> bool:
         """Whether the system provides ``syncfs``."""
         return self._syncfs is not None
 

@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, IStagedBlob
-from callfs.backends.localfs.commits import Commits
+from callfs.backends.localfs.commits import GroupCommitter
 from callfs.backends.localfs.staged_file import StagedFile
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
@@ -38,8 +38,8 @@ class LocalStagedBlob:
         blob_id: str,
         file: StagedFile,
         jobs: ThreadRunner,
-        commits: Commits,
-        ended: Callable[[], None],
+        commits: GroupCommitter,
+        on_done: Callable[[], None],
         flush_bytes: Callable[[], int] = lambda: FLUSH_BYTES,
     ) -> None:
         self._flush_bytes = flush_bytes
@@ -47,19 +47,19 @@ class LocalStagedBlob:
         self._file = file
         self._jobs = jobs
         self._commits = commits
-        self._ended = ended
+        self._on_done = on_done
         self._chunks: list[bytes] = []
-        self._gathered = 0
-        self._working = False
+        self._buffered_bytes = 0
+        self._busy = False
         self._idle = Signal()
         self._failure: Exception | None = None
-        self._spent = False
-        self._over = False
+        self._closed = False
+        self._finished = False
 
     def write(self, data: bytes) -> Deferred[None]:
         """See :meth:`IStagedBlob.write`. A write error is reported by the next call."""
-        if self._gathered + len(data) < self._flush_bytes() and self._failure is None and not self._spent:
-            self._gather(data)
+        if self._buffered_bytes + len(data) < self._flush_bytes() and self._failure is None and not self._closed:
+            self._buffer(data)
             return succeed(None)
         return self._write(data)
 
@@ -82,7 +82,7 @@ class LocalStagedBlob:
     @returns_deferred
     async def _prepare(self) -> None:
         try:
-            await self._work("create", self._jobs.run(self._file.create))
+            await self._await_job("create", self._jobs.run(self._file.create))
         except Exception:
             await self._abort()
             raise
@@ -90,37 +90,37 @@ class LocalStagedBlob:
     @returns_deferred
     async def _write(self, data: bytes) -> None:
         self._check_usable()
-        self._gather(data)
-        if self._working:
+        self._buffer(data)
+        if self._busy:
             await self._idle.wait()
         self._check_usable()
-        chunks, self._chunks, self._gathered = self._chunks, [], 0
-        self._work("append", self._jobs.run(self._file.append, chunks)).addErrback(lambda failure: None)
+        chunks, self._chunks, self._buffered_bytes = self._chunks, [], 0
+        self._await_job("append", self._jobs.run(self._file.append, chunks)).addErrback(lambda failure: None)
 
     @returns_deferred
     async def _commit(self) -> CommittedBlob:
         try:
             self._check_usable()
-            self._spent = True
-            if self._working:
+            self._closed = True
+            if self._busy:
                 await self._idle.wait()
             if self._failure is not None:
                 raise self._failure
-            committed = await self._work("commit", self._commits.commit(self._file, self._chunks))
+            committed = await self._await_job("commit", self._commits.commit(self._file, self._chunks))
         except Exception:
             await self._abort()
             raise
-        self._end()
+        self._finish()
         return committed
 
     @returns_deferred
     async def _abort(self) -> None:
-        self._spent = True
-        while self._working:
+        self._closed = True
+        while self._busy:
             await self._idle.wait()
-        if self._over:
+        if self._finished:
             return
-        self._end()
+        self._finish()
         try:
             await self._jobs.run(self._file.discard)
         except Exception as error:
@@ -132,34 +132,34 @@ class LocalStagedBlob:
                 error=str(error),
             )
 
-    def _gather(self, data: bytes) -> None:
+    def _buffer(self, data: bytes) -> None:
         self._chunks.append(data)
-        self._gathered += len(data)
+        self._buffered_bytes += len(data)
 
-    def _end(self) -> None:
-        if not self._over:
-            self._over = True
+    def _finish(self) -> None:
+        if not self._finished:
+            self._finished = True
             self._chunks = []
-            self._ended()
+            self._on_done()
 
     def _check_usable(self) -> None:
         if self._failure is not None:
             raise self._failure
-        if self._spent:
+        if self._closed:
             raise ValueError("this blob was committed or aborted")
 
     @returns_deferred
-    async def _work(self, operation: str, job: Deferred[T]) -> T:
+    async def _await_job(self, operation: str, job: Deferred[T]) -> T:
         """Wait for a job on the file, and record any failure for the next call."""
-        self._working = True
+        self._busy = True
         try:
             return await job
         except OSError as error:
-            self._failure = self._file.fault(error, operation)
+            self._failure = self._file.translate_error(error, operation)
             raise self._failure from error
         except Exception as error:
             self._failure = error
             raise
         finally:
-            self._working = False
+            self._busy = False
             self._idle.fire()

@@ -20,17 +20,17 @@ from callfs.runtime.durable_files import file_system_type
 _FILE_SYSTEMS = frozenset({"ext4", "xfs"})
 """The supported file systems. On others, ``syncfs`` does less than an fsync (FUSE) or far more (btrfs)."""
 
-_OLDEST_LINUX = (5, 8)
+_MIN_KERNEL_VERSION = (5, 8)
 """The minimum kernel version. Earlier versions do not report writeback errors from ``syncfs``."""
 
-_WAITING = re.compile(rb"\nDirty: +(\d+) kB\nWriteback: +(\d+) kB\n")
-_MOST_WAITING_BYTES = 32 << 20
+_DIRTY_PATTERN = re.compile(rb"\nDirty: +(\d+) kB\nWriteback: +(\d+) kB\n")
+_MAX_DIRTY_BYTES = 32 << 20
 _SLOW_SECONDS = 0.25
-_REST_TIMES = 10.0
+_BACKOFF_FACTOR = 10.0
 """After a slow call, ``syncfs`` is suspended for this multiple of the call's duration."""
 
 
-class WholeSync:
+class SyncfsFlusher:
     """
     Syncs a directory's whole file system when that is faster than one fsync per file.
 
@@ -40,31 +40,33 @@ class WholeSync:
     """
 
     def __init__(
-        self, folder: str, enabled: bool = True, now_seconds: Callable[[], float] = time.monotonic
+        self, directory: str, enabled: bool = True, now_seconds: Callable[[], float] = time.monotonic
     ) -> None:
         self._system = FileSystemSync(enabled)
         self._now_seconds = now_seconds
-        self._rests_until = now_seconds()
-        self._folder = folder
+        self._backoff_until = now_seconds()
+        self._directory = directory
 
     @cached_property
-    def is_possible(self) -> bool:
+    def is_supported(self) -> bool:
         """Whether the kernel and the file system are suitable for ``syncfs``."""
         return (
-            self._system.is_known and _linux() >= _OLDEST_LINUX and file_system_type(self._folder) in _FILE_SYSTEMS
+            self._system.is_supported
+            and _kernel_version() >= _MIN_KERNEL_VERSION
+            and file_system_type(self._directory) in _FILE_SYSTEMS
         )
 
     @cached_property
     def _device(self) -> int:
-        return os.stat(self._folder).st_dev
+        return os.stat(self._directory).st_dev
 
-    def is_quick(self) -> bool:
+    def is_fast(self) -> bool:
         """Return whether ``syncfs`` is expected to be as fast as an fsync. This does not access the disk."""
-        return self.is_possible and self.is_rested() and _waiting_bytes() <= _MOST_WAITING_BYTES
+        return self.is_supported and self.is_backoff_over() and _dirty_bytes() <= _MAX_DIRTY_BYTES
 
-    def is_rested(self) -> bool:
+    def is_backoff_over(self) -> bool:
         """Return whether the last call was fast, or the backoff after a slow call has expired."""
-        return self._now_seconds() >= self._rests_until
+        return self._now_seconds() >= self._backoff_until
 
     def sync(self, fd: int) -> bool:
         """
@@ -78,26 +80,26 @@ class WholeSync:
         """
         if os.fstat(fd).st_dev != self._device:
             return False  # a different disk has been mounted there
-        began = self._now_seconds()
-        is_done = self._system.sync(fd)
+        started = self._now_seconds()
+        succeeded = self._system.sync(fd)
         ended = self._now_seconds()
-        if ended - began > _SLOW_SECONDS:
-            self._rests_until = ended + _REST_TIMES * (ended - began)
-        return is_done
+        if ended - started > _SLOW_SECONDS:
+            self._backoff_until = ended + _BACKOFF_FACTOR * (ended - started)
+        return succeeded
 
 
-def _linux() -> tuple[int, ...]:
+def _kernel_version() -> tuple[int, ...]:
     """Return the major and minor version of the kernel."""
     numbers = os.uname().release.split(".")[:2]
     return tuple(int(number) for number in numbers if number.isdecimal())
 
 
-def _waiting_bytes() -> float:
+def _dirty_bytes() -> float:
     """Return the system-wide amount of data that has not reached a disk yet, or infinity if it is unknown."""
     try:
         with open("/proc/meminfo", "rb", buffering=0) as file:
-            found = _WAITING.search(file.read())
+            match = _DIRTY_PATTERN.search(file.read())
     except OSError:
         # The process is out of file descriptors, or /proc is hidden. The pending blobs must still be committed.
         return inf
-    return sum(map(int, found.groups())) * 1024 if found else inf
+    return sum(map(int, match.groups())) * 1024 if match else inf

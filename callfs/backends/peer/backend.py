@@ -21,8 +21,8 @@ from callfs.backends.interfaces import (
     ISeekingBackend,
     IStagedBlob,
 )
-from callfs.backends.peer.reader import PeerReader, stream_of
-from callfs.backends.peer.requests import BlobExists, PeerCalls
+from callfs.backends.peer.reader import PeerReader, open_stream
+from callfs.backends.peer.requests import BlobExists, PeerSession
 from callfs.backends.peer.responses import header
 from callfs.backends.peer.upload import PeerStagedBlob
 from callfs.backends.whole_blobs import store_in_steps
@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 
 @implementer(IBlobBackend, ISeekingBackend)
-class PeerBlobs:
+class PeerBackend:
     """
     A backend that reads, writes and deletes another node's blobs through its ``/v1/internal/blobs`` API.
 
@@ -49,8 +49,8 @@ class PeerBlobs:
 
     name = "localfs"
 
-    def __init__(self, calls: PeerCalls, jobs: ThreadRunner) -> None:
-        self._calls = calls
+    def __init__(self, peer: PeerSession, jobs: ThreadRunner) -> None:
+        self._peer = peer
         self._jobs = jobs
         self._staged: dict[str, PeerStagedBlob] = {}
 
@@ -67,10 +67,10 @@ class PeerBlobs:
         if _ID.fullmatch(blob_id) is None or blob_id in self._staged:
             raise ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}")
         staged = PeerStagedBlob(
-            self._calls, _path(blob_id), declared_size, hashers, self._jobs, lambda: self._forget(blob_id)
+            self._peer, _path(blob_id), declared_size, hashers, self._jobs, lambda: self._unregister(blob_id)
         )
         self._staged[blob_id] = staged
-        await staged.begin()
+        await staged.connect()
         return staged
 
     def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
@@ -78,84 +78,88 @@ class PeerBlobs:
 
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:
-        path = _existing(blob_id)
-        response = await self._asked("open", "GET", blob_id)
+        path = _checked_path(blob_id)
+        response = await self._request("open", "GET", blob_id)
         size = response.length
         if response.code != 200 or not isinstance(size, int):
-            self._calls.abandon(response)
-            raise self._calls.unusable(f"unexpected status {response.code} or length {size} in response to a read")
-        return PeerReader(self._calls, path, size, stream_of(self._calls, response, 0, size))
+            self._peer.discard_body(response)
+            raise self._peer.report_bad_response(
+                f"unexpected status {response.code} or length {size} in response to a read"
+            )
+        return PeerReader(self._peer, path, size, open_stream(self._peer, response, 0, size))
 
     @returns_deferred
     async def open_at(self, blob_id: str, size: int, offset: int) -> IBlobReader:
         """See :meth:`ISeekingBackend.open_at`."""
-        path = _existing(blob_id)
-        response = await self._asked("open", "GET", blob_id, {"Range": f"bytes={offset}-"})
+        path = _checked_path(blob_id)
+        response = await self._request("open", "GET", blob_id, {"Range": f"bytes={offset}-"})
         if response.code != 206 or header(response, "Content-Range") != f"bytes {offset}-{size - 1}/{size}":
-            self._calls.abandon(response)
+            self._peer.discard_body(response)
             raise BlobMissing(blob_id)
-        return PeerReader(self._calls, path, size, stream_of(self._calls, response, offset, size - offset))
+        return PeerReader(self._peer, path, size, open_stream(self._peer, response, offset, size - offset))
 
     @returns_deferred
     async def delete(self, blob_id: str) -> None:
         if _ID.fullmatch(blob_id) is None:
             return
         try:
-            self._calls.abandon(await self._asked("delete", "DELETE", blob_id))
+            self._peer.discard_body(await self._request("delete", "DELETE", blob_id))
         except BlobMissing:
             return
 
     @returns_deferred
     async def stat(self, blob_id: str) -> BlobStat:
-        _existing(blob_id)
-        response = await self._asked("stat", "HEAD", blob_id)
-        self._calls.abandon(response)
-        size, modified_at = header(response, "X-CallFS-Size"), _instant(header(response, "X-CallFS-MTime"))
+        _checked_path(blob_id)
+        response = await self._request("stat", "HEAD", blob_id)
+        self._peer.discard_body(response)
+        size, modified_at = header(response, "X-CallFS-Size"), _parse_mtime(header(response, "X-CallFS-MTime"))
         if size is None or _SIZE.fullmatch(size) is None or modified_at is None:
-            raise self._calls.unusable("the size or modification time of the blob is missing or invalid")
+            raise self._peer.report_bad_response("the size or modification time of the blob is missing or invalid")
         return BlobStat(id=blob_id, size=int(size), modified_at=modified_at)
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
         """Fail with ``NotImplementedError``. The peer does this itself."""
-        return _not_here()
+        return _not_supported()
 
     def list_set_aside(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
         """Fail with ``NotImplementedError``. The peer does this itself."""
-        return _not_here()
+        return _not_supported()
 
     def put_back(self, blob_id: str) -> Deferred[None]:
         """Fail with ``NotImplementedError``. The peer does this itself."""
-        return _not_here()
+        return _not_supported()
 
     def purge_set_aside(self, before_at: int) -> Deferred[int]:
         """Fail with ``NotImplementedError``. The peer does this itself."""
-        return _not_here()
+        return _not_supported()
 
     def list_blobs(self, after: str = "", limit: int = 1000) -> Deferred[list[BlobStat]]:
         """Fail with ``NotImplementedError``. The peer does this itself."""
-        return _not_here()
+        return _not_supported()
 
     def remove_stale_staged(self, before_at: int) -> Deferred[int]:
         """Fail with ``NotImplementedError``. The peer does this itself."""
-        return _not_here()
+        return _not_supported()
 
     @returns_deferred
     async def close(self) -> None:
         for staged in list(self._staged.values()):
             await staged.abort()
 
-    async def _asked(
+    async def _request(
         self, operation: str, method: str, blob_id: str, headers: Mapping[str, str] | None = None
     ) -> IResponse:
         """Send a request without a body. The only expected error response is a missing blob."""
         try:
-            return await self._calls.ask(operation, method, _path(blob_id), headers)
+            return await self._peer.request(operation, method, _path(blob_id), headers)
         except BlobExists as error:
-            raise self._calls.unusable(f"unexpected conflict in response to {operation}") from error
+            raise self._peer.report_bad_response(f"unexpected conflict in response to {operation}") from error
         except InsufficientStorage as error:
-            raise self._calls.unusable(f"unexpected out-of-space error in response to {operation}") from error
+            raise self._peer.report_bad_response(
+                f"unexpected out-of-space error in response to {operation}"
+            ) from error
 
-    def _forget(self, blob_id: str) -> None:
+    def _unregister(self, blob_id: str) -> None:
         self._staged.pop(blob_id, None)
 
 
@@ -163,14 +167,14 @@ def _path(blob_id: str) -> str:
     return f"/v1/internal/blobs/{blob_id}"
 
 
-def _existing(blob_id: str) -> str:
+def _checked_path(blob_id: str) -> str:
     """Return the URL path of an existing blob. Raise ``BlobMissing`` if the ID is invalid."""
     if _ID.fullmatch(blob_id) is None:
         raise BlobMissing(blob_id)
     return _path(blob_id)
 
 
-def _instant(text: str | None) -> int | None:
+def _parse_mtime(text: str | None) -> int | None:
     """Parse an ``X-CallFS-MTime`` header into a timestamp, or return ``None`` if it is invalid."""
     try:
         moment = datetime.fromisoformat(text or "")
@@ -179,5 +183,5 @@ def _instant(text: str | None) -> int | None:
     return None if moment.tzinfo is None else (moment - _EPOCH) // timedelta(microseconds=1)
 
 
-def _not_here() -> Deferred[T]:
+def _not_supported() -> Deferred[T]:
     return fail(NotImplementedError("a node's blobs are listed and swept by the node itself"))

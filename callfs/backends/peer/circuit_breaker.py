@@ -43,12 +43,12 @@ class BreakerSettings:
     """
 
     threshold: int = 3
-    first_delay_seconds: float = 1.0
-    longest_delay_seconds: float = 30.0
+    initial_delay_seconds: float = 1.0
+    max_delay_seconds: float = 30.0
     trial_seconds: float = 10.0
 
 
-class Breaker:
+class CircuitBreaker:
     """
     The circuit breaker for one peer.
 
@@ -62,17 +62,17 @@ class Breaker:
         self._until = 0.0
         self.state = BreakerState.CLOSED
 
-    def refuses(self, now: float) -> bool:
+    def is_rejecting(self, now: float) -> bool:
         """Return whether a call made now would be rejected. This does not change the state."""
         return self.state is not BreakerState.CLOSED and now < self._until
 
-    def admits(self, now: float) -> bool:
+    def allow_call(self, now: float) -> bool:
         """
         Return whether a call may be made.
 
         If so, report its outcome with :meth:`succeeded`, :meth:`failed` or :meth:`cancelled`.
         """
-        if self.refuses(now):
+        if self.is_rejecting(now):
             return False
         if self.state is not BreakerState.CLOSED:
             self.state = BreakerState.HALF_OPEN
@@ -81,7 +81,7 @@ class Breaker:
 
     def wait_seconds(self, now: float) -> float:
         """Return how much longer calls will be rejected, or 0 if they are allowed."""
-        return self._until - now if self.refuses(now) else 0.0
+        return self._until - now if self.is_rejecting(now) else 0.0
 
     def succeeded(self) -> None:
         """Record that the peer responded, with any status."""
@@ -89,16 +89,16 @@ class Breaker:
         self._delay_seconds = 0.0
         self.state = BreakerState.CLOSED
 
-    def failed(self, now: float, chance: float) -> None:
+    def failed(self, now: float, jitter: float) -> None:
         """Record that the peer did not respond, or not in time."""
         settings = self._settings
         self._failures += 1
         if self.state is BreakerState.OPEN:
             return
         if self.state is BreakerState.HALF_OPEN:
-            self._open(now, min(self._delay_seconds * 2, settings.longest_delay_seconds), chance)
+            self._open(now, min(self._delay_seconds * 2, settings.max_delay_seconds), jitter)
         elif self._failures >= settings.threshold:
-            self._open(now, settings.first_delay_seconds, chance)
+            self._open(now, settings.initial_delay_seconds, jitter)
 
     def cancelled(self, now: float) -> None:
         """Record that the call was cancelled before it had a result."""
@@ -110,7 +110,7 @@ class Breaker:
         """Record that the peer may have recovered, so that the next call is a trial."""
         self._until = now
 
-    def _open(self, now: float, delay_seconds: float, chance: float) -> None:
+    def _open(self, now: float, delay_seconds: float, jitter: float) -> None:
         self.state = BreakerState.OPEN
         self._delay_seconds = delay_seconds
-        self._until = now + delay_seconds * (1 - chance / 2)
+        self._until = now + delay_seconds * (1 - jitter / 2)

@@ -14,7 +14,7 @@ from callfs.runtime.http.client import HttpClient
 from callfs.runtime.http.request_body import RequestBody
 from callfs.telemetry import tracing
 
-KEPT_CONNECTIONS = 16
+MAX_IDLE_CONNECTIONS = 16
 """Maximum number of idle connections per peer."""
 
 
@@ -36,7 +36,7 @@ class PeerClient:
             reactor,
             policy=policy,
             connect_seconds=connect_seconds,
-            idle_connections=KEPT_CONNECTIONS,
+            idle_connections=MAX_IDLE_CONNECTIONS,
             repeats=True,
         )
         self.replace_policy = self._client.replace_policy
@@ -52,13 +52,13 @@ class PeerClient:
         url: str,
         headers: Mapping[str, str],
         body: RequestBody | None = None,
-        silence_seconds: float | None = None,
+        inactivity_seconds: float | None = None,
     ) -> IResponse:
         """See :meth:`callfs.runtime.http.client.HttpClient.request`."""
         secret = f"Bearer {self._secrets[0].reveal()}"
-        written = written_file.headers() if method == "PUT" else {}
-        sent = {**headers, **tracing.headers(), **written, "Authorization": secret}
-        return await self._client.request(method, url, sent, body, silence_seconds)
+        path_headers = written_file.headers() if method == "PUT" else {}
+        request_headers = {**headers, **tracing.headers(), **path_headers, "Authorization": secret}
+        return await self._client.request(method, url, request_headers, body, inactivity_seconds)
 
     @returns_deferred
     async def close(self) -> None:

@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IRequestPasser, PassedAnswer
+from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.backends.peer.registry import Peers
 from callfs.backends.peer.responses import read_small
 from callfs.errors import PeerUnavailable
@@ -17,8 +17,8 @@ from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.http.response_body import BodyFailed
 
 
-@implementer(IRequestPasser)
-class RequestPasser:
+@implementer(IRequestForwarder)
+class PeerRequestForwarder:
     """
     Sends requests to other nodes on behalf of a client, authenticated with the internal secret.
 
@@ -30,25 +30,25 @@ class RequestPasser:
         self._seconds = seconds
 
     @returns_deferred
-    async def pass_on(
+    async def forward(
         self,
         instance_id: str,
         method: str,
         path: str,
         headers: Mapping[str, str],
-        pieces: AsyncIterator[bytes] | None = None,
+        chunks: AsyncIterator[bytes] | None = None,
         length: int | None = None,
-    ) -> PassedAnswer:
+    ) -> ForwardedResponse:
         """See :meth:`IRequestForwarder.forward`."""
-        calls = await self._peers.calls(instance_id)
-        body = None if pieces is None else RequestBody(length)
-        asking = Deferred.fromCoroutine(calls.pass_on(method, path, headers, body))
+        peer = await self._peers.session(instance_id)
+        body = None if chunks is None else RequestBody(length)
+        request = Deferred.fromCoroutine(peer.forward(method, path, headers, body))
         failures: list[Exception] = []
         sending = None
-        if body is not None and pieces is not None:
-            sending = Deferred.fromCoroutine(_sent(body, pieces, asking, failures))
+        if body is not None and chunks is not None:
+            sending = Deferred.fromCoroutine(_send_body(body, chunks, request, failures))
         try:
-            response = await asking
+            response = await request
         except CancelledError:
             if failures:
                 raise failures[0] from None
@@ -57,29 +57,29 @@ class RequestPasser:
             if sending is not None:
                 sending.cancel()
         try:
-            content = await read_small(response, calls.context.clock, self._seconds)
+            content = await read_small(response, peer.context.clock, self._seconds)
         except BodyFailed as error:
             raise PeerUnavailable(f"the response from node {instance_id} was incomplete") from error
-        found = {
+        response_headers = {
             name.decode("latin-1").lower(): values[-1].decode("latin-1")
             for name, values in response.headers.getAllRawHeaders()
         }
-        return PassedAnswer(response.code, found, content)
+        return ForwardedResponse(response.code, response_headers, content)
 
 
-async def _sent(
-    body: RequestBody, pieces: AsyncIterator[bytes], asking: Deferred[IResponse], failures: list[Exception]
+async def _send_body(
+    body: RequestBody, chunks: AsyncIterator[bytes], request: Deferred[IResponse], failures: list[Exception]
 ) -> None:
     """Stream the body as it arrives. If the input fails, abort the request. The peer keeps what it has received."""
     try:
         await body.begun
-        async for piece in pieces:
-            if (room := body.write(piece)) is not None:
-                await room
+        async for chunk in chunks:
+            if (writable := body.write(chunk)) is not None:
+                await writable
         body.end()
     except CancelledError:
         body.stop()
     except Exception as error:
         failures.append(error)
         body.stop()
-        asking.cancel()
+        request.cancel()

@@ -9,24 +9,24 @@ from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobMissing, DetachedSocket, ISocketReader
-from callfs.backends.peer.requests import BlobExists, PeerCalls
+from callfs.backends.peer.requests import BlobExists, PeerSession
 from callfs.backends.peer.responses import header
 from callfs.errors import PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed, BodySilent, ResponseBody
 
-FIRST_BYTES = 64 * 1024
+INITIAL_BUFFER_BYTES = 64 * 1024
 """Buffer limit before the first read, which may start at a different offset."""
 
-MOST_BYTES = 1024 * 1024
+MAX_BUFFER_BYTES = 1024 * 1024
 """Buffer limit. The chunk that crosses the limit is still buffered in full."""
 
-_SKIPPED_BYTES = 1024 * 1024
+_MAX_SKIP_BYTES = 1024 * 1024
 """Maximum distance to skip in a stream. Up to this, skipping is cheaper than a new request."""
 
 
-def stream_of(calls: PeerCalls, response: IResponse, position: int, length: int) -> ResponseBody:
+def open_stream(peer: PeerSession, response: IResponse, position: int, length: int) -> ResponseBody:
     """
     Start receiving the body of a response.
 
@@ -35,15 +35,15 @@ def stream_of(calls: PeerCalls, response: IResponse, position: int, length: int)
     :raises callfs.errors.PeerUnavailable: the body has a different length.
     """
     if response.length != length:
-        calls.abandon(response)
-        raise calls.unusable(f"{response.length} bytes where {length} were expected")
-    context = calls.context
+        peer.discard_body(response)
+        raise peer.report_bad_response(f"{response.length} bytes where {length} were expected")
+    context = peer.context
     return ResponseBody(
         response,
         context.clock,
         context.timeout_seconds,
-        buffer_bytes=MOST_BYTES,
-        first_bytes=FIRST_BYTES,
+        buffer_bytes=MAX_BUFFER_BYTES,
+        first_bytes=INITIAL_BUFFER_BYTES,
         position=position,
     )
 
@@ -80,9 +80,9 @@ class PeerReader:
     :param stream: the body of the first response.
     """
 
-    def __init__(self, calls: PeerCalls, path: str, size: int, stream: ResponseBody) -> None:
+    def __init__(self, peer: PeerSession, path: str, size: int, stream: ResponseBody) -> None:
         self.size = size
-        self._calls = calls
+        self._peer = peer
         self._path = path
         self._stream: ResponseBody | None = stream
         self._detached: _DetachedBody | None = None
@@ -91,7 +91,7 @@ class PeerReader:
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
         if self._closed:
-            return fail(_closed())
+            return fail(_closed_error())
         length = max(0, min(length, self.size - offset))
         stream = self._stream
         if not length:
@@ -115,133 +115,135 @@ class PeerReader:
             return None
         if not stream.is_arriving or stream.buffered_bytes >= length:
             return None
-        descriptor = self._calls.context.client.socket_paused_by(stream.pause)
+        descriptor = self._peer.context.client.socket_paused_by(stream.pause)
         if descriptor is None:
             stream.read_nowait(0)
             return None
-        first = stream.detach()
-        expected = range(offset + len(first), offset + length)
+        buffered = stream.detach()
+        expected = range(offset + len(buffered), offset + length)
         self._stream, self._detached = None, _DetachedBody(stream, descriptor, expected)
-        return DetachedSocket(first, descriptor, self._calls.context.timeout_seconds)
+        return DetachedSocket(buffered, descriptor, self._peer.context.timeout_seconds)
 
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            self._drop()
+            self._close_stream()
 
     @returns_deferred
     async def _read(self, offset: int, length: int) -> bytes:
         await self._lock.acquire()
         try:
             if self._closed:
-                raise _closed()
+                raise _closed_error()
             if self._detached is not None:
-                self._take_back(self._detached, offset)
-            return await self._all_of(offset, length)
+                self._close_detached(self._detached, offset)
+            return await self._read_exactly(offset, length)
         except BaseException:
             # The position of the stream is now unknown.
-            self._drop()
+            self._close_stream()
             raise
         finally:
             self._lock.release()
 
-    def _take_back(self, detached: _DetachedBody, offset: int) -> None:
+    def _close_detached(self, detached: _DetachedBody, offset: int) -> None:
         """
         Close a detached connection.
 
         If the caller now reads data that the connection should have delivered, the transfer failed. This is counted
         in the metrics but not by the circuit breaker, because a slow client can be the cause.
         """
-        self._drop()
+        self._close_stream()
         if offset in detached.expected:
-            self._calls.context.observer.peer_failure(self._calls.instance_id, "cut")
+            self._peer.context.metrics.peer_failure(self._peer.instance_id, "cut")
 
-    async def _all_of(self, offset: int, length: int) -> bytes:
+    async def _read_exactly(self, offset: int, length: int) -> bytes:
         stream = await self._stream_at(offset)
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         end = offset + length
         while offset < end:
             try:
-                piece = await self._taken(stream, end - offset)
-            except BodyFailed as cut:
-                stream = await self._after(stream, cut, offset)
+                chunk = await self._read_chunk(stream, end - offset)
+            except BodyFailed as error:
+                stream = await self._resume_after_disconnect(stream, error, offset)
                 continue
-            pieces.append(piece)
-            offset += len(piece)
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+            chunks.append(chunk)
+            offset += len(chunk)
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     async def _stream_at(self, offset: int) -> ResponseBody:
         """Return a stream positioned at ``offset``. Reuse the current one if it is at most a short skip away."""
         stream = self._stream
-        if stream is not None and 0 <= offset - stream.position <= _SKIPPED_BYTES:
-            return await self._forwarded(stream, offset)
+        if stream is not None and 0 <= offset - stream.position <= _MAX_SKIP_BYTES:
+            return await self._skip_to(stream, offset)
         try:
-            return await self._another(offset)
+            return await self._reopen(offset)
         except BlobMissing:
             if stream is None or offset < stream.position:
-                raise self._deleted() from None
-        return await self._forwarded(stream, offset)
+                raise self._deleted_error() from None
+        return await self._skip_to(stream, offset)
 
-    async def _forwarded(self, stream: ResponseBody, offset: int) -> ResponseBody:
+    async def _skip_to(self, stream: ResponseBody, offset: int) -> ResponseBody:
         try:
             while stream.position < offset:
-                await self._taken(stream, min(offset - stream.position, _SKIPPED_BYTES))
-        except BodyFailed as cut:
-            return await self._after(stream, cut, offset)
+                await self._read_chunk(stream, min(offset - stream.position, _MAX_SKIP_BYTES))
+        except BodyFailed as error:
+            return await self._resume_after_disconnect(stream, error, offset)
         return stream
 
-    async def _taken(self, stream: ResponseBody, most: int) -> bytes:
+    async def _read_chunk(self, stream: ResponseBody, max_bytes: int) -> bytes:
         try:
-            piece = await stream.read(most)
+            chunk = await stream.read(max_bytes)
         except BodySilent:
-            raise self._calls.failure(RequestFailed("timeout", "it stalled in the middle of a blob")) from None
-        if not piece:
+            raise self._peer.report_failure(
+                RequestFailed("timeout", "it stalled in the middle of a blob")
+            ) from None
+        if not chunk:
             raise BodyFailed("the response ended early")
-        return piece
+        return chunk
 
-    async def _after(self, stream: ResponseBody, cut: BodyFailed, offset: int) -> ResponseBody:
+    async def _resume_after_disconnect(self, stream: ResponseBody, error: BodyFailed, offset: int) -> ResponseBody:
         """
         Resume after a disconnect that this node caused. Any other disconnect is a peer failure.
 
         A slow client makes this node pause the stream, and the peer eventually times out.
         """
         if self._closed:
-            raise _closed()
+            raise _closed_error()
         if not stream.kept_waiting:
-            raise self._calls.failure(RequestFailed("cut", f"{cut} in the middle of a blob"))
+            raise self._peer.report_failure(RequestFailed("cut", f"{error} in the middle of a blob"))
         try:
-            return await self._another(offset)
+            return await self._reopen(offset)
         except BlobMissing:
-            raise self._deleted() from None
+            raise self._deleted_error() from None
 
-    async def _another(self, offset: int) -> ResponseBody:
+    async def _reopen(self, offset: int) -> ResponseBody:
         """
         Request the blob starting at ``offset``. The previous stream is released only after this succeeds.
 
         :raises BlobMissing: the blob has been deleted.
         """
         try:
-            response = await self._calls.ask("read", "GET", self._path, {"Range": f"bytes={offset}-"})
+            response = await self._peer.request("read", "GET", self._path, {"Range": f"bytes={offset}-"})
         except BlobExists as error:
-            raise self._calls.unusable("unexpected conflict in response to a read") from error
+            raise self._peer.report_bad_response("unexpected conflict in response to a read") from error
         if response.code != 206 or header(response, "Content-Range") != self._range_from(offset):
-            self._calls.abandon(response)
-            raise self._calls.unusable("it returned a different range of the blob than requested")
-        stream = stream_of(self._calls, response, offset, self.size - offset)
-        self._drop()
+            self._peer.discard_body(response)
+            raise self._peer.report_bad_response("it returned a different range of the blob than requested")
+        stream = open_stream(self._peer, response, offset, self.size - offset)
+        self._close_stream()
         if self._closed:
             stream.abort()
-            raise _closed()
+            raise _closed_error()
         self._stream = stream
         return stream
 
     def _range_from(self, offset: int) -> str:
         return f"bytes {offset}-{self.size - 1}/{self.size}"
 
-    def _deleted(self) -> PeerUnavailable:
-        return PeerUnavailable(f"the content on node {self._calls.instance_id} was deleted during the read")
+    def _deleted_error(self) -> PeerUnavailable:
+        return PeerUnavailable(f"the content on node {self._peer.instance_id} was deleted during the read")
 
-    def _drop(self) -> None:
+    def _close_stream(self) -> None:
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.abort()
@@ -250,5 +252,5 @@ class PeerReader:
             detached.stop()
 
 
-def _closed() -> ValueError:
+def _closed_error() -> ValueError:
     return ValueError("the reader is closed")

@@ -12,10 +12,10 @@ from twisted.logger import Logger, LogLevel
 from twisted.web.iweb import IResponse
 
 from callfs.backends.interfaces import BlobMissing
-from callfs.backends.peer.circuit_breaker import Breaker, BreakerState
+from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
 from callfs.backends.peer.client import PeerClient
 from callfs.backends.peer.metrics import PeerMetrics
-from callfs.backends.peer.responses import abandon, header, read_small, refusal_text
+from callfs.backends.peer.responses import discard_body, error_text, header, read_small
 from callfs.errors import InsufficientStorage, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.request_body import RequestBody
@@ -23,11 +23,11 @@ from callfs.runtime.http.response_body import BodyFailed
 
 INSTANCE_HEADER = "X-CallFS-Instance-ID"
 
-_GOOD = frozenset((200, 201, 204, 206))
-_PASSING = frozenset((502, 503, 504))
+_SUCCESS_STATUSES = frozenset((200, 201, 204, 206))
+_TRANSIENT_STATUSES = frozenset((502, 503, 504))
 """Statuses sent by a node that is starting, or by a proxy whose node is down. Neither identifies the node."""
 
-_COMPLAINT_SECONDS = 30.0
+_LOG_INTERVAL_SECONDS = 30.0
 
 
 class BlobExists(Exception):
@@ -46,12 +46,12 @@ class PeerContext:
 
     client: PeerClient
     clock: IReactorTime
-    chance: Callable[[], float]
-    observer: PeerMetrics
+    random: Callable[[], float]
+    metrics: PeerMetrics
     timeout_seconds: float
 
 
-class PeerCalls:
+class PeerSession:
     """
     Sends requests to one node at one endpoint.
 
@@ -68,23 +68,23 @@ class PeerCalls:
         context: PeerContext,
         instance_id: str,
         endpoint: str,
-        breaker: Breaker,
+        breaker: CircuitBreaker,
         *,
-        failed: Callable[[], None],
-        answered: Callable[[], None],
+        on_failure: Callable[[], None],
+        on_response: Callable[[], None],
     ) -> None:
         self.instance_id = instance_id
         self.endpoint = endpoint
         self.context = context
         self._breaker = breaker
-        self._failed = failed
-        self._reached = answered
-        self._complained: dict[str, float] = {}
-        context.observer.peer_breaker(instance_id, breaker.state)
+        self._on_failure = on_failure
+        self._on_response = on_response
+        self._last_logged: dict[str, float] = {}
+        context.metrics.peer_breaker(instance_id, breaker.state)
 
     def is_circuit_open(self) -> bool:
         """Return whether :meth:`check_circuit` would raise."""
-        return self._breaker.refuses(self.context.clock.seconds())
+        return self._breaker.is_rejecting(self.context.clock.seconds())
 
     def heartbeat_seen(self) -> None:
         """Record that the node may have recovered, so that the next call is a trial."""
@@ -97,14 +97,14 @@ class PeerCalls:
         :raises PeerUnavailable: the node has failed repeatedly, and the retry delay has not expired.
         """
         now = self.context.clock.seconds()
-        if self._breaker.refuses(now):
-            self.context.observer.peer_failure(self.instance_id, "spared")
+        if self._breaker.is_rejecting(now):
+            self.context.metrics.peer_failure(self.instance_id, "spared")
             raise PeerUnavailable(
                 f"node {self.instance_id} is not responding; it will be retried soon",
                 max(1.0, self._breaker.wait_seconds(now)),
             )
 
-    async def ask(
+    async def request(
         self,
         operation: str,
         method: str,
@@ -126,13 +126,13 @@ class PeerCalls:
         :raises callfs.errors.PayloadTooLarge: the status is 413.
         :raises callfs.errors.InsufficientStorage: the status is 507.
         """
-        response = await self._request(operation, method, path, headers or {}, body)
+        response = await self._send(operation, method, path, headers or {}, body)
         await self._check_identity(response)
-        if response.code in _GOOD:
+        if response.code in _SUCCESS_STATUSES:
             return response
-        raise self._refused(response.code, path, await self._text(response))
+        raise self._error_for_status(response.code, path, await self._error_text(response))
 
-    async def pass_on(
+    async def forward(
         self, method: str, path: str, headers: Mapping[str, str], body: RequestBody | None
     ) -> IResponse:
         """
@@ -140,54 +140,56 @@ class PeerCalls:
 
         :raises PeerUnavailable: as for :meth:`request`.
         """
-        response = await self._request("pass_on", method, path, headers, body)
+        response = await self._send("pass_on", method, path, headers, body)
         await self._check_identity(response)
         return response
 
-    async def _request(
+    async def _send(
         self, operation: str, method: str, path: str, headers: Mapping[str, str], body: RequestBody | None
     ) -> IResponse:
         context = self.context
         self.check_circuit()
-        self._breaker.admits(context.clock.seconds())
-        self._show_breaker()
-        context.observer.peer_request(self.instance_id, operation)
-        sent = {**headers, INSTANCE_HEADER: self.instance_id}
-        silence_seconds = None if body is not None else context.timeout_seconds
+        self._breaker.allow_call(context.clock.seconds())
+        self._export_breaker_state()
+        context.metrics.peer_request(self.instance_id, operation)
+        request_headers = {**headers, INSTANCE_HEADER: self.instance_id}
+        inactivity_seconds = None if body is not None else context.timeout_seconds
         try:
-            response = await context.client.request(method, self.endpoint + path, sent, body, silence_seconds)
+            response = await context.client.request(
+                method, self.endpoint + path, request_headers, body, inactivity_seconds
+            )
         except RequestFailed as error:
-            raise self.failure(error) from error
+            raise self.report_failure(error) from error
         except CancelledError:
             self._breaker.cancelled(context.clock.seconds())
-            self._show_breaker()
+            self._export_breaker_state()
             raise
-        self._answered()
+        self._record_response()
         return response
 
-    def abandon(self, response: IResponse) -> None:
+    def discard_body(self, response: IResponse) -> None:
         """Discard a response's body."""
-        abandon(response, self.context.clock, self.context.timeout_seconds)
+        discard_body(response, self.context.clock, self.context.timeout_seconds)
 
-    def failure(self, fault: RequestFailed) -> PeerUnavailable:
+    def report_failure(self, error: RequestFailed) -> PeerUnavailable:
         """Count and log a transport failure, and return the error to raise to the caller."""
         context = self.context
-        context.observer.peer_failure(self.instance_id, fault.reason)
-        self._breaker.failed(context.clock.seconds(), context.chance())
-        self._show_breaker()
-        self._failed()
+        context.metrics.peer_failure(self.instance_id, error.reason)
+        self._breaker.failed(context.clock.seconds(), context.random())
+        self._export_breaker_state()
+        self._on_failure()
         self._warn_rate_limited(
             LogLevel.warn,
             "peer_failed",
             "node {instance_id} can't be reached at {endpoint}: {reason}",
-            reason=fault.text,
+            reason=error.text,
         )
-        told = f"node {self.instance_id} can't be reached"
-        return PeerUnavailable(f"{told}: {fault.text}" if fault.reason == "tls" else told)
+        message = f"node {self.instance_id} can't be reached"
+        return PeerUnavailable(f"{message}: {error.text}" if error.reason == "tls" else message)
 
-    def unusable(self, text: str, level: Any = LogLevel.error) -> PeerUnavailable:
+    def report_bad_response(self, text: str, level: Any = LogLevel.error) -> PeerUnavailable:
         """Count and log an invalid response, and return the error to raise to the caller."""
-        self.context.observer.peer_failure(self.instance_id, "answer")
+        self.context.metrics.peer_failure(self.instance_id, "answer")
         self._warn_rate_limited(
             level,
             "peer_answer_unusable",
@@ -196,18 +198,18 @@ class PeerCalls:
         )
         return PeerUnavailable(f"node {self.instance_id} can't serve this request right now")
 
-    def _answered(self) -> None:
+    def _record_response(self) -> None:
         if self._breaker.state is not BreakerState.CLOSED:
             self._log.info(
                 "node {instance_id} is responding again", event="peer_back", instance_id=self.instance_id
             )
         self._breaker.succeeded()
-        self._reached()
-        self._complained.pop("peer_failed", None)
-        self._show_breaker()
+        self._on_response()
+        self._last_logged.pop("peer_failed", None)
+        self._export_breaker_state()
 
-    def _show_breaker(self) -> None:
-        self.context.observer.peer_breaker(self.instance_id, self._breaker.state)
+    def _export_breaker_state(self) -> None:
+        self.context.metrics.peer_breaker(self.instance_id, self._breaker.state)
 
     async def _check_identity(self, response: IResponse) -> None:
         """
@@ -216,7 +218,7 @@ class PeerCalls:
         :raises PeerUnavailable: the secret was rejected, or a different node responded.
         """
         if response.code == 401:
-            self.abandon(response)
+            self.discard_body(response)
             raise self._misconfigured(
                 "credentials",
                 "peer_refuses_secret",
@@ -227,7 +229,7 @@ class PeerCalls:
         if found == self.instance_id:
             return
         if found is not None:
-            self.abandon(response)
+            self.discard_body(response)
             raise self._misconfigured(
                 "identity",
                 "peer_is_another",
@@ -235,25 +237,25 @@ class PeerCalls:
                 "this node, or server.external_url and instance_discovery.instance_id on that node",
                 found=found[:64],
             )
-        text = await self._text(response)
-        if response.code in _PASSING:
-            raise self.unusable(f"status {response.code} {text}".rstrip(), LogLevel.warn)
-        raise self.unusable(f"status {response.code} without a node ID header {text}".rstrip())
+        text = await self._error_text(response)
+        if response.code in _TRANSIENT_STATUSES:
+            raise self.report_bad_response(f"status {response.code} {text}".rstrip(), LogLevel.warn)
+        raise self.report_bad_response(f"status {response.code} without a node ID header {text}".rstrip())
 
-    async def _text(self, response: IResponse) -> str:
+    async def _error_text(self, response: IResponse) -> str:
         try:
             body = await read_small(response, self.context.clock, self.context.timeout_seconds)
         except BodyFailed:
             return ""
-        return refusal_text(body)
+        return error_text(body)
 
     def _misconfigured(self, reason: str, event: str, text: str, **fields: str) -> PeerUnavailable:
-        self.context.observer.peer_failure(self.instance_id, reason)
-        self._failed()
+        self.context.metrics.peer_failure(self.instance_id, reason)
+        self._on_failure()
         self._warn_rate_limited(LogLevel.critical, event, text, **fields)
         return PeerUnavailable(f"node {self.instance_id} can't be reached")
 
-    def _refused(self, status: int, path: str, text: str) -> Exception:
+    def _error_for_status(self, status: int, path: str, text: str) -> Exception:
         if status in (404, 416):  # the blob is missing or too short
             return BlobMissing(path.rpartition("/")[2])
         if status == 409:
@@ -261,14 +263,14 @@ class PeerCalls:
         if status == 413:
             return PayloadTooLarge(f"The content exceeds the maximum file size on node {self.instance_id}.")
         if status == 507:
-            self.context.observer.peer_failure(self.instance_id, "storage")
+            self.context.metrics.peer_failure(self.instance_id, "storage")
             return InsufficientStorage(f"the disk of node {self.instance_id} is full or not writable")
-        return self.unusable(f"status {status} {text}")
+        return self.report_bad_response(f"status {status} {text}")
 
     def _warn_rate_limited(self, level: Any, event: str, text: str, **fields: str) -> None:
         """Log a message, unless the same event was logged for this node recently."""
         now = self.context.clock.seconds()
-        last = self._complained.get(event)
-        if last is None or now - last >= _COMPLAINT_SECONDS:
-            self._complained[event] = now
+        last = self._last_logged.get(event)
+        if last is None or now - last >= _LOG_INTERVAL_SECONDS:
+            self._last_logged[event] = now
             self._log.emit(level, text, event=event, instance_id=self.instance_id, endpoint=self.endpoint, **fields)

@@ -11,10 +11,10 @@ from twisted.web.iweb import IResponse
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.http.response_body import BodyFailed, ResponseBody
 
-_MOST_BYTES = 64 * 1024
+_MAX_BODY_BYTES = 64 * 1024
 
 
-class _Refusal(msgspec.Struct):
+class _ErrorBody(msgspec.Struct):
     code: str = ""
     message: str = ""
 
@@ -26,21 +26,21 @@ def read_small(response: IResponse, clock: IReactorTime, seconds: float) -> Defe
     :param seconds: the timeout for the whole body.
     :raises BodyFailed: the body was too long, timed out, or was truncated.
     """
-    body = ResponseBody(response, clock, seconds, buffer_bytes=_MOST_BYTES)
-    whole = Deferred.fromCoroutine(body.read_all(_MOST_BYTES))
-    return with_timeout(whole, seconds, clock, lambda: BodyFailed("the response body timed out"))
+    body = ResponseBody(response, clock, seconds, buffer_bytes=_MAX_BODY_BYTES)
+    reading = Deferred.fromCoroutine(body.read_all(_MAX_BODY_BYTES))
+    return with_timeout(reading, seconds, clock, lambda: BodyFailed("the response body timed out"))
 
 
-def abandon(response: IResponse, clock: IReactorTime, seconds: float) -> None:
+def discard_body(response: IResponse, clock: IReactorTime, seconds: float) -> None:
     """
     Discard a response's body. A short body is read to the end, so that the connection can be reused.
 
     :param seconds: the timeout after which the connection is closed.
     """
-    read_small(response, clock, seconds).addErrback(_unwanted)
+    read_small(response, clock, seconds).addErrback(_ignore_body_failure)
 
 
-def _unwanted(failure: Failure) -> None:
+def _ignore_body_failure(failure: Failure) -> None:
     failure.trap(BodyFailed)
 
 
@@ -51,10 +51,10 @@ def header(response: IResponse, name: str) -> str | None:
     return values[-1].decode("latin-1") if values else None
 
 
-def refusal_text(body: bytes) -> str:
+def error_text(body: bytes) -> str:
     """Return the code and message of a CallFS error response, or an empty string if the body is not one."""
     try:
-        refusal = msgspec.json.decode(body, type=_Refusal)
+        error = msgspec.json.decode(body, type=_ErrorBody)
     except msgspec.MsgspecError:
         return ""
-    return f"{refusal.code}: {refusal.message}"[:300]
+    return f"{error.code}: {error.message}"[:300]

@@ -47,7 +47,7 @@ def read_certificates(path: Path) -> tuple[Certificate, ...]:
     return certificates
 
 
-def authorities_expire_at(path: Path) -> float:
+def ca_expires_at(path: Path) -> float:
     """
     Return the latest expiry time of the CAs in a PEM file, in seconds since the epoch.
 
@@ -56,8 +56,8 @@ def authorities_expire_at(path: Path) -> float:
     :raises UnusableCertificates: see :func:`read_certificates`.
     :raises OSError: the file cannot be read.
     """
-    ends = [each.original.to_cryptography().not_valid_after_utc for each in read_certificates(path)]
-    latest: datetime = max(ends)
+    expiries = [each.original.to_cryptography().not_valid_after_utc for each in read_certificates(path)]
+    latest: datetime = max(expiries)
     return latest.timestamp()
 
 
@@ -69,8 +69,8 @@ class VerifiedPeers:
     :param ca_certificates: the trusted CAs. If empty, the system's trust store is used.
     """
 
-    def __init__(self, authorities: Sequence[Certificate] = ()) -> None:
-        self._trust = trustRootFromCertificates(list(authorities)) if authorities else platformTrust()
+    def __init__(self, ca_certificates: Sequence[Certificate] = ()) -> None:
+        self._trust = trustRootFromCertificates(list(ca_certificates)) if ca_certificates else platformTrust()
 
     def creatorForNetloc(self, hostname: bytes, port: int) -> IOpenSSLClientConnectionCreator:
         return optionsForClientTLS(hostname.decode("ascii"), trustRoot=self._trust)

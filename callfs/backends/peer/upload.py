@@ -11,7 +11,7 @@ from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IStagedBlob
-from callfs.backends.peer.requests import BlobExists, PeerCalls
+from callfs.backends.peer.requests import BlobExists, PeerSession
 from callfs.backends.peer.responses import read_small
 from callfs.errors import PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
@@ -22,7 +22,7 @@ from callfs.runtime.threads import ThreadRunner
 
 DECLARED_SIZE_HEADER = "X-CallFS-Declared-Size"
 
-_PIECE_BYTES = 256 * 1024
+_CHUNK_BYTES = 256 * 1024
 """The amount of data that a peer must accept within one timeout."""
 
 _INLINE_BYTES = 32 * 1024
@@ -55,59 +55,59 @@ class PeerStagedBlob:
 
     def __init__(
         self,
-        calls: PeerCalls,
+        peer: PeerSession,
         path: str,
         declared_size: int | None,
         hashers: Sequence[Hasher],
         jobs: ThreadRunner,
-        ended: Callable[[], None],
+        on_done: Callable[[], None],
     ) -> None:
-        self._calls = calls
+        self._peer = peer
         self._path = path
         self._jobs = jobs
-        self._ended = ended
+        self._on_done = on_done
         self._sha256 = hashlib.sha256()
         self._hashers = (self._sha256, *hashers)
         self._size = 0
         self._body = RequestBody()
         self._failure: Exception | None = None
-        self._spent = False
-        self._over = False
+        self._closed = False
+        self._finished = False
         headers = {"Content-Type": "application/octet-stream"}
         if declared_size is not None:
             headers[DECLARED_SIZE_HEADER] = str(declared_size)
         self._response: IResponse | None = None
-        self._answered: Deferred[None] = Deferred()
-        self._request: Deferred[None] = Deferred.fromCoroutine(self._ask(headers))
+        self._responded: Deferred[None] = Deferred()
+        self._request: Deferred[None] = Deferred.fromCoroutine(self._run_request(headers))
 
-    async def _ask(self, headers: dict[str, str]) -> None:
+    async def _run_request(self, headers: dict[str, str]) -> None:
         """Run the request and record its response or error. Never fails."""
         try:
-            self._response = await self._calls.ask("stage", "PUT", self._path, headers, self._body)
+            self._response = await self._peer.request("stage", "PUT", self._path, headers, self._body)
         except CancelledError:
             self._failure = self._failure or PeerUnavailable("the upload was aborted")
         except BlobExists as error:
             self._failure = ValueError(f"a blob with this ID already exists: {error}")
         except BlobMissing:
-            self._failure = self._calls.unusable("it responded to a blob upload with 'not found'")
+            self._failure = self._peer.report_bad_response("it responded to a blob upload with 'not found'")
         except Exception as error:
             self._failure = error
         self._body.stop()
-        self._answered.callback(None)
+        self._responded.callback(None)
 
-    async def begin(self) -> None:
+    async def connect(self) -> None:
         """
         Wait until the connection is established.
 
         :raises PeerUnavailable: the connection failed.
         """
         try:
-            await self._waiting(self._body.begun, self._calls.context.timeout_seconds)
+            await self._wait(self._body.begun, self._peer.context.timeout_seconds)
         except BaseException:
             await self.abort()
             raise
         if self._failure is not None:
-            self._end()
+            self._finish()
             raise self._failure
 
     def write(self, data: bytes) -> Deferred[None]:
@@ -119,10 +119,10 @@ class PeerStagedBlob:
 
     @returns_deferred
     async def abort(self) -> None:
-        self._spent = True
-        if not self._over:
-            self._give_up(PeerUnavailable("the upload was aborted"))
-            self._end()
+        self._closed = True
+        if not self._finished:
+            self._abort_request(PeerUnavailable("the upload was aborted"))
+            self._finish()
 
     @returns_deferred
     async def _write(self, data: bytes) -> None:
@@ -132,10 +132,12 @@ class PeerStagedBlob:
         self._size += len(data)
         hashed = self._hash(data)
         try:
-            for start in range(0, len(data), _PIECE_BYTES):
-                room = self._body.write(data[start : start + _PIECE_BYTES] if len(data) > _PIECE_BYTES else data)
-                if room is not None:
-                    await self._waiting(room, self._calls.context.timeout_seconds)
+            for start in range(0, len(data), _CHUNK_BYTES):
+                writable = self._body.write(
+                    data[start : start + _CHUNK_BYTES] if len(data) > _CHUNK_BYTES else data
+                )
+                if writable is not None:
+                    await self._wait(writable, self._peer.context.timeout_seconds)
                 self._check_usable()
         finally:
             # The next write must not be hashed before this one.
@@ -156,58 +158,60 @@ class PeerStagedBlob:
     @returns_deferred
     async def _commit(self) -> CommittedBlob:
         self._check_usable()
-        self._spent = True
+        self._closed = True
         try:
             self._body.end()
-            seconds = self._calls.context.timeout_seconds + self._size / _SYNC_BYTES_PER_SECOND
-            await self._waiting(self._answered, seconds)
+            seconds = self._peer.context.timeout_seconds + self._size / _SYNC_BYTES_PER_SECOND
+            await self._wait(self._responded, seconds)
             if self._failure is not None:
                 raise self._failure
             assert self._response is not None
-            return await self._checked(self._response)
+            return await self._verify(self._response)
         finally:
-            self._give_up(PeerUnavailable("the upload has ended"))
-            self._end()
+            self._abort_request(PeerUnavailable("the upload has ended"))
+            self._finish()
 
-    async def _checked(self, response: IResponse) -> CommittedBlob:
+    async def _verify(self, response: IResponse) -> CommittedBlob:
         """
         Verify the size and digest that the peer reports, and return the committed blob.
 
         :raises PeerUnavailable: the peer stored something other than what was sent.
         """
-        context = self._calls.context
+        context = self._peer.context
         committed = CommittedBlob(size=self._size, sha256=self._sha256.digest())
         try:
             body = await read_small(response, context.clock, context.timeout_seconds)
             stored = msgspec.json.decode(body, type=_Stored)
         except (BodyFailed, msgspec.MsgspecError) as error:
-            raise self._calls.unusable(f"it did not report what it stored: {error}") from error
+            raise self._peer.report_bad_response(f"it did not report what it stored: {error}") from error
         if (stored.size, stored.sha256) != (committed.size, committed.sha256.hex()):
             await self._discard()
-            raise self._calls.unusable("the content that it stored differs from the content that was sent")
+            raise self._peer.report_bad_response(
+                "the content that it stored differs from the content that was sent"
+            )
         return committed
 
     async def _discard(self) -> None:
         """Try to delete the blob. If this fails, the peer's orphan sweep removes it."""
         try:
-            await self._calls.ask("delete", "DELETE", self._path)
+            await self._peer.request("delete", "DELETE", self._path)
         except (PeerUnavailable, BlobMissing):
             return
 
-    async def _waiting(self, deferred: Deferred[None], seconds: float) -> None:
+    async def _wait(self, deferred: Deferred[None], seconds: float) -> None:
         """
         Wait for the peer, with a timeout.
 
         :raises PeerUnavailable: the wait timed out, and the request has been aborted.
         """
         try:
-            await with_timeout(deferred, seconds, self._calls.context.clock, _Stalled)
+            await with_timeout(deferred, seconds, self._peer.context.clock, _Stalled)
         except _Stalled:
-            failure = self._calls.failure(RequestFailed("timeout", "it stopped accepting data"))
-            self._give_up(failure)
+            failure = self._peer.report_failure(RequestFailed("timeout", "it stopped accepting data"))
+            self._abort_request(failure)
             raise failure from None
 
-    def _give_up(self, failure: Exception) -> None:
+    def _abort_request(self, failure: Exception) -> None:
         """Abort the request, unless it has already ended."""
         if not self._request.called:
             self._failure = self._failure or failure
@@ -215,14 +219,14 @@ class PeerStagedBlob:
             self._request.cancel()
 
     def _check_usable(self) -> None:
-        if self._spent:
+        if self._closed:
             raise ValueError("this blob was committed or aborted")
         if self._failure is not None:
             raise self._failure
         if self._response is not None:
-            raise self._calls.unusable("it responded before the upload was complete")
+            raise self._peer.report_bad_response("it responded before the upload was complete")
 
-    def _end(self) -> None:
-        if not self._over:
-            self._over = True
-            self._ended()
+    def _finish(self) -> None:
+        if not self._finished:
+            self._finished = True
+            self._on_done()

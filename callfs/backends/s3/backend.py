@@ -21,15 +21,15 @@ from callfs.backends.interfaces import (
     ICopyingBackend,
     IStagedBlob,
 )
-from callfs.backends.localfs.disk import no_room
-from callfs.backends.s3.bucket_identity import NamesBlobs, S3Identity
+from callfs.backends.localfs.disk import no_space_error
+from callfs.backends.s3.bucket_identity import ReferencesBlobs, S3Identity
 from callfs.backends.s3.client import S3Client
 from callfs.backends.s3.errors import Cause, S3Fault, S3Refusal, advice
 from callfs.backends.s3.multipart_requests import S3Copier, S3Multipart
-from callfs.backends.s3.objects import LIST_PAGE, OpenObject, S3Objects
+from callfs.backends.s3.objects import LIST_PAGE_SIZE, OpenObject, S3Objects
 from callfs.backends.s3.parts import CopyLimits
 from callfs.backends.s3.quarantine import S3Quarantine
-from callfs.backends.s3.reader import FIRST_BYTES, S3BlobReader
+from callfs.backends.s3.reader import FIRST_REQUEST_BYTES, S3BlobReader
 from callfs.backends.s3.settings import S3Keys, S3Settings
 from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
@@ -42,36 +42,36 @@ from callfs.runtime.threads import ThreadRunner
 _log = Logger()
 
 
-def write_fault(fault: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> CallFSError:
+def translate_write_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> CallFSError:
     """
     Log a failed write, and return the error to raise to the caller. Clients never see the cause.
 
     :return: ``InsufficientStorage`` if the bucket is full, ``PeerUnavailable`` if a retry may succeed, and
         ``InternalError`` otherwise.
     """
-    _report(fault, settings, operation, blob_id)
-    if isinstance(fault, S3Refusal) and fault.cause is Cause.FULL:
-        return no_room()
+    _log_error(error, settings, operation, blob_id)
+    if isinstance(error, S3Refusal) and error.cause is Cause.FULL:
+        return no_space_error()
     # MinIO discards multipart uploads when its disk is full, so a new upload may succeed.
-    if fault.passing or (isinstance(fault, S3Refusal) and fault.code == "NoSuchUpload"):
+    if error.is_transient or (isinstance(error, S3Refusal) and error.code == "NoSuchUpload"):
         return PeerUnavailable("The storage for this content is temporarily unavailable.")
     return InternalError("The content could not be stored.")
 
 
-def read_fault(fault: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> CallFSError:
+def translate_read_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> CallFSError:
     """Log a failed read, and return the ``PeerUnavailable`` error to raise to the caller."""
-    _report(fault, settings, operation, blob_id)
+    _log_error(error, settings, operation, blob_id)
     return PeerUnavailable("The content is temporarily unreadable.")
 
 
-def _report(fault: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> None:
+def _log_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> None:
     _log.error(
         "{operation} of blob {blob_id} failed: {advice}",
         event="s3_fault",
         operation=operation,
         blob_id=blob_id,
-        code=fault.code if isinstance(fault, S3Refusal) else type(fault).__name__,
-        advice=advice(fault, settings),
+        code=error.code if isinstance(error, S3Refusal) else type(error).__name__,
+        advice=advice(error, settings),
     )
 
 
@@ -131,7 +131,9 @@ class S3Backend:
         self.staged_elsewhere: Callable[[], Deferred[Collection[str]]] = lambda: succeed(())
 
     @returns_deferred
-    async def recognise(self, store_id: str, store_was_empty: bool, names_blobs: NamesBlobs) -> None:
+    async def verify_or_claim(
+        self, store_id: str, store_was_empty: bool, references_blobs: ReferencesBlobs
+    ) -> None:
         """
         Verify that the bucket is usable and belongs to this metadata store, claiming the prefix if it is new.
 
@@ -144,7 +146,7 @@ class S3Backend:
         :raises callfs.errors.S3Unusable: the bucket is unusable. The message tells the operator how to fix it.
         :raises callfs.errors.PeerUnavailable: S3 is unavailable, for the reason in the message. Retry later.
         """
-        await self._identity.recognise(store_id, store_was_empty, names_blobs)
+        await self._identity.verify_or_claim(store_id, store_was_empty, references_blobs)
 
     @returns_deferred
     async def owner(self) -> str | None:
@@ -157,14 +159,14 @@ class S3Backend:
         return await self._identity.owner()
 
     @returns_deferred
-    async def confirm(self, store_id: str, store_was_empty: bool) -> None:
+    async def verify(self, store_id: str, store_was_empty: bool) -> None:
         """
         Verify that the bucket belongs to this metadata store, without writing. This is for read-only tools.
 
         :raises callfs.errors.S3Unusable: as for :meth:`verify_or_claim`, and also if the prefix is new.
         :raises callfs.errors.PeerUnavailable: S3 is unavailable, for the reason in the message.
         """
-        await self._identity.confirm(store_id, store_was_empty)
+        await self._identity.verify(store_id, store_was_empty)
 
     @returns_deferred
     async def check(self) -> None:
@@ -175,11 +177,11 @@ class S3Backend:
         """
         try:
             await self._objects.list(self._keys.blobs, limit=1, policy=self.client.check_policy)
-        except S3Fault as fault:
-            answers = isinstance(fault, S3Refusal) and not fault.passing
-            read_fault(fault, self._settings, "check", "")
-            text = "S3 rejects requests" if answers else "S3 is not responding"
-            raise PeerUnavailable(f"{text}; see the log for details") from fault
+        except S3Fault as error:
+            is_rejected = isinstance(error, S3Refusal) and not error.is_transient
+            translate_read_error(error, self._settings, "check", "")
+            text = "S3 rejects requests" if is_rejected else "S3 is not responding"
+            raise PeerUnavailable(f"{text}; see the log for details") from error
 
     def stage(
         self, blob_id: str, declared_size: int | None = None, hashers: Sequence[Hasher] = ()
@@ -196,8 +198,8 @@ class S3Backend:
             objects=self._objects,
             multipart=self._multipart,
             jobs=self._jobs,
-            translate=lambda fault: write_fault(fault, self._settings, "upload", blob_id),
-            ended=lambda: self._forget(blob_id),
+            translate=lambda error: translate_write_error(error, self._settings, "upload", blob_id),
+            on_done=lambda: self._unregister(blob_id),
         )
         return succeed(staged)
 
@@ -263,13 +265,13 @@ class S3Backend:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {to_blob_id!r}"))
         return shielded(self._translate_write("copy", from_blob_id, self._copy(from_blob_id, to_blob_id)))
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """
         Immediately fail all in-flight and future operations, including commits.
 
         This is for a node that cannot wait for S3 any longer. The orphan sweep removes anything left in the bucket.
         """
-        self.client.cut()
+        self.client.abort()
 
     @returns_deferred
     async def close(self) -> None:
@@ -281,7 +283,7 @@ class S3Backend:
             reader.close()
         await self.client.close()
 
-    def _forget(self, blob_id: str) -> None:
+    def _unregister(self, blob_id: str) -> None:
         self._staged.pop(blob_id, None)
 
     @returns_deferred
@@ -292,7 +294,7 @@ class S3Backend:
             self._objects,
             key,
             opened,
-            translate=lambda fault: read_fault(fault, self._settings, "read", blob_id),
+            translate=lambda error: translate_read_error(error, self._settings, "read", blob_id),
             on_closed=self._readers.discard,
         )
         self._readers.add(reader)
@@ -301,9 +303,9 @@ class S3Backend:
     async def _open_object(self, key: str) -> OpenObject | None:
         """Open an object at offset 0. Return ``None`` for an empty object, for which S3 rejects every range."""
         try:
-            return await self._objects.open(key, 0, FIRST_BYTES)
-        except S3Refusal as refusal:
-            if refusal.code != "InvalidRange" or (await self._objects.head(key)).size:
+            return await self._objects.open(key, 0, FIRST_REQUEST_BYTES)
+        except S3Refusal as error:
+            if error.code != "InvalidRange" or (await self._objects.head(key)).size:
                 raise
             return None
 
@@ -311,7 +313,7 @@ class S3Backend:
         found: list[BlobStat] = []
         start_after = self._keys.blob(after) if after else ""
         while len(found) < limit:
-            page = await self._objects.list(self._keys.blobs, start_after, min(limit - len(found), LIST_PAGE))
+            page = await self._objects.list(self._keys.blobs, start_after, min(limit - len(found), LIST_PAGE_SIZE))
             for item in page.objects:
                 blob_id = self._keys.blob_id(item.key)
                 if blob_id is not None:
@@ -325,8 +327,8 @@ class S3Backend:
         elsewhere = await self.staged_elsewhere()
         own = {self._keys.blob(blob_id) for blob_id in (*self.staged, *elsewhere)}
         removed = 0
-        for prefix in (self._keys.blobs, self._keys.aside):
-            for upload in await self._multipart.stale(prefix, before_at):
+        for prefix in (self._keys.blobs, self._keys.quarantine):
+            for upload in await self._multipart.list_stale(prefix, before_at):
                 if upload.key not in own:
                     await self._multipart.abort(upload.key, upload.upload_id)
                     removed += 1
@@ -337,33 +339,33 @@ class S3Backend:
         try:
             copied = await self._copier.copy(self._keys.blob(from_blob_id), self._keys.blob(to_blob_id))
             return _stat(to_blob_id, copied)
-        except S3Refusal as refusal:
-            if refusal.is_missing:
-                raise BlobMissing(from_blob_id) from refusal
+        except S3Refusal as error:
+            if error.is_missing:
+                raise BlobMissing(from_blob_id) from error
             raise
         finally:
             self._copy_targets.discard(to_blob_id)
 
-    def _change(self, operation: str, blob_id: str, begin: Callable[[], Awaitable[None]]) -> Deferred[None]:
+    def _change(self, operation: str, blob_id: str, start: Callable[[], Awaitable[None]]) -> Deferred[None]:
         """Modify a committed blob. The operation is shielded from cancellation."""
         if not is_blob_id(blob_id):
             return succeed(None)
-        return shielded(self._translate_write(operation, blob_id, begin()))
+        return shielded(self._translate_write(operation, blob_id, start()))
 
     @returns_deferred
     async def _translate_write(self, operation: str, blob_id: str, work: Awaitable[T]) -> T:
         try:
             return await work
-        except S3Fault as fault:
-            raise write_fault(fault, self._settings, operation, blob_id) from fault
+        except S3Fault as error:
+            raise translate_write_error(error, self._settings, operation, blob_id) from error
 
     async def _translate_read(self, operation: str, blob_id: str, work: Awaitable[T]) -> T:
         try:
             return await work
-        except S3Fault as fault:
-            if isinstance(fault, S3Refusal) and fault.is_missing:
-                raise BlobMissing(blob_id) from fault
-            raise read_fault(fault, self._settings, operation, blob_id) from fault
+        except S3Fault as error:
+            if isinstance(error, S3Refusal) and error.is_missing:
+                raise BlobMissing(blob_id) from error
+            raise translate_read_error(error, self._settings, operation, blob_id) from error
 
 
 def _stat(blob_id: str, found: ListedObject) -> BlobStat:

@@ -10,18 +10,18 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.s3.errors import Cause, ForeignReply, S3Closed, S3Fault, S3Refusal, S3Unreachable
-from callfs.backends.s3.request import RetryPolicy, S3Address, S3Reply, S3Request
+from callfs.backends.s3.request import RetryPolicy, S3Address, S3Request, S3Response
 from callfs.backends.s3.settings import S3Settings
 from callfs.backends.s3.signing import S3Credentials, signed_headers
-from callfs.backends.s3.transport import Answer, S3Transport
-from callfs.backends.s3.xml import parse_error, text_of
+from callfs.backends.s3.transport import S3Transport, StreamingResponse
+from callfs.backends.s3.xml import page_text, parse_error
 from callfs.runtime.http.response_body import BodyFailed, ResponseBody
 from callfs.runtime.threads import ThreadRunner
 
-_FIRST_PAUSE_SECONDS = 0.1
-_LONGEST_PAUSE_SECONDS = 5.0
-_SHORTEST_SILENCE_SECONDS = 1.0
-_REPLY_BYTES = 16 * 1024 * 1024
+_BASE_BACKOFF_SECONDS = 0.1
+_MAX_BACKOFF_SECONDS = 5.0
+_MIN_INACTIVITY_SECONDS = 1.0
+_MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 _CHECKSUM = "x-amz-checksum"
 _CODED_STATUSES = frozenset({400, 401, 404, 405})
 """Statuses for which S3 always includes an error code in the body."""
@@ -59,26 +59,28 @@ class S3Client:
         self.address = S3Address(settings)
         self.clock = clock
         outage_seconds = 6 * timeout_seconds
-        self.read_policy = RetryPolicy(silence_seconds=timeout_seconds, total_seconds=timeout_seconds, attempts=6)
+        self.read_policy = RetryPolicy(
+            inactivity_seconds=timeout_seconds, total_seconds=timeout_seconds, attempts=6
+        )
         """The policy for requests that an API client is waiting for."""
         self.resume_policy = RetryPolicy(
-            silence_seconds=timeout_seconds, total_seconds=max(outage_seconds, 60), retry_seconds=outage_seconds
+            inactivity_seconds=timeout_seconds, total_seconds=max(outage_seconds, 60), retry_seconds=outage_seconds
         )
         """The policy for resuming a download that has already started."""
         self.write_policy = RetryPolicy(
-            silence_seconds=max(timeout_seconds, 30),
+            inactivity_seconds=max(timeout_seconds, 30),
             total_seconds=max(outage_seconds, 60),
             retry_seconds=outage_seconds,
         )
         """The policy for requests whose failure would fail an upload."""
         self.assembly_policy = RetryPolicy(
-            silence_seconds=max(timeout_seconds, 600), total_seconds=600, retry_seconds=outage_seconds
+            inactivity_seconds=max(timeout_seconds, 600), total_seconds=600, retry_seconds=outage_seconds
         )
         """The policy for requests that can take minutes, because the server assembles or copies large objects."""
         check_seconds = min(timeout_seconds, 3)
-        self.check_policy = RetryPolicy(silence_seconds=check_seconds, total_seconds=check_seconds, attempts=6)
+        self.check_policy = RetryPolicy(inactivity_seconds=check_seconds, total_seconds=check_seconds, attempts=6)
         """The policy for health checks. A load balancer that has to wait longer considers the node dead."""
-        self.cleanup_policy = RetryPolicy(silence_seconds=6, total_seconds=6)
+        self.cleanup_policy = RetryPolicy(inactivity_seconds=6, total_seconds=6)
         """
         The policy for cleanup while an API client is waiting. If the cleanup fails, the orphan sweep does it later.
         """
@@ -90,12 +92,12 @@ class S3Client:
         self._on_recovered = on_recovered
         self.sends_checksums = True
         """Whether to send ``x-amz-checksum-*`` headers. This is true until the server rejects them."""
-        self.is_away = False
-        self.on_away: Callable[[], None] = lambda: None
-        self._is_cut = False
+        self.is_unavailable = False
+        self.on_unavailable: Callable[[], None] = lambda: None
+        self._is_aborted = False
         self._pauses: set[Deferred[None]] = set()
 
-    async def request(self, request: S3Request, policy: RetryPolicy, parse: Callable[[S3Reply], T]) -> T:
+    async def request(self, request: S3Request, policy: RetryPolicy, parse: Callable[[S3Response], T]) -> T:
         """
         Send a request and read the whole response.
 
@@ -104,17 +106,17 @@ class S3Client:
         :raises S3Error: the request was rejected, or all retries failed.
         """
 
-        async def attempt(silence_seconds: float) -> T:
-            answer = await self._attempt(request, silence_seconds)
-            body = await read_all(answer.body)
+        async def attempt(inactivity_seconds: float) -> T:
+            response = await self._attempt(request, inactivity_seconds)
+            body = await read_all(response.body)
             if parse_error(body) is not None:
                 # S3 starts some responses before the operation is done, so a success status can have an error body.
-                raise self._fault(request, answer.status, answer.headers, body)
-            return parse(S3Reply(request.operation, answer.status, answer.headers, body))
+                raise self._error_from_response(request, response.status, response.headers, body)
+            return parse(S3Response(request.operation, response.status, response.headers, body))
 
         return await self._with_retries(attempt, policy)
 
-    async def open(self, request: S3Request, policy: RetryPolicy, parse: Callable[[Answer], T]) -> T:
+    async def open(self, request: S3Request, policy: RetryPolicy, parse: Callable[[StreamingResponse], T]) -> T:
         """
         Send a request and leave the response body to the caller, who must read it completely or abort it.
 
@@ -122,22 +124,22 @@ class S3Client:
         :raises S3Error: the request was rejected, or all retries failed.
         """
 
-        async def attempt(silence_seconds: float) -> T:
-            answer = await self._attempt(request, silence_seconds)
+        async def attempt(inactivity_seconds: float) -> T:
+            response = await self._attempt(request, inactivity_seconds)
             try:
-                return parse(answer)
+                return parse(response)
             except BaseException:
-                answer.body.abort()
+                response.body.abort()
                 raise
 
         return await self._with_retries(attempt, policy)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Fail all in-flight and future requests, including those that are waiting to be retried."""
-        self._is_cut = True
+        self._is_aborted = True
         for pause in list(self._pauses):
             pause.cancel()
-        self._transport.cut()
+        self._transport.abort()
 
     async def close(self) -> None:
         """Close all connections."""
@@ -149,49 +151,49 @@ class S3Client:
         while True:
             left_seconds = ends_at_seconds - self.clock.seconds()
             try:
-                result = await attempt(min(policy.silence_seconds, max(left_seconds, _SHORTEST_SILENCE_SECONDS)))
+                result = await attempt(min(policy.inactivity_seconds, max(left_seconds, _MIN_INACTIVITY_SECONDS)))
                 self._succeeded()
                 return result
-            except _CredentialsRefused as fault:
+            except _CredentialsRejected as error:
                 if renewed:
-                    raise fault.fault from None
+                    raise error.error from None
                 renewed = True
             except S3Closed:
                 raise
-            except S3Fault as fault:
-                if self._is_cut:
+            except S3Fault as error:
+                if self._is_aborted:
                     # A response that was aborted locally looks like a network failure.
-                    raise S3Closed from fault
+                    raise S3Closed from error
                 if not attempts:
                     retry_until_seconds = min(ends_at_seconds, self.clock.seconds() + policy.retry_seconds)
                 attempts += 1
-                pause_seconds = self._pause_seconds(attempts, fault)
-                too_late = self.clock.seconds() + pause_seconds >= retry_until_seconds
-                if not fault.passing or too_late or attempts == policy.attempts:
-                    if fault.passing:
-                        self.went_away()
+                backoff_seconds = self._backoff_seconds(attempts, error)
+                too_late = self.clock.seconds() + backoff_seconds >= retry_until_seconds
+                if not error.is_transient or too_late or attempts == policy.attempts:
+                    if error.is_transient:
+                        self.mark_unavailable()
                     raise
-                await self._pause(pause_seconds)
+                await self._pause(backoff_seconds)
 
-    def went_away(self) -> None:
+    def mark_unavailable(self) -> None:
         """Mark S3 as unavailable. The next successful request of any kind counts as the recovery."""
-        self.is_away = True
+        self.is_unavailable = True
         # Notify even if S3 was already marked unavailable, because another process may have reached it in the
         # meantime.
-        self.on_away()
+        self.on_unavailable()
 
     def _succeeded(self) -> None:
-        if self.is_away:
-            self.is_away = False
+        if self.is_unavailable:
+            self.is_unavailable = False
             self._on_recovered()
 
-    def _pause_seconds(self, attempts: int, fault: S3Fault) -> float:
+    def _backoff_seconds(self, attempts: int, error: S3Fault) -> float:
         """Return the delay before the next attempt: a random value up to an exponentially growing limit."""
         # "Full jitter" (AWS Architecture Blog: Exponential Backoff and Jitter) keeps clients that failed together
         # from retrying together.
-        wished = fault.retry_after_seconds if isinstance(fault, S3Refusal) else 0.0
-        limit = min(_FIRST_PAUSE_SECONDS * (1 << min(attempts, 10)), _LONGEST_PAUSE_SECONDS)
-        return max(wished, limit * self._random())
+        retry_after = error.retry_after_seconds if isinstance(error, S3Refusal) else 0.0
+        limit = min(_BASE_BACKOFF_SECONDS * (1 << min(attempts, 10)), _MAX_BACKOFF_SECONDS)
+        return max(retry_after, limit * self._random())
 
     async def _pause(self, seconds: float) -> None:
         pause: Deferred[None] = Deferred(lambda _: timer.cancel())
@@ -200,16 +202,16 @@ class S3Client:
         try:
             await pause
         except CancelledError:
-            if self._is_cut:
+            if self._is_aborted:
                 raise S3Closed from None
             raise
         finally:
             self._pauses.discard(pause)
 
-    async def _attempt(self, request: S3Request, silence_seconds: float) -> Answer:
+    async def _attempt(self, request: S3Request, inactivity_seconds: float) -> StreamingResponse:
         """Send a request once, and raise an error unless it succeeds."""
-        credentials = None if self._is_cut else await self._credentials.current()
-        if credentials is None or self._is_cut:
+        credentials = None if self._is_aborted else await self._credentials.current()
+        if credentials is None or self._is_aborted:
             raise S3Closed
         url = self.address.url(request.key, request.query)
         sent = {
@@ -224,28 +226,30 @@ class S3Client:
             region=self._settings.region,
             at=self._now(),
         )
-        answer = await self._transport.send(request.method, url, headers, request.content, silence_seconds)
-        if 200 <= answer.status < 300:
-            return answer
-        fault = self._fault(request, answer.status, answer.headers, await read_all(answer.body))
-        if _is_of_credentials(request, fault) and self._credentials.refused(credentials):
-            raise _CredentialsRefused(fault)
-        if any(_CHECKSUM in name for name in sent) and _is_of_checksums(fault):
+        response = await self._transport.send(request.method, url, headers, request.content, inactivity_seconds)
+        if 200 <= response.status < 300:
+            return response
+        error = self._error_from_response(request, response.status, response.headers, await read_all(response.body))
+        if _is_credentials_error(request, error) and self._credentials.invalidate(credentials):
+            raise _CredentialsRejected(error)
+        if any(_CHECKSUM in name for name in sent) and _is_checksum_header_error(error):
             # Little is lost, because the signature also covers the SHA-256 of each body.
             self.sends_checksums = False
-            return await self._attempt(request, silence_seconds)
-        raise fault
+            return await self._attempt(request, inactivity_seconds)
+        raise error
 
-    def _fault(self, request: S3Request, status: int, headers: Mapping[str, str], body: bytes) -> S3Fault:
+    def _error_from_response(
+        self, request: S3Request, status: int, headers: Mapping[str, str], body: bytes
+    ) -> S3Fault:
         error = parse_error(body)
         if error is None and request.method != "HEAD" and status in _CODED_STATUSES:
             # Traefik, for example, responds with 404 while the server behind it restarts.
-            return ForeignReply(request.operation, status, text_of(body), passing=status == 404)
+            return ForeignReply(request.operation, status, page_text(body), is_transient=status == 404)
         return S3Refusal(
             request.operation,
             status,
             error.code if error else "",
-            error.message if error else text_of(body),
+            error.message if error else page_text(body),
             (error.region if error else "") or headers.get("x-amz-bucket-region", ""),
             self._skew_seconds(headers.get("date", "")),
             _retry_after_seconds(headers.get("retry-after", "")),
@@ -259,35 +263,35 @@ class S3Client:
             return 0.0
 
 
-class _CredentialsRefused(Exception):
+class _CredentialsRejected(Exception):
     """The server rejected credentials that may have been rotated in the meantime."""
 
-    def __init__(self, fault: S3Fault) -> None:
-        super().__init__(str(fault))
-        self.fault = fault
+    def __init__(self, error: S3Fault) -> None:
+        super().__init__(str(error))
+        self.error = error
 
 
-def _is_of_credentials(request: S3Request, fault: S3Fault) -> bool:
+def _is_credentials_error(request: S3Request, error: S3Fault) -> bool:
     """Return whether fresh credentials might fix the error."""
     # A HEAD response has no error code, so any rejection may be caused by the credentials.
-    if not isinstance(fault, S3Refusal):
+    if not isinstance(error, S3Refusal):
         return False
-    unknown = request.method == "HEAD" and fault.status in (400, 403)
-    return unknown or fault.cause in (Cause.ACCESS_KEY, Cause.EXPIRED)
+    unknown = request.method == "HEAD" and error.status in (400, 403)
+    return unknown or error.cause in (Cause.ACCESS_KEY, Cause.EXPIRED)
 
 
-def _is_of_checksums(fault: S3Fault) -> bool:
+def _is_checksum_header_error(error: S3Fault) -> bool:
     """Return whether the server rejected a checksum header as unsupported."""
-    return isinstance(fault, S3Refusal) and not fault.passing and _CHECKSUM in fault.message.lower()
+    return isinstance(error, S3Refusal) and not error.is_transient and _CHECKSUM in error.message.lower()
 
 
 async def read_all(body: ResponseBody) -> bytes:
     """Read a short body completely."""
     try:
-        return await body.read_all(_REPLY_BYTES)
+        return await body.read_all(_MAX_RESPONSE_BYTES)
     except BodyFailed as error:
         raise S3Unreachable(f"the response was truncated: {error}") from error
 
 
 def _retry_after_seconds(text: str) -> float:
-    return min(float(text), _LONGEST_PAUSE_SECONDS) if text.isdecimal() else 0.0
+    return min(float(text), _MAX_BACKOFF_SECONDS) if text.isdecimal() else 0.0

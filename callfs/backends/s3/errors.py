@@ -12,8 +12,8 @@ from collections.abc import Mapping
 
 from callfs.backends.s3.settings import S3Settings
 
-PASSING_STATUSES = frozenset({408, 429, 500, 502, 503, 504})
-PASSING_CODES = frozenset(
+TRANSIENT_STATUSES = frozenset({408, 429, 500, 502, 503, 504})
+TRANSIENT_CODES = frozenset(
     {
         "BadDigest",  # the data was corrupted in transit, and a retry sends it again
         "BandwidthLimitExceeded",
@@ -145,14 +145,14 @@ ADVICE: Mapping[Cause, str] = {
 }
 
 
-_UNTRUSTED = (
+_UNTRUSTED_ADVICE = (
     "Its TLS certificate could not be verified. Correct backend.s3_endpoint. If the certificate is signed by a "
     "private CA, add the CA to the system's trust store, or set the environment variable SSL_CERT_FILE to its "
     "file."
 )
 
 
-_FOREIGN = (
+_NON_S3_ADVICE = (
     "Something other than S3 is responding at this endpoint. If there is a proxy in front of S3, check why it "
     "can't reach S3. Otherwise, correct backend.s3_endpoint: the address, the port, and http or https."
 )
@@ -165,7 +165,7 @@ class S3Fault(Exception):
     :ivar is_transient: whether a retry may succeed.
     """
 
-    passing = True
+    is_transient = True
 
 
 class S3Unreachable(S3Fault):
@@ -179,8 +179,8 @@ class ForeignReply(S3Unreachable):
     :param text: the text of the response.
     """
 
-    def __init__(self, operation: str, status: int, text: str, passing: bool = True) -> None:
-        self.passing = passing
+    def __init__(self, operation: str, status: int, text: str, is_transient: bool = True) -> None:
+        self.is_transient = is_transient
         super().__init__(f"{operation}: non-S3 response with status {status}: {text or 'an empty page'}")
 
 
@@ -194,7 +194,7 @@ class S3Closed(S3Unreachable):
 class S3Untrusted(S3Fault):
     """The server's TLS certificate could not be verified."""
 
-    passing = False
+    is_transient = False
 
 
 class S3NoCredentials(S3Fault):
@@ -240,11 +240,11 @@ class S3Refusal(S3Fault):
         return CAUSES.get(self.code, Cause.FULL if self.status == 507 else None)
 
     @property
-    def passing(self) -> bool:  # type: ignore[override]
+    def is_transient(self) -> bool:  # type: ignore[override]
         """Whether a retry may succeed."""
-        if self.code in PASSING_CODES:
+        if self.code in TRANSIENT_CODES:
             return True
-        return self.status in PASSING_STATUSES and self.cause is None
+        return self.status in TRANSIENT_STATUSES and self.cause is None
 
     @property
     def is_missing(self) -> bool:
@@ -252,23 +252,23 @@ class S3Refusal(S3Fault):
         return self.code == "NoSuchKey"
 
 
-def advice(fault: S3Fault, settings: S3Settings) -> str:
+def advice(error: S3Fault, settings: S3Settings) -> str:
     """Return a message for the operator with the location, the problem, the fix and S3's own error text."""
-    where = f"The S3 tier ({settings.place}) can't be used."
-    if isinstance(fault, S3NoCredentials):
-        return f"{where} {fault}"
-    if isinstance(fault, S3Untrusted):
-        return f"{where} {_UNTRUSTED} [{fault}]"
-    if isinstance(fault, ForeignReply):
-        return f"{where} {_FOREIGN} [{fault}]"
-    if isinstance(fault, S3Refusal) and fault.cause is not None:
-        text = ADVICE[fault.cause].format(
+    where = f"The S3 tier ({settings.location}) can't be used."
+    if isinstance(error, S3NoCredentials):
+        return f"{where} {error}"
+    if isinstance(error, S3Untrusted):
+        return f"{where} {_UNTRUSTED_ADVICE} [{error}]"
+    if isinstance(error, ForeignReply):
+        return f"{where} {_NON_S3_ADVICE} [{error}]"
+    if isinstance(error, S3Refusal) and error.cause is not None:
+        text = ADVICE[error.cause].format(
             bucket=settings.bucket,
-            operation=fault.operation,
-            region=f": {fault.region}" if fault.region else "",
-            skew=f" ({fault.skew_seconds:+.0f} s)" if fault.skew_seconds else "",
+            operation=error.operation,
+            region=f": {error.region}" if error.region else "",
+            skew=f" ({error.skew_seconds:+.0f} s)" if error.skew_seconds else "",
         )
-        return f"{where} {text} [{fault}]"
+        return f"{where} {text} [{error}]"
     return (
-        f"{where} {'It rejected the request' if isinstance(fault, S3Refusal) else 'It is not responding'} [{fault}]"
+        f"{where} {'It rejected the request' if isinstance(error, S3Refusal) else 'It is not responding'} [{error}]"
     )

@@ -8,8 +8,8 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore, Fi
 from twisted.logger import Logger
 
 from callfs.backends.s3.errors import Cause, S3Fault, S3Refusal, S3Unreachable
-from callfs.backends.s3.objects import S3Objects, check_empty, parsed_by, stored_etag
-from callfs.backends.s3.parts import FIRST_PART_BYTES, CopyLimits, copy_ranges
+from callfs.backends.s3.objects import S3Objects, body_parser, check_empty, stored_etag
+from callfs.backends.s3.parts import MIN_PART_BYTES, CopyLimits, copy_ranges
 from callfs.backends.s3.reader import SequentialRead
 from callfs.backends.s3.request import Content, S3Request, content_of
 from callfs.backends.s3.settings import S3Settings
@@ -27,9 +27,9 @@ from callfs.backends.s3.xml import (
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.threads import ThreadRunner
 
-_COPIES_AT_ONCE = 4
+_MAX_CONCURRENT_COPIES = 4
 _MARKERS = ("key-marker", "upload-id-marker")
-_THROUGH_THIS_NODE = CopyLimits(part_bytes=FIRST_PART_BYTES)
+_RELAY_LIMITS = CopyLimits(part_bytes=MIN_PART_BYTES)
 _CopyPart = Callable[[str, str, str, int, tuple[int, int]], Deferred[UploadedPart]]
 
 
@@ -57,7 +57,7 @@ class S3Multipart:
         request = S3Request(
             operation="CreateMultipartUpload", method="POST", key=key, query=[("uploads", None)], headers=headers
         )
-        return await self._client.request(request, self._client.write_policy, parsed_by(parse_upload_id))
+        return await self._client.request(request, self._client.write_policy, body_parser(parse_upload_id))
 
     async def send(self, key: str, upload_id: str, number: int, content: Content) -> UploadedPart:
         """Upload a part. S3 verifies its checksum."""
@@ -70,7 +70,7 @@ class S3Multipart:
             content=content,
         )
         etag = await self._client.request(
-            request, self._client.write_policy, lambda reply: stored_etag(reply, content)
+            request, self._client.write_policy, lambda response: stored_etag(response, content)
         )
         return UploadedPart(number, etag, content.checksum if self._client.sends_checksums else "")
 
@@ -85,13 +85,13 @@ class S3Multipart:
             content=content_of([format_completion(parts)]),
         )
         try:
-            await self._client.request(request, self._client.assembly_policy, parsed_by(check_completed))
-        except S3Fault as fault:
-            if not fault.passing and not _is_gone(fault):
+            await self._client.request(request, self._client.assembly_policy, body_parser(check_completed))
+        except S3Fault as error:
+            if not error.is_transient and not _is_no_such_upload(error):
                 raise
             # The response may have been lost. No other upload writes this key, so the object's existence shows
             # whether the request succeeded.
-            if not await self._is_there(key, size):
+            if not await self._exists(key, size):
                 raise
 
     async def abort(self, key: str, upload_id: str) -> None:
@@ -101,14 +101,14 @@ class S3Multipart:
         )
         try:
             await self._client.request(request, self._client.read_policy, check_empty)
-        except S3Fault as fault:
-            if _is_gone(fault):
+        except S3Fault as error:
+            if _is_no_such_upload(error):
                 return
             self._log.warn(
                 "could not abort the upload of {object}; its parts stay until the sweep removes them: {fault}",
                 event="s3_parts_left",
                 object=key,
-                fault=str(fault),
+                fault=str(error),
             )
 
     async def copy(self, source: str, target: str, size: int, limits: CopyLimits) -> None:
@@ -117,19 +117,20 @@ class S3Multipart:
             try:
                 await self._copy(source, target, size, copy_ranges(size, limits), self._copy_part)
                 return
-            except S3Refusal as refusal:
-                if refusal.operation != "UploadPartCopy" or not _is_unsupported(refusal):
+            except S3Refusal as error:
+                if error.operation != "UploadPartCopy" or not _is_unsupported(error):
                     raise
                 self._can_copy_parts = False
-        await self._copy(source, target, size, copy_ranges(size, _THROUGH_THIS_NODE), self._pass_part_on)
+        await self._copy(source, target, size, copy_ranges(size, _RELAY_LIMITS), self._relay_part)
 
     async def _copy(
         self, source: str, target: str, size: int, ranges: Sequence[tuple[int, int]], copy_part: _CopyPart
     ) -> None:
-        upload_id = await self.create(target, checksums=copy_part == self._pass_part_on)
-        turns = DeferredSemaphore(_COPIES_AT_ONCE)
+        upload_id = await self.create(target, checksums=copy_part == self._relay_part)
+        semaphore = DeferredSemaphore(_MAX_CONCURRENT_COPIES)
         copies: list[Deferred[UploadedPart]] = [
-            turns.run(copy_part, source, target, upload_id, number, part) for number, part in enumerate(ranges, 1)
+            semaphore.run(copy_part, source, target, upload_id, number, part)
+            for number, part in enumerate(ranges, 1)
         ]
         try:
             try:
@@ -147,12 +148,12 @@ class S3Multipart:
                 await self.abort(target, upload_id)
             raise
 
-    async def stale(self, prefix: str, before_at: int) -> list[ListedUpload]:
+    async def list_stale(self, prefix: str, before_at: int) -> list[ListedUpload]:
         """List the uploads under a prefix that were started and last written before ``before_at``."""
         old: list[ListedUpload] = []
         async for upload in self._uploads(prefix):
             if upload.initiated_at is None or upload.initiated_at < before_at:
-                written_at = await self._written_at(upload)
+                written_at = await self._last_written_at(upload)
                 if written_at is not None and written_at < before_at:
                     old.append(upload)
         return old
@@ -166,9 +167,9 @@ class S3Multipart:
             query += [(name, marker) for name, marker in zip(_MARKERS, markers, strict=True) if marker]
             request = S3Request(operation="ListMultipartUploads", method="GET", query=query)
             try:
-                page = await self._client.request(request, self._client.read_policy, parsed_by(parse_uploads))
-            except S3Refusal as refusal:
-                if _is_gone(refusal):
+                page = await self._client.request(request, self._client.read_policy, body_parser(parse_uploads))
+            except S3Refusal as error:
+                if _is_no_such_upload(error):
                     # rclone returns this error if there are no uploads at all.
                     return
                 raise
@@ -176,7 +177,7 @@ class S3Multipart:
                 yield upload
             markers = page.next_markers or markers
 
-    async def _written_at(self, upload: ListedUpload) -> int | None:
+    async def _last_written_at(self, upload: ListedUpload) -> int | None:
         """
         Return when an upload was started or received its last part, or ``None`` if the server reports neither.
         """
@@ -187,9 +188,9 @@ class S3Multipart:
             query = [("uploadId", upload.upload_id), ("part-number-marker", marker)]
             request = S3Request(operation="ListParts", method="GET", key=upload.key, query=query)
             try:
-                page = await self._client.request(request, self._client.read_policy, parsed_by(parse_parts))
-            except S3Refusal as refusal:
-                if _is_gone(refusal):
+                page = await self._client.request(request, self._client.read_policy, body_parser(parse_parts))
+            except S3Refusal as error:
+                if _is_no_such_upload(error):
                     break
                 raise
             times += page.modified_at
@@ -210,33 +211,33 @@ class S3Multipart:
                 "x-amz-copy-source-range": f"bytes={part[0]}-{part[1] - 1}",
             },
         )
-        etag = await self._client.request(request, self._client.assembly_policy, parsed_by(parse_copied_etag))
+        etag = await self._client.request(request, self._client.assembly_policy, body_parser(parse_copied_etag))
         return UploadedPart(number, etag)
 
     @returns_deferred
-    async def _pass_part_on(
+    async def _relay_part(
         self, source: str, target: str, upload_id: str, number: int, part: tuple[int, int]
     ) -> UploadedPart:
         data = await SequentialRead(self._objects, source, "", *part).read(part[1] - part[0])
         return await self.send(target, upload_id, number, await self._jobs.run(content_of, [data]))
 
-    async def _is_there(self, key: str, size: int) -> bool:
+    async def _exists(self, key: str, size: int) -> bool:
         try:
             return (await self._objects.head(key)).size == size
-        except S3Refusal as refusal:
-            if refusal.is_missing:
+        except S3Refusal as error:
+            if error.is_missing:
                 return False
             raise
 
 
-def _is_unsupported(refusal: S3Refusal) -> bool:
+def _is_unsupported(error: S3Refusal) -> bool:
     """Return whether the server does not implement the operation. Google and Storj lack UploadPartCopy."""
-    return refusal.cause is Cause.UNSUPPORTED or (refusal.cause is None and refusal.status in (400, 405))
+    return error.cause is Cause.UNSUPPORTED or (error.cause is None and error.status in (400, 405))
 
 
-def _is_gone(fault: S3Fault) -> bool:
+def _is_no_such_upload(error: S3Fault) -> bool:
     """Return whether the upload has already been completed or aborted."""
-    return isinstance(fault, S3Refusal) and fault.code == "NoSuchUpload"
+    return isinstance(error, S3Refusal) and error.code == "NoSuchUpload"
 
 
 class S3Copier:
@@ -258,7 +259,7 @@ class S3Copier:
         :raises callfs.backends.s3.errors.S3Error: the copy failed, for example because the source does not exist.
         """
         size = (await self._objects.head(source)).size
-        if size > self._limits.most_bytes:
+        if size > self._limits.max_bytes:
             await self._multipart.copy(source, target, size, self._limits)
         else:
             await self._objects.copy(source, target)

@@ -10,22 +10,22 @@ from typing import TypeVar
 
 from callfs.backends.s3.client import S3Client, read_all
 from callfs.backends.s3.errors import ForeignReply, S3Refusal, S3Unreachable
-from callfs.backends.s3.request import Content, RetryPolicy, S3Reply, S3Request, is_signed_by_s3
+from callfs.backends.s3.request import Content, RetryPolicy, S3Request, S3Response, has_s3_headers
 from callfs.backends.s3.settings import S3Settings
-from callfs.backends.s3.transport import Answer
+from callfs.backends.s3.transport import StreamingResponse
 from callfs.backends.s3.xml import (
+    InvalidS3XML,
     ListedObject,
-    NotUnderstood,
     ObjectPage,
+    page_text,
     parse_copied_etag,
     parse_objects,
-    text_of,
 )
 from callfs.runtime.http.response_body import ResponseBody
 
 T = TypeVar("T")
 
-LIST_PAGE = 1000
+LIST_PAGE_SIZE = 1000
 _SMALL_BYTES = 64 * 1024
 _CONTENT_TYPES = ("application/octet-stream", "binary/octet-stream")
 """The content types of blobs. CallFS writes the first, and S3 assigns the second to objects written without one."""
@@ -82,9 +82,9 @@ class S3Objects:
             headers["if-none-match"] = "*"
         request = S3Request(operation="PutObject", method="PUT", key=key, headers=headers, content=content)
 
-        def encryption(reply: S3Reply) -> str:
-            stored_etag(reply, content)
-            return reply.headers.get("x-amz-server-side-encryption", "")
+        def encryption(response: S3Response) -> str:
+            stored_etag(response, content)
+            return response.headers.get("x-amz-server-side-encryption", "")
 
         return await self.client.request(request, policy or self.client.write_policy, encryption)
 
@@ -92,8 +92,8 @@ class S3Objects:
         """Read a small object completely."""
         try:
             opened = await self.open(key, 0, _SMALL_BYTES)
-        except S3Refusal as refusal:
-            if refusal.code == "InvalidRange":
+        except S3Refusal as error:
+            if error.code == "InvalidRange":
                 return b""
             raise
         return await read_all(opened.body)
@@ -113,7 +113,7 @@ class S3Objects:
         if etag:
             headers["if-match"] = etag
         request = S3Request(operation="GetObject", method="GET", key=key, headers=headers)
-        return await self.client.open(request, policy or self.client.read_policy, lambda a: _opened(a, start))
+        return await self.client.open(request, policy or self.client.read_policy, lambda a: _parse_range(a, start))
 
     async def head(self, key: str) -> ListedObject:
         """
@@ -124,10 +124,10 @@ class S3Objects:
         request = S3Request(operation="HeadObject", method="HEAD", key=key)
         try:
             found = await self.client.request(
-                request, self.client.read_policy, lambda reply: _described(key, reply)
+                request, self.client.read_policy, lambda response: _parse_head(key, response)
             )
-        except S3Refusal as refusal:
-            if refusal.status != 404:
+        except S3Refusal as error:
+            if error.status != 404:
                 raise
             found = None
         if found is not None:
@@ -147,8 +147,8 @@ class S3Objects:
         request = S3Request(operation="DeleteObject", method="DELETE", key=key)
         try:
             await self.client.request(request, policy or self.client.read_policy, check_empty)
-        except S3Refusal as refusal:
-            if not refusal.is_missing:
+        except S3Refusal as error:
+            if not error.is_missing:
                 raise
 
     async def copy(self, source: str, target: str) -> None:
@@ -165,10 +165,10 @@ class S3Objects:
             key=target,
             headers=headers,
         )
-        await self.client.request(request, self.client.assembly_policy, parsed_by(parse_copied_etag))
+        await self.client.request(request, self.client.assembly_policy, body_parser(parse_copied_etag))
 
     async def list(
-        self, prefix: str, start_after: str = "", limit: int = LIST_PAGE, policy: RetryPolicy | None = None
+        self, prefix: str, start_after: str = "", limit: int = LIST_PAGE_SIZE, policy: RetryPolicy | None = None
     ) -> ObjectPage:
         """
         List a page of the objects under a prefix, in the bytewise order of their keys.
@@ -180,7 +180,7 @@ class S3Objects:
         query = [
             ("list-type", "2"),
             ("prefix", prefix),
-            ("max-keys", str(min(limit, LIST_PAGE))),
+            ("max-keys", str(min(limit, LIST_PAGE_SIZE))),
             ("encoding-type", "url"),
         ]
         if start_after:
@@ -197,67 +197,69 @@ class S3Objects:
 
     async def _page(self, query: Sequence[tuple[str, str]], policy: RetryPolicy) -> ObjectPage:
         request = S3Request(operation="ListObjectsV2", method="GET", query=query)
-        return await self.client.request(request, policy, parsed_by(parse_objects))
+        return await self.client.request(request, policy, body_parser(parse_objects))
 
 
-def stored_etag(reply: S3Reply, content: Content) -> str:
+def stored_etag(response: S3Response, content: Content) -> str:
     """
     Verify that S3 stored what was sent, and return the ETag.
 
     :raises S3Unreachable: the checksum differs, or the response is not from S3.
     """
-    check_empty(reply)
-    if "etag" not in reply.headers:
-        raise ForeignReply(reply.operation, reply.status, "the response has no ETag")
-    stored = reply.headers.get("x-amz-checksum-sha256", content.checksum)
+    check_empty(response)
+    if "etag" not in response.headers:
+        raise ForeignReply(response.operation, response.status, "the response has no ETag")
+    stored = response.headers.get("x-amz-checksum-sha256", content.checksum)
     if stored != content.checksum:
         raise S3Unreachable(f"the stored checksum is {stored} instead of {content.checksum}")
-    return reply.headers["etag"]
+    return response.headers["etag"]
 
 
-def check_empty(reply: S3Reply) -> None:
+def check_empty(response: S3Response) -> None:
     """
     Verify that a success response is from S3, which sends no body here, and is not a page from a proxy.
 
     :raises NonS3Response: the response is not from S3.
     """
-    if reply.body and not is_signed_by_s3(reply.headers):
-        raise ForeignReply(reply.operation, reply.status, text_of(reply.body))
+    if response.body and not has_s3_headers(response.headers):
+        raise ForeignReply(response.operation, response.status, page_text(response.body))
 
 
-def parsed_by(parse: Callable[[bytes], T]) -> Callable[[S3Reply], T]:
+def body_parser(parse: Callable[[bytes], T]) -> Callable[[S3Response], T]:
     """Turn a body parser into a response parser, which raises ``NonS3Response`` if the body cannot be parsed."""
 
-    def parse_reply(reply: S3Reply) -> T:
+    def parse_response(response: S3Response) -> T:
         try:
-            return parse(reply.body)
-        except NotUnderstood as error:
-            raise ForeignReply(reply.operation, reply.status, f"{error}: {text_of(reply.body)}") from error
+            return parse(response.body)
+        except InvalidS3XML as error:
+            raise ForeignReply(
+                response.operation, response.status, f"{error}: {page_text(response.body)}"
+            ) from error
 
-    return parse_reply
+    return parse_response
 
 
-def _described(key: str, reply: S3Reply) -> ListedObject | None:
+def _parse_head(key: str, response: S3Response) -> ListedObject | None:
     """Return the object described by a HEAD response, or ``None`` if the response may be from another server."""
-    kind = reply.headers.get("content-type", "")
-    if not is_signed_by_s3(reply.headers) and kind not in _CONTENT_TYPES:
+    content_type = response.headers.get("content-type", "")
+    if not has_s3_headers(response.headers) and content_type not in _CONTENT_TYPES:
         return None
     try:
-        modified_at = int(parsedate_to_datetime(reply.headers["last-modified"]).timestamp() * 1_000_000)
-        return ListedObject(key, int(reply.headers["content-length"]), modified_at)
+        modified_at = int(parsedate_to_datetime(response.headers["last-modified"]).timestamp() * 1_000_000)
+        return ListedObject(key, int(response.headers["content-length"]), modified_at)
     except (KeyError, ValueError, OverflowError):
         return None
 
 
-def _opened(answer: Answer, start: int) -> OpenObject:
+def _parse_range(response: StreamingResponse, start: int) -> OpenObject:
     """Determine which range of the object a response contains, and reject a range that was not requested."""
-    etag = answer.headers.get("etag", "")
-    found = _CONTENT_RANGE.fullmatch(answer.headers.get("content-range", ""))
+    etag = response.headers.get("etag", "")
+    found = _CONTENT_RANGE.fullmatch(response.headers.get("content-range", ""))
     # Ignore the status, because some servers (rclone) send a range with 200.
     if found is not None and int(found[1]) == start:
-        return OpenObject(answer.body, start, int(found[2]) + 1, int(found[3]), etag)
-    length, kind = answer.headers.get("content-length", ""), answer.headers.get("content-type", "")
-    is_whole = found is None and answer.status == 200 and length.isdecimal()
-    if is_whole and start == 0 and (is_signed_by_s3(answer.headers) or kind in _CONTENT_TYPES):
-        return OpenObject(answer.body, 0, int(length), int(length), etag)
-    raise ForeignReply("GetObject", answer.status, "the response has the wrong range, or is a page from a proxy")
+        return OpenObject(response.body, start, int(found[2]) + 1, int(found[3]), etag)
+    length, content_type = response.headers.get("content-length", ""), response.headers.get("content-type", "")
+    is_whole = found is None and response.status == 200 and length.isdecimal()
+    if is_whole and start == 0 and (has_s3_headers(response.headers) or content_type in _CONTENT_TYPES):
+        return OpenObject(response.body, 0, int(length), int(length), etag)
+    raise ForeignReply("GetObject", response.status, "the response has the wrong range, or is a page from a proxy")

@@ -53,13 +53,13 @@ class PartUploader:
     """
 
     def __init__(self, key: str, *, multipart: S3Multipart, hashing: HashQueue, jobs: ThreadRunner) -> None:
-        self.bytes_under_way = 0
+        self.bytes_in_flight = 0
         self.failure: Exception | None = None
         self._key = key
         self._multipart = multipart
         self._hashing = hashing
         self._jobs = jobs
-        self._under_way: set[Deferred[None]] = set()
+        self._in_flight: set[Deferred[None]] = set()
         self._done: list[UploadedPart] = []
         self._upload_id: str | None = None
         self._creation_failure: Exception | None = None
@@ -73,24 +73,24 @@ class PartUploader:
         :param number: the part number, starting at 1.
         """
         size = sum(len(chunk) for chunk in chunks)
-        self.bytes_under_way += size
+        self.bytes_in_flight += size
         sending = self._send_part(number, chunks)
-        self._under_way.add(sending)
+        self._in_flight.add(sending)
 
-        def over(_: object) -> None:
-            self._under_way.discard(sending)
-            self.bytes_under_way -= size
+        def on_done(_: object) -> None:
+            self._in_flight.discard(sending)
+            self.bytes_in_flight -= size
             self._part_done.fire()
 
-        sending.addBoth(over)
+        sending.addBoth(on_done)
 
-    async def wait_for_room(self, most_bytes: int) -> None:
+    async def wait_for_capacity(self, max_bytes: int) -> None:
         """
         Wait until at most ``max_bytes`` are in flight.
 
         :raises Exception: :attr:`failure`, if it is set.
         """
-        while self.failure is None and self.bytes_under_way > most_bytes:
+        while self.failure is None and self.bytes_in_flight > max_bytes:
             await self._part_done.wait()
         if self.failure is not None:
             raise self.failure
@@ -102,15 +102,15 @@ class PartUploader:
         :param size: the total size of all parts.
         :raises Exception: :attr:`failure`, or the error of the completion request.
         """
-        await self.wait_for_room(0)
+        await self.wait_for_capacity(0)
         assert self._upload_id is not None
         await self._multipart.complete(self._key, self._upload_id, self._done, size)
 
     async def abort(self) -> None:
         """Cancel the in-flight parts, and abort the upload."""
-        for sending in list(self._under_way):
+        for sending in list(self._in_flight):
             sending.cancel()
-        while self._under_way:
+        while self._in_flight:
             await self._part_done.wait()
         # Cancelling stopped only the wait for S3. Threads may still be hashing the content of those parts.
         await self._hashing.finish()

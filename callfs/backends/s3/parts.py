@@ -8,16 +8,16 @@ from callfs.backends.s3.request import Chunks
 
 MIB = 1 << 20
 GIB = 1 << 30
-FIRST_PART_BYTES = 8 * MIB
-MOST_PARTS = 10_000
-MEMORY_BYTES = 4 * FIRST_PART_BYTES
+MIN_PART_BYTES = 8 * MIB
+MAX_PARTS = 10_000
+MEMORY_BYTES = 4 * MIN_PART_BYTES
 """The memory budget of an upload, as long as two parts fit into it."""
 
 
 _UNKNOWN_PART_BYTES = 32 * MIB
 _EQUAL_PARTS = 6000
 _GROW_EVERY_PARTS = 500
-_LARGEST_PART_BYTES = 4 * GIB
+_MAX_PART_BYTES = 4 * GIB
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ class CopyLimits:
     :param part_bytes: the size of those parts, as long as 10,000 of them are enough.
     """
 
-    most_bytes: int = 5 * GIB
+    max_bytes: int = 5 * GIB
     part_bytes: int = 512 * MIB
 
 
@@ -46,11 +46,11 @@ def part_bytes(number: int, before_bytes: int, declared_size: int | None) -> int
     """
     size = _UNKNOWN_PART_BYTES
     if declared_size is not None:
-        size = max(FIRST_PART_BYTES, _in_whole_mib(declared_size, MOST_PARTS))
+        size = max(MIN_PART_BYTES, _in_whole_mib(declared_size, MAX_PARTS))
         if before_bytes < declared_size:
             return size
     grown = max(0, number - 1 - _EQUAL_PARTS + _GROW_EVERY_PARTS) // _GROW_EVERY_PARTS
-    return max(size, min(size << grown, _LARGEST_PART_BYTES))
+    return max(size, min(size << grown, _MAX_PART_BYTES))
 
 
 def memory_bytes(next_part_bytes: int) -> int:
@@ -60,7 +60,7 @@ def memory_bytes(next_part_bytes: int) -> int:
 
 def copy_ranges(size: int, limits: CopyLimits) -> list[tuple[int, int]]:
     """Return the parts of a copy as half-open ``(start, end)`` byte ranges."""
-    step = max(limits.part_bytes, _in_whole_mib(size, MOST_PARTS))
+    step = max(limits.part_bytes, _in_whole_mib(size, MAX_PARTS))
     return [(start, min(start + step, size)) for start in range(0, size, step)]
 
 
@@ -70,7 +70,7 @@ def _in_whole_mib(size: int, parts: int) -> int:
 
 
 _SMALL_BYTES = 16 * 1024
-_PIECE_BYTES = 64 * 1024
+_MERGED_CHUNK_BYTES = 64 * 1024
 
 
 class PartBuffer:
@@ -90,19 +90,19 @@ class PartBuffer:
         self.size += len(data)
         if len(data) < _SMALL_BYTES:
             self._tail += data
-            if len(self._tail) >= _PIECE_BYTES:
-                self._keep_tail()
+            if len(self._tail) >= _MERGED_CHUNK_BYTES:
+                self._flush_tail()
         else:
-            self._keep_tail()
+            self._flush_tail()
             self._chunks.append(data)
 
     def take(self) -> Chunks:
         """Empty the buffer, and return its content."""
-        self._keep_tail()
+        self._flush_tail()
         chunks, self._chunks, self.size = tuple(self._chunks), [], 0
         return chunks
 
-    def _keep_tail(self) -> None:
+    def _flush_tail(self) -> None:
         if self._tail:
             self._chunks.append(bytes(self._tail))
             self._tail = bytearray()

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from callfs.backends.interfaces import BlobStat
 from callfs.backends.s3.errors import S3Refusal
 from callfs.backends.s3.multipart_requests import S3Copier
-from callfs.backends.s3.objects import LIST_PAGE, S3Objects
+from callfs.backends.s3.objects import LIST_PAGE_SIZE, S3Objects
 from callfs.backends.s3.settings import S3Keys
 
 _LAST = "~"
@@ -31,17 +31,17 @@ class S3Quarantine:
     async def add(self, blob_id: str, at: int) -> None:
         """Move a blob into quarantine. A missing blob is not an error."""
         try:
-            await self._copier.copy(self._keys.blob(blob_id), self._keys.set_aside(blob_id, at))
-        except S3Refusal as refusal:
-            if refusal.is_missing:
+            await self._copier.copy(self._keys.blob(blob_id), self._keys.quarantine_key(blob_id, at))
+        except S3Refusal as error:
+            if error.is_missing:
                 return
             raise
         await self._objects.delete(self._keys.blob(blob_id))
 
     async def restore(self, blob_id: str) -> None:
         """Undo :meth:`add`. It is not an error if the blob is not quarantined."""
-        page = await self._objects.list(f"{self._keys.aside}{blob_id}/")
-        keys = [found.key for found in page.objects if self._keys.set_aside_blob(found.key) is not None]
+        page = await self._objects.list(f"{self._keys.quarantine}{blob_id}/")
+        keys = [found.key for found in page.objects if self._keys.parse_quarantine_key(found.key) is not None]
         if not keys:
             return
         await self._copier.copy(keys[-1], self._keys.blob(blob_id))
@@ -51,7 +51,7 @@ class S3Quarantine:
     async def page(self, after: str, limit: int) -> list[BlobStat]:
         """List a page of quarantined blobs, by ID. ``modified_at`` is the time of quarantine."""
         found: list[BlobStat] = []
-        async for blob, _ in self._walk(f"{self._keys.aside}{after}/{_LAST}" if after else ""):
+        async for blob, _ in self._walk(f"{self._keys.quarantine}{after}/{_LAST}" if after else ""):
             if found and found[-1].id == blob.id:
                 found.pop()
             elif len(found) == limit:
@@ -81,11 +81,11 @@ class S3Quarantine:
     async def _walk(self, start_after: str) -> AsyncIterator[tuple[BlobStat, str]]:
         """Yield every copy with its key, ordered by ID and then by time."""
         while True:
-            page = await self._objects.list(self._keys.aside, start_after, LIST_PAGE)
+            page = await self._objects.list(self._keys.quarantine, start_after, LIST_PAGE_SIZE)
             for item in page.objects:
-                aside = self._keys.set_aside_blob(item.key)
-                if aside is not None:
-                    yield BlobStat(id=aside[0], size=item.size, modified_at=aside[1]), item.key
+                parsed = self._keys.parse_quarantine_key(item.key)
+                if parsed is not None:
+                    yield BlobStat(id=parsed[0], size=item.size, modified_at=parsed[1]), item.key
             if not page.truncated or not page.objects:
                 return
             start_after = page.objects[-1].key

@@ -14,15 +14,15 @@ from callfs.errors import PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.response_body import BodyFailed
 
-FIRST_BYTES = 1 << 20
+FIRST_REQUEST_BYTES = 1 << 20
 """
 The size of the first request at any offset.
 
 It covers a small blob completely, and wastes little if only a range of a large blob is read.
 """
 
-_RESUMPTIONS = 4
-_PARALLEL_READS = 4
+_MAX_RESUME_ATTEMPTS = 4
+_MAX_PARALLEL_READS = 4
 
 
 class SequentialRead:
@@ -71,7 +71,7 @@ class SequentialRead:
         try:
             await self._order.acquire()
             try:
-                return await self._take(start, length)
+                return await self._read_exactly(start, length)
             finally:
                 self._order.release()
         except BaseException:
@@ -85,32 +85,32 @@ class SequentialRead:
         if self._opened is not None:
             self._opened.body.abort()
 
-    async def _take(self, start: int, length: int) -> bytes:
+    async def _read_exactly(self, start: int, length: int) -> bytes:
         if self._position != start:
             raise S3Unreachable("the previous read did not finish")
-        pieces: list[bytes] = []
-        got = fruitless = 0
-        while got < length:
-            opened = await self._current(length - got)
+        chunks: list[bytes] = []
+        count = failed_attempts = 0
+        while count < length:
+            opened = await self._current_response(length - count)
             try:
-                piece = await opened.body.read(min(length - got, opened.end - self._position))
+                chunk = await opened.body.read(min(length - count, opened.end - self._position))
             except BodyFailed:
-                piece = b""
-            if piece:
-                pieces.append(piece)
-                got += len(piece)
-                self._position += len(piece)
-                fruitless = 0
+                chunk = b""
+            if chunk:
+                chunks.append(chunk)
+                count += len(chunk)
+                self._position += len(chunk)
+                failed_attempts = 0
                 continue
             # The response was interrupted or ended early.
-            fruitless += 1
+            failed_attempts += 1
             opened.body.abort()
             self._opened = None
-            if self._closed or fruitless > _RESUMPTIONS:
+            if self._closed or failed_attempts > _MAX_RESUME_ATTEMPTS:
                 raise S3Unreachable("the response was interrupted repeatedly")
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
-    async def _current(self, most: int) -> OpenObject:
+    async def _current_response(self, max_bytes: int) -> OpenObject:
         """Return the response that holds the next byte. Once the first one is exhausted, request all the rest."""
         if self._closed:
             raise S3Unreachable("the reader is closed")
@@ -119,7 +119,7 @@ class SequentialRead:
         if self._opened is not None:
             # A server that sends more than it announced would otherwise be left blocked.
             self._opened.body.abort()
-        end = self._end if self._requests else min(self._position + max(most, FIRST_BYTES), self._end)
+        end = self._end if self._requests else min(self._position + max(max_bytes, FIRST_REQUEST_BYTES), self._end)
         self._requests += 1
         # The blob is open, so a client may already have received part of it and can no longer be sent an error.
         policy = self._objects.client.resume_policy
@@ -159,7 +159,7 @@ class S3BlobReader:
         self._translate = translate
         self._on_closed = on_closed
         self._run: SequentialRead | None = None if opened is None else self._new_run(0, opened)
-        self._parallel = DeferredSemaphore(_PARALLEL_READS)
+        self._parallel = DeferredSemaphore(_MAX_PARALLEL_READS)
         self._parallel_runs: set[SequentialRead] = set()
         self._closed = False
 
@@ -194,19 +194,19 @@ class S3BlobReader:
         run = self._run
         try:
             if run is not None and run.next_offset == offset:
-                return await self._read_on(run, length)
+                return await self._read_sequential(run, length)
             if run is None or run.is_idle:
                 if run is not None:
                     run.close()
                 self._run = run = self._new_run(offset)
-                return await self._read_on(run, length)
+                return await self._read_sequential(run, length)
             return await self._parallel.run(self._read_parallel, offset, length)
-        except S3Fault as fault:
+        except S3Fault as error:
             if self._closed:
-                raise PeerUnavailable("The read was aborted.") from fault
-            raise self._translate(fault) from fault
+                raise PeerUnavailable("The read was aborted.") from error
+            raise self._translate(error) from error
 
-    async def _read_on(self, run: SequentialRead, length: int) -> bytes:
+    async def _read_sequential(self, run: SequentialRead, length: int) -> bytes:
         try:
             return await run.read(length)
         except BaseException:

@@ -45,8 +45,8 @@ def is_virtual(settings: S3Settings) -> bool:
         return settings.addressing == "virtual"
     host = urlsplit(settings.endpoint or default_endpoint(settings.region)).hostname or ""
     # AWS has deprecated path-style addressing, but its certificates do not cover bucket names with dots.
-    at_aws = host.endswith((".amazonaws.com", ".amazonaws.com.cn"))
-    return at_aws and _PLAIN_BUCKET.fullmatch(settings.bucket) is not None
+    is_aws = host.endswith((".amazonaws.com", ".amazonaws.com.cn"))
+    return is_aws and _PLAIN_BUCKET.fullmatch(settings.bucket) is not None
 
 
 class S3Address:
@@ -102,11 +102,11 @@ class Content:
 
 def content_of(chunks: Iterable[bytes | memoryview]) -> Content:
     """Hash ``chunks`` and return them as a :class:`Content`. This is slow for large content."""
-    kept = tuple(chunks)
+    collected = tuple(chunks)
     digest = hashlib.sha256()
-    for chunk in kept:
+    for chunk in collected:
         digest.update(chunk)
-    return Content(kept, sum(len(chunk) for chunk in kept), digest.digest())
+    return Content(collected, sum(len(chunk) for chunk in collected), digest.digest())
 
 
 EMPTY = content_of(())
@@ -123,7 +123,7 @@ class RetryPolicy:
     :param attempts: the maximum number of attempts, or ``None`` to limit only the time.
     """
 
-    silence_seconds: float
+    inactivity_seconds: float
     total_seconds: float
     retry_seconds: float = 60.0
     attempts: int | None = None
@@ -148,7 +148,7 @@ class S3Request:
 
 
 @dataclass(frozen=True)
-class S3Reply:
+class S3Response:
     """
     A response whose body has been read.
 
@@ -162,6 +162,6 @@ class S3Reply:
     body: bytes
 
 
-def is_signed_by_s3(headers: Mapping[str, str]) -> bool:
+def has_s3_headers(headers: Mapping[str, str]) -> bool:
     """Return whether a response has ``x-amz-`` headers, which a proxy's own pages never have."""
     return any(name.startswith("x-amz-") for name in headers)

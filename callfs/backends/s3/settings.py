@@ -32,7 +32,7 @@ class S3Settings:
     timeout_seconds: float = 10.0
 
     @classmethod
-    def configured(cls, backend: BackendConfig, timeout_seconds: float) -> S3Settings:
+    def from_config(cls, backend: BackendConfig, timeout_seconds: float) -> S3Settings:
         """
         Create the settings from the configuration.
 
@@ -55,7 +55,7 @@ class S3Settings:
         )
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The bucket, prefix and endpoint, for use in messages."""
         prefix = f", prefix {self.key_prefix}" if self.key_prefix else ""
         return f"{self.bucket}{prefix}, at {self.endpoint or 'AWS'}"
@@ -89,7 +89,7 @@ class S3Keys:
         self.identity = f"{prefix}callfs-store"
         self.probe = f"{prefix}callfs-probe"
         self.blobs = f"{prefix}blobs/"
-        self.aside = f"{prefix}aside/"
+        self.quarantine = f"{prefix}aside/"
 
     def blob(self, blob_id: str) -> str:
         """Return the key of a blob."""
@@ -101,14 +101,14 @@ class S3Keys:
         blob_id = key.rpartition("/")[2]
         return blob_id if is_blob_id(blob_id) and key == self.blob(blob_id) else None
 
-    def set_aside(self, blob_id: str, at: int) -> str:
+    def quarantine_key(self, blob_id: str, at: int) -> str:
         """Return the key of a blob that was quarantined at the timestamp ``at``."""
         # The timestamp is part of the key, so that a listing reports it by CallFS's clock and to the microsecond.
-        return f"{self.aside}{blob_id}/{at:020}"
+        return f"{self.quarantine}{blob_id}/{at:020}"
 
-    def set_aside_blob(self, key: str) -> tuple[str, int] | None:
+    def parse_quarantine_key(self, key: str) -> tuple[str, int] | None:
         """Return the blob ID and timestamp in a quarantine key, or ``None`` if it is not a quarantine key."""
-        blob_id, _, at = key.removeprefix(self.aside).partition("/")
-        if is_blob_id(blob_id) and at.isdecimal() and key == self.set_aside(blob_id, int(at)):
+        blob_id, _, at = key.removeprefix(self.quarantine).partition("/")
+        if is_blob_id(blob_id) and at.isdecimal() and key == self.quarantine_key(blob_id, int(at)):
             return blob_id, int(at)
         return None

@@ -19,7 +19,7 @@ from callfs.backends.s3.settings import S3Settings
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.threads import ThreadRunner
 
-_ASK_AGAIN_SECONDS = 60.0
+_REFRESH_SECONDS = 60.0
 """How long credentials from the chain are cached. The chain renews temporary ones 15 minutes before they expire."""
 
 
@@ -47,12 +47,12 @@ class S3Credentials:
         self._jobs = jobs
         self._clock = clock
         self._new_session = new_session
-        self._fixed: ReadOnlyCredentials | None = None
+        self._static: ReadOnlyCredentials | None = None
         if settings.access_key is not None and settings.secret_key is not None:
-            self._fixed = ReadOnlyCredentials(settings.access_key.reveal(), settings.secret_key.reveal(), None)
+            self._static = ReadOnlyCredentials(settings.access_key.reveal(), settings.secret_key.reveal(), None)
         self._chain: Any = None
         self._current: ReadOnlyCredentials | None = None
-        self._asked_at_seconds = 0.0
+        self._refreshed_at_seconds = 0.0
         self._waiters: list[Deferred[None]] | None = None
 
     async def current(self) -> ReadOnlyCredentials:
@@ -61,36 +61,36 @@ class S3Credentials:
 
         :raises S3NoCredentials: no credentials are available.
         """
-        if self._fixed is not None:
-            return self._fixed
-        while self._current is None or self._clock.seconds() - self._asked_at_seconds >= _ASK_AGAIN_SECONDS:
+        if self._static is not None:
+            return self._static
+        while self._current is None or self._clock.seconds() - self._refreshed_at_seconds >= _REFRESH_SECONDS:
             if self._waiters is None:
                 # The refresh runs independently of the first caller, which may be cancelled while others wait.
                 self._waiters = []
-                self._ask()
+                self._refresh()
             waiter: Deferred[None] = Deferred()
             self._waiters.append(waiter)
             await waiter
         return self._current
 
-    def refused(self, credentials: ReadOnlyCredentials) -> bool:
+    def invalidate(self, credentials: ReadOnlyCredentials) -> bool:
         """
         Discard credentials that the server rejected. They may have been rotated, so the whole chain is resolved
         again.
 
         :return: whether different credentials may be available.
         """
-        if self._fixed is not None:
+        if self._static is not None:
             return False
         if self._current == credentials:
             self._current = self._chain = None
         return True
 
     @returns_deferred
-    async def _ask(self) -> None:
+    async def _refresh(self) -> None:
         outcome: Exception | None = None
         try:
-            self._chain, self._current = await self._jobs.run(self._look, self._chain)
+            self._chain, self._current = await self._jobs.run(self._resolve, self._chain)
         except Exception as error:
             self._chain = None
             if self._current is None:
@@ -102,7 +102,7 @@ class S3Credentials:
                     event="s3_credentials_kept",
                     reason=str(error),
                 )
-        self._asked_at_seconds = self._clock.seconds()
+        self._refreshed_at_seconds = self._clock.seconds()
         waiters, self._waiters = self._waiters or [], None
         for waiter in waiters:
             if waiter.called:
@@ -112,7 +112,7 @@ class S3Credentials:
             else:
                 waiter.errback(outcome)
 
-    def _look(self, chain: Any) -> tuple[Any, ReadOnlyCredentials]:
+    def _resolve(self, chain: Any) -> tuple[Any, ReadOnlyCredentials]:
         """Query the chain, which renews credentials that are about to expire. Runs in a thread."""
         try:
             chain = self._new_session().get_credentials() if chain is None else chain

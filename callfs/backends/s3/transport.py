@@ -22,11 +22,11 @@ BUFFER_BYTES = 512 * 1024
 """The buffer limit of a response. Its connection is paused while the buffer is full."""
 
 _SLICE_BYTES = 256 * 1024
-_KEPT_CONNECTIONS = 32
+_MAX_IDLE_CONNECTIONS = 32
 
 
 @dataclass(frozen=True)
-class Answer:
+class StreamingResponse:
     """
     A response whose headers have arrived and whose body is still unread.
 
@@ -54,15 +54,15 @@ class S3Transport:
             clock,
             policy=BrowserLikePolicyForHTTPS(),
             connect_seconds=timeout_seconds,
-            idle_connections=_KEPT_CONNECTIONS,
+            idle_connections=_MAX_IDLE_CONNECTIONS,
             repeats=False,
         )
-        self.cut = self._client.cut
+        self.abort = self._client.cut
         self.close = self._client.close
 
     async def send(
-        self, method: str, url: str, headers: Mapping[str, str], content: Content, silence_seconds: float
-    ) -> Answer:
+        self, method: str, url: str, headers: Mapping[str, str], content: Content, inactivity_seconds: float
+    ) -> StreamingResponse:
         """
         Send a request once and return when the headers arrive. The caller must read or abort the body.
 
@@ -76,7 +76,7 @@ class S3Transport:
             body = RequestBody(content.size)
             Deferred.fromCoroutine(body.write_all(_slices(content.chunks)))
         try:
-            response = await self._client.request(method, url, headers, body, silence_seconds)
+            response = await self._client.request(method, url, headers, body, inactivity_seconds)
         except BaseException as error:
             if body is not None:
                 # A body that never got a connection would otherwise keep the content in memory.
@@ -86,8 +86,8 @@ class S3Transport:
             if isinstance(error, RequestFailed):
                 raise (S3Untrusted if error.reason == "tls" else S3Unreachable)(error.text) from error
             raise
-        received = ResponseBody(response, self._clock, silence_seconds, buffer_bytes=BUFFER_BYTES)
-        return Answer(response.code, _headers(response), received)
+        received = ResponseBody(response, self._clock, inactivity_seconds, buffer_bytes=BUFFER_BYTES)
+        return StreamingResponse(response.code, _headers(response), received)
 
 
 def _headers(response: IResponse) -> dict[str, str]:

@@ -14,7 +14,7 @@ from callfs.backends.s3.errors import S3Fault
 from callfs.backends.s3.multipart_requests import S3Multipart
 from callfs.backends.s3.objects import S3Objects
 from callfs.backends.s3.part_uploader import HashQueue, PartUploader
-from callfs.backends.s3.parts import MOST_PARTS, PartBuffer, memory_bytes, part_bytes
+from callfs.backends.s3.parts import MAX_PARTS, PartBuffer, memory_bytes, part_bytes
 from callfs.backends.s3.request import content_of
 from callfs.errors import PayloadTooLarge
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
@@ -42,16 +42,16 @@ class S3StagedBlob:
         multipart: S3Multipart,
         jobs: ThreadRunner,
         translate: Callable[[S3Fault], Exception],
-        ended: Callable[[], None],
+        on_done: Callable[[], None],
     ) -> None:
         self._key = key
         self._declared_size = declared_size
         self._sha256 = hashlib.sha256()
-        self._more_hashers = tuple(hashers)
+        self._extra_hashers = tuple(hashers)
         self._objects = objects
         self._jobs = jobs
         self._translate = translate
-        self._ended = ended
+        self._on_done = on_done
         self._buffer = PartBuffer()
         self._parts = 0
         self._bytes_in_parts = 0
@@ -59,19 +59,23 @@ class S3StagedBlob:
         self._uploader = PartUploader(key, multipart=multipart, hashing=hashing, jobs=jobs)
         self._part_bytes = part_bytes(1, 0, declared_size)
         self._failure: Exception | None = None
-        self._spent = False
-        self._ending = False
-        self._over = False
-        self._gone = Signal()
+        self._closed = False
+        self._finishing = False
+        self._finished = False
+        self._finished_signal = Signal()
 
     @property
     def buffered_bytes(self) -> int:
         """The number of bytes in memory, either buffered or being uploaded."""
-        return self._buffer.size + self._uploader.bytes_under_way
+        return self._buffer.size + self._uploader.bytes_in_flight
 
     def write(self, data: bytes) -> Deferred[None]:
         """See :meth:`IStagedBlob.write`. An upload error is reported by the next call."""
-        if self._buffer.size + len(data) <= self._part_bytes and not self._spent and self._uploader.failure is None:
+        if (
+            self._buffer.size + len(data) <= self._part_bytes
+            and not self._closed
+            and self._uploader.failure is None
+        ):
             self._buffer.add(data)
             return succeed(None)
         return self._write(data)
@@ -91,21 +95,21 @@ class S3StagedBlob:
         while rest:
             if self._buffer.size >= self._part_bytes:
                 await self._send_part()
-            room = self._part_bytes - self._buffer.size
-            self._buffer.add(rest[:room])
-            rest = rest[room:]
+            remaining = self._part_bytes - self._buffer.size
+            self._buffer.add(rest[:remaining])
+            rest = rest[remaining:]
 
     async def _send_part(self) -> None:
         """Upload the buffered part, and wait until the memory budget allows buffering another."""
         self._send_buffer()
         try:
-            await self._uploader.wait_for_room(memory_bytes(self._part_bytes) - self._part_bytes)
+            await self._uploader.wait_for_capacity(memory_bytes(self._part_bytes) - self._part_bytes)
         except S3Fault:
-            self._check_sound()
+            self._raise_if_failed()
         self._check_usable()
 
     def _send_buffer(self) -> None:
-        if self._parts == MOST_PARTS:
+        if self._parts == MAX_PARTS:
             raise PayloadTooLarge("The content exceeds the maximum size of an S3 object.")
         self._parts += 1
         self._bytes_in_parts += self._buffer.size
@@ -114,34 +118,34 @@ class S3StagedBlob:
 
     @returns_deferred
     async def _commit(self) -> CommittedBlob:
-        if self._spent:
+        if self._closed:
             raise ValueError("this blob was committed or aborted")
-        self._spent = self._ending = True
+        self._closed = self._finishing = True
         try:
-            self._check_sound()
-            committed = await (self._finish() if self._parts else self._put())
-        except S3Fault as fault:
+            self._raise_if_failed()
+            committed = await (self._complete_multipart() if self._parts else self._put())
+        except S3Fault as error:
             await self._uploader.abort()
-            if fault.passing:
+            if error.is_transient:
                 await self._delete_unconfirmed()
-            raise self._failed(fault) from fault
+            raise self._translate_once(error) from error
         except BaseException:
             await self._uploader.abort()
             raise
         finally:
-            self._end()
+            self._mark_finished()
         return committed
 
     async def _put(self) -> CommittedBlob:
         """Upload the whole blob in one request."""
         chunks = self._buffer.take()
-        hashed = HashQueue(self._more_hashers, self._jobs).feed(chunks)
+        hashed = HashQueue(self._extra_hashers, self._jobs).feed(chunks)
         content = await self._jobs.run(content_of, chunks)
         await self._objects.put(self._key, content)
         await hashed
         return CommittedBlob(size=content.size, sha256=content.sha256)
 
-    async def _finish(self) -> CommittedBlob:
+    async def _complete_multipart(self) -> CommittedBlob:
         if self._buffer.size:
             self._send_buffer()
         await self._uploader.finish(self._bytes_in_parts)
@@ -155,39 +159,39 @@ class S3StagedBlob:
 
     @returns_deferred
     async def _abort(self) -> None:
-        self._spent = True
-        if self._over:
+        self._closed = True
+        if self._finished:
             return
-        if self._ending:
-            await self._gone.wait()
+        if self._finishing:
+            await self._finished_signal.wait()
             return
-        self._ending = True
+        self._finishing = True
         self._buffer = PartBuffer()
         try:
             await self._uploader.abort()
         finally:
             # Finish only now, so that a concurrent close of the backend waits until the parts are deleted.
-            self._end()
+            self._mark_finished()
 
-    def _end(self) -> None:
-        if not self._over:
-            self._over = True
+    def _mark_finished(self) -> None:
+        if not self._finished:
+            self._finished = True
             self._buffer = PartBuffer()
-            self._ended()
-        self._gone.fire()
+            self._on_done()
+        self._finished_signal.fire()
 
-    def _check_sound(self) -> None:
+    def _raise_if_failed(self) -> None:
         failure = self._uploader.failure
         if failure is not None:
-            raise self._failed(failure) if isinstance(failure, S3Fault) else failure
+            raise self._translate_once(failure) if isinstance(failure, S3Fault) else failure
 
     def _check_usable(self) -> None:
-        self._check_sound()
-        if self._spent:
+        self._raise_if_failed()
+        if self._closed:
             raise ValueError("this blob was committed or aborted")
 
-    def _failed(self, fault: S3Fault) -> Exception:
+    def _translate_once(self, error: S3Fault) -> Exception:
         """Return the error to raise to the caller. Only the first error is logged."""
         if self._failure is None:
-            self._failure = self._translate(fault)
+            self._failure = self._translate(error)
         return self._failure

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element, ParseError, SubElement, fromstring, tostring  # nosec B405
 
-_SHOWN_CHARACTERS = 500
+_MAX_LOGGED_CHARACTERS = 500
 """Maximum length of error text that is logged."""
 
 _PAGE_BYTES = 4096
@@ -17,12 +17,12 @@ _MARKUP = re.compile(r"<(style|script)\b.*?</\1>|<[^>]*>", re.DOTALL | re.IGNORE
 _NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 
 
-class NotUnderstood(Exception):
+class InvalidS3XML(Exception):
     """A response is not the XML that S3 sends."""
 
 
 @dataclass(frozen=True)
-class ErrorReply:
+class S3ErrorBody:
     """The body of an error response."""
 
     code: str
@@ -94,12 +94,12 @@ class UploadedPart:
     checksum: str = ""
 
 
-def timestamp_of(text: str) -> int:
+def parse_timestamp(text: str) -> int:
     """Parse an ISO 8601 time in S3's format into a timestamp in microseconds."""
     return int(datetime.fromisoformat(text).astimezone(UTC).timestamp() * 1_000_000)
 
 
-def parsed(body: bytes) -> Element:
+def parse_xml(body: bytes) -> Element:
     """
     Parse XML and return its root element, with namespaces removed.
 
@@ -111,30 +111,30 @@ def parsed(body: bytes) -> Element:
         # The server is already trusted with the files, and expat limits entity expansion.
         root = fromstring(body.strip())  # noqa: S314 # nosec B314
     except (ParseError, ValueError) as error:
-        raise NotUnderstood(f"invalid S3 XML: {error}") from error
+        raise InvalidS3XML(f"invalid S3 XML: {error}") from error
     for element in root.iter():
         element.tag = str(element.tag).rpartition("}")[2]
     return root
 
 
-def parse_error(body: bytes) -> ErrorReply | None:
+def parse_error(body: bytes) -> S3ErrorBody | None:
     """Parse an error response, or return ``None`` if the body is not one."""
     # Most bodies are not errors, and parsing a long listing is slow.
     if b"<Error" not in body.lstrip()[:_PAGE_BYTES]:
         return None
     try:
-        root = parsed(body)
-    except NotUnderstood:
+        root = parse_xml(body)
+    except InvalidS3XML:
         return None
     if root.tag != "Error":
         return None
-    return ErrorReply(*(_text(root, tag)[:_SHOWN_CHARACTERS] for tag in ("Code", "Message", "Region")))
+    return S3ErrorBody(*(_text(root, tag)[:_MAX_LOGGED_CHARACTERS] for tag in ("Code", "Message", "Region")))
 
 
-def text_of(page: bytes) -> str:
+def page_text(page: bytes) -> str:
     """Return the beginning of a non-S3 page's text, without markup, for the log."""
     text = _MARKUP.sub(" ", page[:_PAGE_BYTES].decode("utf-8", "replace"))
-    return " ".join(text.split())[:_SHOWN_CHARACTERS]
+    return " ".join(text.split())[:_MAX_LOGGED_CHARACTERS]
 
 
 def parse_objects(body: bytes) -> ObjectPage:
@@ -194,7 +194,7 @@ def parse_upload_id(body: bytes) -> str:
     :raises InvalidS3XML: the body is not such a response.
     """
     # Do not check the root tag, because some servers (rclone) name it differently.
-    return _required_text(parsed(body), "UploadId")
+    return _required_text(parse_xml(body), "UploadId")
 
 
 def parse_copied_etag(body: bytes) -> str:
@@ -203,7 +203,7 @@ def parse_copied_etag(body: bytes) -> str:
 
     :raises InvalidS3XML: the body is not such a response.
     """
-    return _required_text(parsed(body), "ETag")
+    return _required_text(parse_xml(body), "ETag")
 
 
 def check_completed(body: bytes) -> None:
@@ -212,7 +212,7 @@ def check_completed(body: bytes) -> None:
 
     :raises InvalidS3XML: the body is not such a response.
     """
-    root = parsed(body)
+    root = parse_xml(body)
     if root.tag != "CompleteMultipartUploadResult":
         _required_text(root, "ETag")
 
@@ -231,9 +231,9 @@ def format_completion(parts: Sequence[UploadedPart]) -> bytes:
 
 
 def _parse_root(body: bytes, *tags: str) -> Element:
-    root = parsed(body)
+    root = parse_xml(body)
     if root.tag not in tags:
-        raise NotUnderstood(f"{root.tag} where {tags[0]} was expected")
+        raise InvalidS3XML(f"{root.tag} where {tags[0]} was expected")
     return root
 
 
@@ -244,7 +244,7 @@ def _text(element: Element, tag: str) -> str:
 def _required_text(element: Element, tag: str) -> str:
     text = _text(element, tag)
     if not text:
-        raise NotUnderstood(f"{element.tag} without {tag}")
+        raise InvalidS3XML(f"{element.tag} without {tag}")
     return text
 
 
@@ -252,20 +252,20 @@ def _number(element: Element, tag: str) -> int:
     try:
         return int(_required_text(element, tag))
     except ValueError as error:
-        raise NotUnderstood(f"{tag} is not a number") from error
+        raise InvalidS3XML(f"{tag} is not a number") from error
 
 
 def _time(element: Element, tag: str) -> int:
     try:
-        return timestamp_of(_required_text(element, tag))
+        return parse_timestamp(_required_text(element, tag))
     except (ValueError, OverflowError) as error:
-        raise NotUnderstood(f"{tag} is not a timestamp") from error
+        raise InvalidS3XML(f"{tag} is not a timestamp") from error
 
 
 def _time_or_none(element: Element, tag: str) -> int | None:
     try:
         return _time(element, tag)
-    except NotUnderstood:
+    except InvalidS3XML:
         return None
 
 

@@ -18,9 +18,9 @@ import msgspec
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
-from callfs.backends.localfs.held import BackupUnderWay, deleted_blobs_held
+from callfs.backends.localfs.held import BackupInProgress, hold_deleted_blobs
 from callfs.backends.localfs.identity import Identity, format_identity
-from callfs.backends.localfs.root import RootFolder
+from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree, sync_disk
 from callfs.cli.backups.generation import (
     ABOUT,
@@ -115,7 +115,9 @@ class Making:
         lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         if not _locked(lock, path):
             os.close(lock)
-            raise BackupUnderWay(f"another backup is in progress in {self._folder}; try again when it has finished")
+            raise BackupInProgress(
+                f"another backup is in progress in {self._folder}; try again when it has finished"
+            )
         self._lock = lock
         give_owner(path, self._folder)
 
@@ -252,7 +254,7 @@ def backup(folder: Path, keep: int) -> None:
 
         at = wall_clock()
         root = config.backend.localfs_root_path
-        identity = None if root is None else RootFolder(root, secrets.token_bytes).identity()
+        identity = None if root is None else DataDirectory(root, secrets.token_bytes).identity()
         if root is not None and identity is None:
             raise CommandFailed(
                 f"{root} is not an initialized data directory; check that its disk is mounted. Nothing was backed "
@@ -263,10 +265,10 @@ def backup(folder: Path, keep: int) -> None:
         making = Making(folder, root, instance_id)
         try:
             await in_thread(making.gather)
-            with nullcontext() if root is None else deleted_blobs_held(root) as held:
+            with nullcontext() if root is None else hold_deleted_blobs(root) as held:
                 await _write_names(store, making)
                 await in_thread(making.collect, held)
-        except BackupUnderWay as error:
+        except BackupInProgress as error:
             raise CommandFailed(str(error)) from error
         done = await in_thread(making.finish, store.store_id, identity, at)
         dropped = await in_thread(drop_old, folder, keep, instance_id)

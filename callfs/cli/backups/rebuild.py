@@ -20,7 +20,7 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.labels import Label, read_label
-from callfs.backends.localfs.root import RootFolder
+from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.stray_log import put_stray_log_away
 from callfs.cli.metadata import CommandFailed, run_with_store
@@ -193,7 +193,7 @@ def rebuild(config: Config) -> None:
             return await deferToThreadPool(reactor, pool, function, *arguments)
 
         path = config.backend.localfs_root_path
-        root = None if path is None else RootFolder(path, secrets.token_bytes)
+        root = None if path is None else DataDirectory(path, secrets.token_bytes)
         identity = None if root is None else root.identity()
         if path is None or root is None or identity is None:
             raise CommandFailed("there is no data directory with files; check backend.localfs_root_path")
@@ -222,7 +222,7 @@ def _without_name(count: int) -> str:
     )
 
 
-async def _fill(store: IMetadataStore, names: Names, config: Config, root: RootFolder, root_id: str) -> None:
+async def _fill(store: IMetadataStore, names: Names, config: Config, root: DataDirectory, root_id: str) -> None:
     instance_id, now = config.instance_discovery.instance_id, wall_clock()
     moving, tally = Import(store, now=wall_clock, token_bytes=secrets.token_bytes), Tally()
     await moving.begin(again=True, has_contents=False)

@@ -15,7 +15,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Identity, format_identity
-from callfs.backends.localfs.root import RootFolder
+from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree, sync_disk
 from callfs.cli.backups.generation import BLOBS, METADATA, About, NoBackup, about, blobs_of, chosen, marked_as
 from callfs.cli.backups.stray_log import put_stray_log_away
@@ -45,7 +45,7 @@ class Target:
     """
 
     def __init__(self, path: Path, identity: Identity) -> None:
-        self.root = RootFolder(path, secrets.token_bytes)
+        self.root = DataDirectory(path, secrets.token_bytes)
         self._marker = path / _MARKER
         self._path = path
         self._identity = identity

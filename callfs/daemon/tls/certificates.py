@@ -8,7 +8,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 from twisted.logger import Logger
 
-from callfs.backends.peer.tls import authorities_expire_at
+from callfs.backends.peer.tls import ca_expires_at
 from callfs.cluster.transport.tls import PeerTLS
 from callfs.config.schema import Config
 from callfs.daemon.storage import OtherNodes
@@ -94,7 +94,7 @@ class Certificates:
     def _verify_peers(self, config: Config) -> None:
         self._others.verify_as(config)
         if config.backend.internal_proxy_ca_file is not None:
-            self._authorities_expire_at = authorities_expire_at(config.backend.internal_proxy_ca_file)
+            self._authorities_expire_at = ca_expires_at(config.backend.internal_proxy_ca_file)
 
     def _warn(self) -> None:
         if self.server is not None and (warning := self.server.readable_key_warning()):

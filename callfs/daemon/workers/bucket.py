@@ -20,14 +20,14 @@ AWAY = b"away"
 def tell_of_bucket(bucket: SharedBucket, tell: Callable[[bytes], None]) -> None:
     """Forward all future changes of the bucket's state to the workers through ``notify``."""
     bucket.gate.on_opened = partial(tell, RECOGNISED)
-    bucket.bucket.client.on_away = partial(tell, AWAY)
+    bucket.bucket.client.on_unavailable = partial(tell, AWAY)
 
 
 def news_so_far(bucket: SharedBucket | None) -> list[bytes]:
     """Return the events that bring a newly started worker up to date."""
     if bucket is None:
         return []
-    known = {RECOGNISED: bucket.gate.is_open, AWAY: bucket.bucket.client.is_away}
+    known = {RECOGNISED: bucket.gate.is_open, AWAY: bucket.bucket.client.is_unavailable}
     return [news for news, is_so in known.items() if is_so]
 
 
@@ -38,4 +38,4 @@ def hear_of_bucket(bucket: SharedBucket | None, news: bytes) -> None:
     if news == RECOGNISED:
         bucket.gate.open_gate()
     else:
-        bucket.bucket.client.went_away()
+        bucket.bucket.client.mark_unavailable()

@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import AsyncIterator
 from typing import Protocol, runtime_checkable
 
-from callfs.backends.interfaces import IGrowingContent
+from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import ChecksumMismatch
 from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.refusals import too_much
@@ -32,7 +32,7 @@ class WritingSource(Protocol):
         """See :data:`callfs.backends.write_next.WriteNext`."""
 
 
-async def take_in(content: IGrowingContent, missing: int, body: Source, checksum: ExpectedDigest | None) -> None:
+async def take_in(content: IPartialUpload, missing: int, body: Source, checksum: ExpectedDigest | None) -> None:
     """Append a body to an upload. With a checksum the append is all or nothing, however the request ends."""
     hasher = None if checksum is None else hashlib.new(checksum.algorithm, usedforsecurity=False)
     taken = unkept = 0
@@ -42,7 +42,7 @@ async def take_in(content: IGrowingContent, missing: int, body: Source, checksum
     async def append_next() -> int:
         """Append the next chunk unless it exceeds the upload's length, and return its size."""
         if hasher is None and isinstance(body, WritingSource):
-            return await content.take(body.write_next, missing - taken)
+            return await content.append_from(body.write_next, missing - taken)
         piece = await anext(pieces, b"")
         if len(piece) <= missing - taken:
             await content.write(piece, () if hasher is None else (hasher,))
@@ -56,11 +56,11 @@ async def take_in(content: IGrowingContent, missing: int, body: Source, checksum
                 raise too_much(missing)
             unkept += size
             if hasher is None and unkept >= KEPT_EVERY_BYTES:
-                await content.keep()
+                await content.checkpoint()
                 unkept = 0
         if checksum is not None and hasher is not None:
             if hasher.digest() != checksum.value:
                 raise ChecksumMismatch(f"the body's {checksum.algorithm} digest does not match the declared digest")
             counts = True
     finally:
-        await (content.keep() if counts else content.drop())
+        await (content.checkpoint() if counts else content.rollback())

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import IGrowingContent
+from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import CallFSError, ChecksumMismatch, ResourceLocked
 from callfs.fs.commit import publish_content, write_placements
 from callfs.fs.context import FileContext
@@ -59,7 +59,7 @@ async def check_upload(context: FileContext, principal: Principal, plan: UploadP
 
 
 async def publish_upload(
-    context: FileContext, principal: Principal, plan: UploadPlan, content: IGrowingContent
+    context: FileContext, principal: Principal, plan: UploadPlan, content: IPartialUpload
 ) -> Written:
     """
     Publish an upload's content. This must not be cancelled, and may be repeated if its outcome is unknown.
@@ -90,7 +90,7 @@ async def publish_upload(
 
 
 async def _linked(
-    context: FileContext, plan: UploadPlan, content: IGrowingContent, placement: Placement
+    context: FileContext, plan: UploadPlan, content: IPartialUpload, placement: Placement
 ) -> NewContent | None:
     """
     Turn the data into a local blob without copying it.

@@ -12,7 +12,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import IGrowingContent, IGrowingContents
+from callfs.backends.interfaces import IPartialUpload, IPartialUploadStore
 from callfs.errors import (
     BadRequest,
     CallFSError,
@@ -54,7 +54,7 @@ _log = Logger()
 class _Upload:
     """One unfinished upload."""
 
-    def __init__(self, content: IGrowingContent, plan: UploadPlan, turns: Turns) -> None:
+    def __init__(self, content: IPartialUpload, plan: UploadPlan, turns: Turns) -> None:
         self.content = content
         self.plan = plan
         self.turns = turns
@@ -70,7 +70,7 @@ class _Upload:
 
     async def change_plan(self, plan: UploadPlan) -> None:
         """Replace the plan durably."""
-        await self.content.describe(msgspec.json.encode(plan))
+        await self.content.set_note(msgspec.json.encode(plan))
         self.plan = plan
 
 
@@ -82,7 +82,7 @@ class UnfinishedUploads:
     :param expiry_seconds: ``server.upload_expiry``, the idle time after which an upload expires.
     """
 
-    def __init__(self, context: FileContext, contents: IGrowingContents | None, expiry_seconds: float) -> None:
+    def __init__(self, context: FileContext, contents: IPartialUploadStore | None, expiry_seconds: float) -> None:
         self.context = context
         self._contents = contents
         self._expiry = microseconds(expiry_seconds)
@@ -101,7 +101,7 @@ class UnfinishedUploads:
         """Load the unfinished uploads and start the expiry job. Call this before serving requests."""
         if self._contents is None:
             return
-        for content in await self._contents.unfinished():
+        for content in await self._contents.load_unfinished():
             try:
                 self._add(content, msgspec.json.decode(content.note, type=UploadPlan))
             except msgspec.MsgspecError:
@@ -138,7 +138,7 @@ class UnfinishedUploads:
             )
         context = self.context
         upload_id = new_blob_id(context.now(), context.token_bytes)
-        content = await self._contents.begin(
+        content = await self._contents.create(
             upload_id, msgspec.json.encode(plan), None if plan.deferred else plan.length
         )
         begun = self._add(content, plan)
@@ -157,8 +157,8 @@ class UnfinishedUploads:
         _check_user(principal, upload.plan)
 
         async def look() -> Progress:
-            await upload.content.keep()
-            upload.content.hash_beside()
+            await upload.content.checkpoint()
+            upload.content.start_hashing()
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
             try:
@@ -203,8 +203,8 @@ class UnfinishedUploads:
         _check_user(principal, upload.plan)
 
         async def add() -> Progress:
-            kept = await upload.content.keep()
-            upload.content.hash_beside()
+            kept = await upload.content.checkpoint()
+            upload.content.start_hashing()
             if offset != kept:
                 raise elsewhere(kept)
             if length is not None and (plan := with_length(upload.plan, length, kept)) != upload.plan:
@@ -241,7 +241,7 @@ class UnfinishedUploads:
 
     # Methods used for concatenation.
 
-    def part(self, principal: Principal, upload_id: str) -> IGrowingContent:
+    def part(self, principal: Principal, upload_id: str) -> IPartialUpload:
         """
         Return the content of a finished part.
 
@@ -274,10 +274,10 @@ class UnfinishedUploads:
     async def complete(self, principal: Principal, upload_id: str) -> Progress:
         """Publish an upload whose content has been fully written."""
         upload = self._open[upload_id]
-        await upload.content.keep()
+        await upload.content.checkpoint()
         return await self._published(principal, upload)
 
-    def _add(self, content: IGrowingContent, plan: UploadPlan) -> _Upload:
+    def _add(self, content: IPartialUpload, plan: UploadPlan) -> _Upload:
         upload = self._open[content.id] = _Upload(content, plan, Turns(self.context.clock))
         self.context.metrics.unfinished_uploads(len(self._open))
         return upload

@@ -184,9 +184,9 @@ async def _relayed(stream: ResponseStream, reader: IBlobReader, piece: ByteRange
     handed = reader.detach_socket(first.end, piece.end - first.end)
     if handed is None:
         return ByteRange(first.end, piece.end)
-    stream.write(handed.first)
+    stream.write(handed.buffered)
     await _room(stream)
-    position = first.end + len(handed.first)
+    position = first.end + len(handed.buffered)
     sending = stream.send_socket(handed, piece.end - position)
     return ByteRange(position + (await sending if sending is not None else 0), piece.end)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from urllib.parse import unquote
 
-from callfs.backends.interfaces import IRequestPasser, PassedAnswer
+from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.errors import BadRequest, FileNotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.uploads.joining import Part
@@ -41,7 +41,7 @@ class OtherUploads:
     :param filesystem: used to check that a node exists.
     """
 
-    def __init__(self, filesystem: Filesystem, passer: IRequestPasser) -> None:
+    def __init__(self, filesystem: Filesystem, passer: IRequestForwarder) -> None:
         self._filesystem = filesystem
         self._passer = passer
 
@@ -71,14 +71,16 @@ class OtherUploads:
         size, blob_id = int(answer.headers["upload-length"]), answer.headers[BLOB_HEADER.lower()]
         return Part(upload, size, blob_id, upload.partition(".")[2])
 
-    async def _ask(self, request: Request, method: str, upload: str, headers: Mapping[str, str]) -> PassedAnswer:
+    async def _ask(
+        self, request: Request, method: str, upload: str, headers: Mapping[str, str]
+    ) -> ForwardedResponse:
         upload_id, _, instance_id = upload.partition(".")
         # A malformed ID would produce an invalid URL, and the failure would be attributed to the other node.
         if not is_blob_id(upload_id) or not await self._filesystem.api_endpoint(instance_id):
             raise FileNotFound("the upload does not exist or has expired; start a new one")
         rights = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
         has_body = method == "PATCH"
-        answer = await self._passer.pass_on(
+        answer = await self._passer.forward(
             instance_id,
             method,
             f"/v1/internal/uploads/{upload}",

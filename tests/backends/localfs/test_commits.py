@@ -11,13 +11,13 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred, DeferredList, gatherResults
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 
-from callfs.backends.localfs.commits import Commits
-from callfs.backends.localfs.disk import FreeSpace, no_room
+from callfs.backends.localfs.commits import GroupCommitter
+from callfs.backends.localfs.disk import FreeSpace, no_space_error
 from callfs.backends.localfs.fsync import DirectoryFsync
-from callfs.backends.localfs.layout import BlobFolders
+from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.system_calls import Allocator
-from callfs.backends.localfs.whole_sync import WholeSync
+from callfs.backends.localfs.whole_sync import SyncfsFlusher
 from callfs.errors import InsufficientStorage
 from callfs.runtime.durable_files import sync_folder
 from callfs.runtime.threads import ThreadRunner
@@ -33,13 +33,13 @@ class Whole:
     :param steps: notes each synchronisation.
     """
 
-    is_possible = True
+    is_supported = True
 
     def __init__(self, steps: list[str]) -> None:
         self._steps = steps
         self.quick = self.succeeds = True
 
-    def is_quick(self) -> bool:
+    def is_fast(self) -> bool:
         """As the test says."""
         return self.quick
 
@@ -65,7 +65,7 @@ class Room(FreeSpace):
     def reserve(self, wanted_bytes: int) -> None:
         """As far as there is room."""
         if wanted_bytes > self.room_bytes:
-            raise no_room()
+            raise no_space_error()
         self.room_bytes -= wanted_bytes
         self.reserved.append(wanted_bytes)
 
@@ -77,13 +77,13 @@ class TogetherTests(TestCase):
         self.root = new_folder(self)
         self.steps: list[str] = []
         folder_sync = DirectoryFsync(self.sync_folder)
-        folders = BlobFolders(self.root, folder_sync)
+        folders = BlobLayout(self.root, folder_sync)
         self.broken = ""
         self.space = Room()
         self.disk = Disk(folders, folder_sync, self.space, Allocator(), self.steps.append)
         self.whole = Whole(self.steps)
         jobs = ThreadRunner(reactor, start_pool(self))  # type: ignore[arg-type]
-        self.commits = Commits(reactor, jobs, self.whole)  # type: ignore[arg-type]
+        self.commits = GroupCommitter(reactor, jobs, self.whole)  # type: ignore[arg-type]
 
     def sync_folder(self, path: str) -> None:
         """Note it, or fail."""
@@ -194,17 +194,17 @@ class WholeSyncTests(TestCase):
     def test_a_slow_one_rests(self) -> None:
         """After one that took long each file is synchronised alone for ten times as long."""
         seconds = iter([0.0, 1.0, 2.0, 2.5, 7.4, 7.6])
-        whole = WholeSync(str(new_folder(self)), now_seconds=lambda: next(seconds))
+        whole = SyncfsFlusher(str(new_folder(self)), now_seconds=lambda: next(seconds))
         with open(new_folder(self) / "file", "wb") as file:
-            assert whole.is_rested()
+            assert whole.is_backoff_over()
             assert whole.sync(file.fileno())
-        assert not whole.is_rested()
-        assert whole.is_rested()
+        assert not whole.is_backoff_over()
+        assert whole.is_backoff_over()
 
     def test_not_everywhere(self) -> None:
         """It isn't done in memory, nor where the system has no such call."""
-        assert not WholeSync("/dev/shm").is_possible
-        assert not WholeSync(str(new_folder(self)), enabled=False).is_possible
+        assert not SyncfsFlusher("/dev/shm").is_supported
+        assert not SyncfsFlusher(str(new_folder(self)), enabled=False).is_supported
 
 
 class UnknownLoadTests(SynchronousTestCase):
@@ -212,12 +212,12 @@ class UnknownLoadTests(SynchronousTestCase):
 
     def test_out_of_descriptors(self) -> None:
         """Each blob is synchronised alone then; none waits for an answer that doesn't come."""
-        whole = WholeSync("/")
-        assert isinstance(whole.is_possible, bool)
+        whole = SyncfsFlusher("/")
+        assert isinstance(whole.is_supported, bool)
         limits = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
         try:
-            is_quick = whole.is_quick()
+            is_quick = whole.is_fast()
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, limits)
         assert not is_quick

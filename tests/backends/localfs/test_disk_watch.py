@@ -69,7 +69,9 @@ class DiskWatchTests(TestCase):
 
     async def test_a_refusal_without_a_figure(self) -> None:
         """A full quota shows in no figure: a refused write is the sign of it, and another one that it is over."""
-        self.backend.space.write_fault(OSError(122, "Disk quota exceeded"), "append", f"staging/{new_id()}")
+        self.backend.space.translate_write_error(
+            OSError(122, "Disk quota exceeded"), "append", f"staging/{new_id()}"
+        )
         assert " MiB free" in self.log.named("disk_fault")[0]["more"]
         assert await self.watch.problem() == ""
         assert not self.backend.space.refused

@@ -8,7 +8,7 @@ from pathlib import Path
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.backends.localfs.root import RootFolder
+from callfs.backends.localfs.root import DataDirectory
 from callfs.runtime.durable_files import replace_durably
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, new_id, put
@@ -34,7 +34,7 @@ def test_a_small_file_is_replaced(tmp_path: Path) -> None:
 
 def test_a_root_folder_is_adopted(tmp_path: Path) -> None:
     """The folder itself and its identity survive a power failure."""
-    root = RootFolder(tmp_path / "root", os.urandom)
+    root = DataDirectory(tmp_path / "root", os.urandom)
     with DiskCalls(tmp_path) as calls:
         root.lock()
         assert calls.seen == [("mkdir", "root"), ("fsync", ".")]

@@ -9,9 +9,9 @@ from callfs.backends.localfs.identity import (
     Identity,
     UnreadableIdentity,
     Verdict,
+    check_identity,
     format_identity,
     parse_identity,
-    recognise,
 )
 
 STORE, OTHER_STORE = "5" * 32, "6" * 32
@@ -23,7 +23,7 @@ A, C, R = Verdict.ADOPT, Verdict.ACCEPT, Verdict.REFUSE
 
 def judged(was_empty: bool, registered: str | None, identity: Identity | None, has_blobs: bool) -> Decision:
     """The decision about the store ``STORE``."""
-    return recognise(
+    return check_identity(
         store_was_empty=was_empty,
         store_id=STORE,
         instance_id="node",
@@ -103,7 +103,7 @@ def test_a_newer_version() -> None:
 
 def test_a_renamed_node() -> None:
     """A folder that the store knows as another node's is refused: its files would be looked for there."""
-    decision = recognise(
+    decision = check_identity(
         store_was_empty=False,
         store_id=STORE,
         instance_id="new-name",

@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from callfs.backends.localfs.recent import RecentBlobs
+from callfs.backends.localfs.recent import BlobCache
 
 
-def kept(path: Path) -> RecentBlobs:
+def kept(path: Path) -> BlobCache:
     """A file whose content is kept."""
     path.write_bytes(b"content")
-    blobs = RecentBlobs()
-    blobs.keep(str(path), path.stat(), b"content")
+    blobs = BlobCache()
+    blobs.put(str(path), path.stat(), b"content")
     return blobs
 
 
@@ -36,8 +36,8 @@ def test_damaged(tmp_path: Path) -> None:
     path.write_bytes(b"content")
     os.utime(path, ns=(1, 1))
     found = path.stat()
-    blobs = RecentBlobs()
-    blobs.keep(str(path), found, b"content")
+    blobs = BlobCache()
+    blobs.put(str(path), found, b"content")
     while path.stat().st_ctime_ns == found.st_ctime_ns:
         path.write_bytes(b"damaged")
         os.utime(path, ns=(1, 1))

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from callfs.backends.localfs.identity import Identity
-from callfs.backends.localfs.root import RootFolder, RootInUse, RootUnusable
+from callfs.backends.localfs.root import DataDirectory, RootInUse, RootUnusable
 from tests.support.mounts import SmallDisk
 
 STORE = "5" * 32
@@ -30,9 +30,9 @@ def counting_bytes(count: int) -> bytes:
     return bytes(range(count))
 
 
-def root_folder(path: Path) -> RootFolder:
+def root_folder(path: Path) -> DataDirectory:
     """A root folder, not locked yet."""
-    return RootFolder(path, counting_bytes)
+    return DataDirectory(path, counting_bytes)
 
 
 def test_made(tmp_path: Path) -> None:

@@ -175,8 +175,8 @@ def make_peers(
     context = PeerContext(
         client=client or make_client(case, policy=policy, timeout_seconds=timeout_seconds),
         clock=clock or reactor,
-        chance=lambda: 0.0,
-        observer=observer or Observed(),
+        random=lambda: 0.0,
+        metrics=observer or Observed(),
         timeout_seconds=timeout_seconds,
     )
     peers = Peers(

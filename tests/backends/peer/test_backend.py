@@ -8,8 +8,8 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import BlobMissing, IBlobBackend
-from callfs.backends.peer.backend import PeerBlobs
-from callfs.backends.peer.client import KEPT_CONNECTIONS
+from callfs.backends.peer.backend import PeerBackend
+from callfs.backends.peer.client import MAX_IDLE_CONNECTIONS
 from callfs.backends.peer.registry import Peers
 from callfs.config.secret import Secret
 from callfs.errors import PeerUnavailable
@@ -28,7 +28,7 @@ class PeerBlobsTests(BlobBackendContract, TestCase):
     fails, and where they were part of another promise, that one is kept without them.
     """
 
-    provider = PeerBlobs
+    provider = PeerBackend
     timeout = 60
 
     def make_backend(self) -> IBlobBackend:
@@ -194,7 +194,7 @@ class ConnectionTests(TestCase):
         blob_id = await put(blobs, content(100_000))
         found = await gatherResults([Deferred.fromCoroutine(get(blobs, blob_id)) for _ in range(100)])
         assert found == [content(100_000)] * 100
-        while holder.site.connections > KEPT_CONNECTIONS:
+        while holder.site.connections > MAX_IDLE_CONNECTIONS:
             await moment()
         await peers.close()
         while holder.site.connections:

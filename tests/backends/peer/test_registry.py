@@ -105,7 +105,7 @@ class KnowingTests(TestCase):
         clock = Clock()
         self.registry.register(THERE, NOWHERE)
         peers = make_peers(
-            self, registry=self.registry, clock=clock, breaker=BreakerSettings(first_delay_seconds=60)
+            self, registry=self.registry, clock=clock, breaker=BreakerSettings(initial_delay_seconds=60)
         )
         blobs = await peers.blobs(THERE)
         for _ in range(3):
@@ -176,7 +176,7 @@ class SparingTests(TestCase):
         url = f"http://127.0.0.1:{port}"
         registry.register(THERE, url, seen_at=1)
         peers = make_peers(
-            self, {THERE: url}, registry=registry, clock=Clock(), breaker=BreakerSettings(first_delay_seconds=60)
+            self, {THERE: url}, registry=registry, clock=Clock(), breaker=BreakerSettings(initial_delay_seconds=60)
         )
         await peers.known()
         blobs = await peers.blobs(THERE)

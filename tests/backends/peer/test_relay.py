@@ -17,7 +17,7 @@ from twisted.trial.unittest import TestCase
 from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobStat, DetachedSocket, IBlobBackend, IBlobReader, ISocketReader
-from callfs.backends.peer.backend import PeerBlobs
+from callfs.backends.peer.backend import PeerBackend
 from callfs.backends.peer.circuit_breaker import BreakerSettings
 from callfs.fs.context import EngineSettings, StorageContext
 from callfs.fs.read import open_blob
@@ -87,7 +87,7 @@ class _Case(TestCase):
             self, {THERE: url}, observer=self.observed, timeout_seconds=timeout_seconds, breaker=breaker
         )
         blobs: Any = await self.peers.blobs(THERE)
-        assert isinstance(blobs, PeerBlobs)
+        assert isinstance(blobs, PeerBackend)
         self.front = Holder(self, blobs, instance_id=HERE, settings=settings)
         return self.front.address
 
@@ -175,8 +175,8 @@ class RelayTests(_Case):
         assert await reader.read(0, 1000) == DATA[:1000]
         handed = reader.detach_socket(1000, SIZE - 1000)
         assert isinstance(handed, DetachedSocket)
-        position = 1000 + len(handed.first)
-        assert handed.first == DATA[1000:position]
+        position = 1000 + len(handed.buffered)
+        assert handed.buffered == DATA[1000:position]
         duplicate = socket.socket(fileno=os.dup(handed.descriptor))
         duplicate.setblocking(True)
         following = await deferToThread(duplicate.recv, 1000)
@@ -244,7 +244,7 @@ class BrokenRelayTests(_BrokenCase):
         rest is asked for.
         """
         peer = ScriptedPeer(self, self.script(lambda script: script.wire.loseConnection(), 1))
-        breaker = BreakerSettings(threshold=1, first_delay_seconds=60.0)
+        breaker = BreakerSettings(threshold=1, initial_delay_seconds=60.0)
         _, body = await get(await self.through(peer.url, timeout_seconds=0.5, breaker=breaker), new_id())
         assert body == DATA
 

@@ -72,11 +72,11 @@ def test_keys() -> None:
 def test_keys_of_what_is_set_aside() -> None:
     """They carry the instant, and sort by it."""
     keys = S3Keys("p/")
-    early, late = keys.set_aside(ID, 999), keys.set_aside(ID, 1_700_000_000_000_000)
+    early, late = keys.quarantine_key(ID, 999), keys.quarantine_key(ID, 1_700_000_000_000_000)
     assert early < late
-    assert keys.set_aside_blob(late) == (ID, 1_700_000_000_000_000)
+    assert keys.parse_quarantine_key(late) == (ID, 1_700_000_000_000_000)
     for key in (f"p/aside/{ID}", f"p/aside/{ID}/1", f"p/aside/{ID}/x", f"p/aside/x/{1:020}", keys.blob(ID)):
-        assert keys.set_aside_blob(key) is None
+        assert keys.parse_quarantine_key(key) is None
 
 
 def test_from_the_configuration() -> None:
@@ -93,7 +93,7 @@ def test_from_the_configuration() -> None:
         s3_acl="",
         s3_kms_key_id="key",
     )
-    settings = S3Settings.configured(config, 7.0)
+    settings = S3Settings.from_config(config, 7.0)
     assert settings == S3Settings(
         bucket="files",
         key_prefix="p/",

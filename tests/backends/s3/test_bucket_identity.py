@@ -23,20 +23,20 @@ class RecognitionTests(FaultyServer, TestCase):
 
     async def refused(self, backend: Any, store_id: str = STORE, was_empty: bool = False) -> str:
         """The message for the operator."""
-        error = await self.assertFailure(backend.recognise(store_id, was_empty, names_nothing), S3Unusable)  # type: ignore[attr-defined]
+        error = await self.assertFailure(backend.verify_or_claim(store_id, was_empty, names_nothing), S3Unusable)  # type: ignore[attr-defined]
         return str(error)
 
     async def test_new_and_known(self) -> None:
         """A new prefix is taken for the store, and is the store's from then on; nothing else stays in it."""
         await self.begin()
         for _ in range(2):
-            await self.backend().recognise(STORE, True, names_nothing)
+            await self.backend().verify_or_claim(STORE, True, names_nothing)
         assert self.server.keys(self.prefix) == [f"{self.prefix}callfs-store"]
 
     async def test_another_store(self) -> None:
         """A prefix of another store is refused; the message names both stores and says what to do."""
         await self.begin()
-        await self.backend().recognise(STORE, True, names_nothing)
+        await self.backend().verify_or_claim(STORE, True, names_nothing)
         message = await self.refused(self.backend(), OTHER, was_empty=True)
         assert STORE in message
         assert OTHER in message
@@ -63,14 +63,14 @@ class RecognitionTests(FaultyServer, TestCase):
         async def names_some() -> bool:
             return True
 
-        error = await self.assertFailure(self.backend().recognise(STORE, False, names_some), S3Unusable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(self.backend().verify_or_claim(STORE, False, names_some), S3Unusable)  # type: ignore[func-returns-value]
         assert "s3_bucket_name" in str(error)
         assert self.server.keys(self.prefix) == []
         mark = re.search(r"\{.*?\}", str(error))
         assert mark is not None
         key = f"{self.prefix}callfs-store"
         self.server.client().put_object(Bucket=self.server.bucket, Key=key, Body=mark[0].encode())
-        await self.backend().recognise(STORE, False, names_some)
+        await self.backend().verify_or_claim(STORE, False, names_some)
 
     async def test_damaged(self) -> None:
         """A mark that can't be understood is refused, and one of a newer version."""
@@ -86,7 +86,7 @@ class RecognitionTests(FaultyServer, TestCase):
         outcomes = await gatherResults(
             [
                 self.backend()
-                .recognise(store, True, names_nothing)
+                .verify_or_claim(store, True, names_nothing)
                 .addCallbacks(lambda _: "taken", lambda failure: failure.type)
                 for store in stores
             ]
@@ -102,10 +102,10 @@ class RecognitionTests(FaultyServer, TestCase):
         self.faulty.on("PUT .*callfs-store", unconditional)
         self.faulty.on("DELETE .*callfs-probe", deletion)
         coming = self.faulty.comes("PUT .*callfs-store")
-        later = self.backend().recognise(STORE, True, names_nothing)
+        later = self.backend().verify_or_claim(STORE, True, names_nothing)
         await coming
         coming = self.faulty.comes("DELETE .*callfs-probe")
-        earlier = self.backend().recognise(OTHER, True, names_nothing)
+        earlier = self.backend().verify_or_claim(OTHER, True, names_nothing)
         await coming
         late.let_go()
         await later
@@ -116,19 +116,19 @@ class RecognitionTests(FaultyServer, TestCase):
     async def test_two_nodes_of_one_store(self) -> None:
         """Nodes of one store that start at once all agree."""
         await self.begin()
-        await gatherResults([self.backend().recognise(STORE, True, names_nothing) for _ in range(6)])
+        await gatherResults([self.backend().verify_or_claim(STORE, True, names_nothing) for _ in range(6)])
 
     async def test_confirmed(self) -> None:
         """A prefix of the store is confirmed, one of another store or a new one isn't, and nothing is written."""
         await self.begin()
         self.faulty.on("(PUT|POST|DELETE) .", reply(403, "AccessDenied"), times=ALWAYS)
-        error = await self.assertFailure(self.backend().confirm(STORE, True), S3Unusable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(self.backend().verify(STORE, True), S3Unusable)  # type: ignore[func-returns-value]
         assert "s3_key_prefix" in str(error)
         assert self.server.keys(self.prefix) == []
         mark = json.dumps({"store_id": STORE, "version": 1}).encode()
         self.server.client().put_object(Bucket=self.server.bucket, Key=f"{self.prefix}callfs-store", Body=mark)
-        await self.backend().confirm(STORE, False)
-        error = await self.assertFailure(self.backend().confirm(OTHER, False), S3Unusable)  # type: ignore[func-returns-value]
+        await self.backend().verify(STORE, False)
+        error = await self.assertFailure(self.backend().verify(OTHER, False), S3Unusable)  # type: ignore[func-returns-value]
         assert STORE in str(error)
         assert self.server.keys(self.prefix) == [f"{self.prefix}callfs-store"]
         assert self.faulty.matching("(PUT|POST|DELETE) .") == []
@@ -137,24 +137,24 @@ class RecognitionTests(FaultyServer, TestCase):
         """Blobs without a mark aren't confirmed; that S3 refuses is told from that it doesn't answer."""
         await self.begin()
         await put(self.backend(), b"x")
-        error = await self.assertFailure(self.backend().confirm(STORE, False), S3Unusable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(self.backend().verify(STORE, False), S3Unusable)  # type: ignore[func-returns-value]
         assert "callfs-store is missing" in str(error)
         self.faulty.on("GET .", reply(403, "AccessDenied"))
-        await self.assertFailure(self.backend().confirm(STORE, False), S3Unusable)  # type: ignore[func-returns-value]
+        await self.assertFailure(self.backend().verify(STORE, False), S3Unusable)  # type: ignore[func-returns-value]
         self.faulty.on("GET .", reply(503, "SlowDown"), times=ALWAYS)
-        await self.assertFailure(self.backend({"random": lambda: 0.0}).confirm(STORE, False), PeerUnavailable)  # type: ignore[func-returns-value]
+        await self.assertFailure(self.backend({"random": lambda: 0.0}).verify(STORE, False), PeerUnavailable)  # type: ignore[func-returns-value]
 
     async def test_a_lost_reply(self) -> None:
         """A mark whose reply is lost was made all the same."""
         await self.begin()
         self.faulty.on("PUT .*callfs-store", lose_reply)
-        await self.backend().recognise(STORE, True, names_nothing)
+        await self.backend().verify_or_claim(STORE, True, names_nothing)
 
     async def test_without_conditional_writes(self) -> None:
         """A server that knows no conditional writes is used without."""
         await self.begin()
         self.faulty.on("PUT .*callfs-store", reply(501, "NotImplemented"))
-        await self.backend().recognise(STORE, True, names_nothing)
+        await self.backend().verify_or_claim(STORE, True, names_nothing)
         assert "if-none-match" not in self.faulty.matching("PUT .*callfs-store")[-1].headers
 
     async def test_missing_bucket(self) -> None:
@@ -167,7 +167,7 @@ class RecognitionTests(FaultyServer, TestCase):
         """Credentials that may read but not write, or write but not delete, are refused at the start."""
         for method, operation in (("PUT", "PutObject"), ("DELETE", "DeleteObject")):
             await self.begin()
-            await self.backend().recognise(STORE, True, names_nothing)
+            await self.backend().verify_or_claim(STORE, True, names_nothing)
             self.faulty.on(f"{method} .*callfs-probe", reply(403, "AccessDenied"))
             message = await self.refused(self.backend())
             assert f"({operation})" in message
@@ -177,7 +177,7 @@ class RecognitionTests(FaultyServer, TestCase):
         """Encryption that the server confirms is as good as none that is asked for."""
         for encryption in ("AES256", "aws:kms", ""):
             await self.begin()
-            await self.backend(server_side_encryption=encryption).recognise(STORE, True, names_nothing)
+            await self.backend(server_side_encryption=encryption).verify_or_claim(STORE, True, names_nothing)
             assert self.server.keys(self.prefix) == [f"{self.prefix}callfs-store"]
 
     async def test_no_answer(self) -> None:
@@ -185,21 +185,21 @@ class RecognitionTests(FaultyServer, TestCase):
         await self.begin()
         backend = self.backend({"random": lambda: 0.0})
         self.faulty.on(".", reply(503, "SlowDown"), times=6)
-        error = await self.assertFailure(backend.recognise(STORE, True, names_nothing), PeerUnavailable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(backend.verify_or_claim(STORE, True, names_nothing), PeerUnavailable)  # type: ignore[func-returns-value]
         assert "SlowDown" in str(error)
-        await backend.recognise(STORE, True, names_nothing)
+        await backend.verify_or_claim(STORE, True, names_nothing)
 
     async def test_not_there(self) -> None:
         """So it is when nothing listens at the endpoint."""
         await self.begin()
         backend = self.backend({"random": lambda: 0.0}, endpoint="http://127.0.0.1:1")
-        await self.assertFailure(backend.recognise(STORE, True, names_nothing), PeerUnavailable)
+        await self.assertFailure(backend.verify_or_claim(STORE, True, names_nothing), PeerUnavailable)
 
     async def test_check(self) -> None:
         """Once it is in use, a check says whether the bucket still answers."""
         await self.begin()
         backend = self.backend({"random": lambda: 0.0})
-        await backend.recognise(STORE, True, names_nothing)
+        await backend.verify_or_claim(STORE, True, names_nothing)
         await backend.check()
         self.faulty.on(".", reply(403, "AccessDenied"))
         refused = await self.assertFailure(backend.check(), PeerUnavailable)  # type: ignore[func-returns-value]
@@ -240,7 +240,9 @@ class AdviceTests(FaultyServer, TestCase):
             for request in ("GET", "PUT .*callfs-probe"):
                 await self.begin()
                 self.faulty.on(request, reply(status, code, more, **headers), times=ALWAYS)
-                error = await self.assertFailure(self.backend().recognise(STORE, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
+                error = await self.assertFailure(
+                    self.backend().verify_or_claim(STORE, True, names_nothing), S3Unusable
+                )  # type: ignore[func-returns-value]
                 assert re.search(words, str(error)), (code, str(error))
                 assert f"{status} {code}: scripted]" in str(error)
                 assert self.server.secret_key not in str(error)

@@ -111,7 +111,7 @@ class ChainTests(FaultyServer, TestCase):
         settings = S3Settings(bucket="files", access_key=Secret("mine"), secret_key=Secret("secret"))
         credentials = self.credentials(settings)
         assert await _current(credentials) == ("mine", "secret", None)
-        assert not credentials.refused(await credentials.current())
+        assert not credentials.invalidate(await credentials.current())
 
     async def test_environment(self) -> None:
         """The environment."""
@@ -178,7 +178,7 @@ class ChainTests(FaultyServer, TestCase):
         await self.begin()
         backend = self.backend({"clock": HastyClock()}, access_key=None, secret_key=None)
         service.refuses = True
-        error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), PeerUnavailable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), PeerUnavailable)  # type: ignore[func-returns-value]
         assert "IDPCommunicationError" in str(error)
         await self.assertFailure(backend.open(new_id()), PeerUnavailable)
         service.refuses = False
@@ -192,7 +192,7 @@ class ChainTests(FaultyServer, TestCase):
         service.refuses = True
         self.clock.advance(61)
         assert await _current(credentials) == first
-        assert credentials.refused(await credentials.current())
+        assert credentials.invalidate(await credentials.current())
         await self.assertFailure(_current(credentials), S3NoCredentials)
         service.refuses = False
         assert await _current(credentials) == first
@@ -201,7 +201,7 @@ class ChainTests(FaultyServer, TestCase):
         """A node without credentials waits for some: a machine's role may come later than the daemon."""
         await self.begin()
         backend = self.backend({"clock": HastyClock()}, access_key=None, secret_key=None)
-        error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), PeerUnavailable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), PeerUnavailable)  # type: ignore[func-returns-value]
         assert "There are no credentials" in str(error)
         assert self.faulty.seen == []
 
@@ -240,7 +240,7 @@ class ChainTests(FaultyServer, TestCase):
         await self.begin()
         backend = self.backend(access_key=None, secret_key=None)
         self.faulty.on("GET", reply(400, "ExpiredToken"), times=2)
-        error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
         assert "Renew them" in str(error)
         assert len(self.faulty.seen) == 2
 

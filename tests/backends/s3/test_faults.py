@@ -108,8 +108,8 @@ class RepetitionTests(_Case):
         await self.begin()
         told: list[str] = []
         backend = self.backend({"clock": HastyClock(), "on_recovered": lambda: told.append("back")})
-        backend.client.on_away = lambda: told.append("away")
-        backend.client.went_away()
+        backend.client.on_unavailable = lambda: told.append("away")
+        backend.client.mark_unavailable()
         await put(backend, b"data")
         assert told == ["away", "back"]
 

@@ -100,10 +100,12 @@ class ProxyTests(FaultyServer, TestCase):
     async def test_at_the_start(self) -> None:
         """A node waits while a proxy answers, and says so; the mark of a store isn't called damaged."""
         backend = await self.start()
-        await backend.recognise("a" * 32, True, names_nothing)
+        await backend.verify_or_claim("a" * 32, True, names_nothing)
         for request in (".", "GET .*callfs-store"):
             self.faulty.on(request, page(200), times=ALWAYS)
-            error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), PeerUnavailable)  # type: ignore[func-returns-value]
+            error = await self.assertFailure(
+                backend.verify_or_claim("a" * 32, True, names_nothing), PeerUnavailable
+            )  # type: ignore[func-returns-value]
             assert "Something other than S3 answers there" in str(error)
             assert request != "." or "We'll be back soon." in str(error)
             self.faulty.forget_rules()
@@ -112,6 +114,6 @@ class ProxyTests(FaultyServer, TestCase):
         """What isn't S3 and won't pass is refused at the start, in the server's words."""
         backend = await self.start()
         self.faulty.on(".", reply(400, body=b"Client sent an HTTP request to an HTTPS server.\n"), times=ALWAYS)
-        error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
         assert "http or https" in str(error)
         assert "sent an HTTP request to an HTTPS server" in str(error)

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from callfs.backends.s3.parts import (
     GIB,
+    MAX_PARTS,
     MIB,
-    MOST_PARTS,
     CopyLimits,
     PartBuffer,
     copy_ranges,
@@ -38,7 +38,7 @@ def test_any_size_fits(size: int, known: bool) -> None:
     """Whatever S3 can hold goes into 10,000 parts, none but the last under 5 MiB, none over 5 GiB."""
     parts = cut(size, size if known else None)
     assert sum(parts) == size
-    assert len(parts) <= MOST_PARTS
+    assert len(parts) <= MAX_PARTS
     assert all(5 * MIB <= part <= 5 * GIB for part in parts[:-1])
 
 
@@ -73,7 +73,7 @@ def test_copies(size: int) -> None:
     ranges = copy_ranges(size, CopyLimits())
     assert [start for start, _ in ranges] == [0, *(end for _, end in ranges[:-1])]
     assert ranges[-1][1] == size
-    assert len(ranges) <= MOST_PARTS
+    assert len(ranges) <= MAX_PARTS
     assert all(5 * MIB <= end - start <= 5 * GIB for start, end in ranges[:-1])
 
 

@@ -104,7 +104,7 @@ class _SlowCredentials:
                 raise
         return ReadOnlyCredentials("key", "secret", None)
 
-    def refused(self, credentials: object) -> bool:
+    def invalidate(self, credentials: object) -> bool:
         """See :class:`S3Credentials`."""
         return False
 
@@ -128,7 +128,7 @@ class CopyTests(FaultyServer, TestCase):
     async def test_in_parts(self) -> None:
         """What is too large for one request is copied in parts, also to be set aside."""
         await self.begin()
-        limits = CopyLimits(most_bytes=10 * MIB, part_bytes=5 * MIB)
+        limits = CopyLimits(max_bytes=10 * MIB, part_bytes=5 * MIB)
         backend = self.backend({"copy_limits": limits})
         data = content(12 * MIB)
         blob_id, copy = await put(backend, data), new_id()
@@ -143,7 +143,7 @@ class CopyTests(FaultyServer, TestCase):
     async def test_parts_that_fail(self) -> None:
         """A copy in parts that fails leaves nothing."""
         await self.begin()
-        backend = self.backend({"copy_limits": CopyLimits(most_bytes=1, part_bytes=5 * MIB)})
+        backend = self.backend({"copy_limits": CopyLimits(max_bytes=1, part_bytes=5 * MIB)})
         blob_id, copy = await put(backend, content(12 * MIB)), new_id()
         self.faulty.on("PUT .*partNumber=2", reply(200, "AccessDenied"))
         await self.assertFailure(backend.copy(blob_id, copy), InternalError)

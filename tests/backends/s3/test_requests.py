@@ -28,7 +28,7 @@ class SignatureTests(FaultyServer, TestCase):
             await self.begin()
             self.prefix = odd + self.prefix if odd.startswith("/") else self.prefix + odd
             backend = self.backend()
-            await backend.recognise("0" * 32, True, names_nothing)
+            await backend.verify_or_claim("0" * 32, True, names_nothing)
             blob_id, large = await put(backend, b"data"), await put(backend, content(PART + 1))
             await backend.set_aside(blob_id)
             assert [found.id for found in await backend.list_set_aside()] == [blob_id]

@@ -28,7 +28,7 @@ class _Server(FaultyServer):
         """A backend without settings that not every server has."""
         Deferred.fromCoroutine(self.begin())
         SERVERS[self.server_name](self.faulty)
-        limits = CopyLimits(most_bytes=20 * MIB, part_bytes=20 * MIB)
+        limits = CopyLimits(max_bytes=20 * MIB, part_bytes=20 * MIB)
         options = {"now": self.now, "random": lambda: 1.0, "clock": HastyClock(), "copy_limits": limits}
         backend: IBlobBackend = self.backend_on(options, server_side_encryption="")
         return backend
@@ -68,7 +68,7 @@ class SeaweedfsTests(_Contract, TestCase):
         """Encryption that the server has no key for is refused at the start, and what to do is said."""
         self.make_backend()
         backend = self.backend_on({"clock": HastyClock()}, server_side_encryption="AES256")
-        error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
         assert "it has no key for that" in str(error)
         assert 'set backend.s3_server_side_encryption to ""' in str(error)
 
@@ -80,10 +80,10 @@ class GarageTests(_Contract, TestCase):
         """Encryption that the server passes over is refused at the start; without it the bucket can be used."""
         self.make_backend()
         backend = self.backend_on({}, server_side_encryption="AES256")
-        error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
+        error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
         assert "The server doesn't encrypt" in str(error)
         assert 'Set backend.s3_server_side_encryption to ""' in str(error)
-        await self.backend_on({}, server_side_encryption="").recognise("a" * 32, True, names_nothing)
+        await self.backend_on({}, server_side_encryption="").verify_or_claim("a" * 32, True, names_nothing)
 
 
 class RcloneTests(_Contract, TestCase):

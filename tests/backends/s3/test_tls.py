@@ -47,7 +47,7 @@ class TlsTests(FaultyServer, TestCase):
         for authority, name in ((Authority("a stranger's"), "127.0.0.1"), (self.authority, "s3.example.org")):
             await self.begin(authority.server(name))
             backend = self.backend({"random": lambda: 0.0})
-            error = await self.assertFailure(backend.recognise("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
+            error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
             assert "Its TLS certificate isn't good. Correct backend.s3_endpoint" in str(error)
             await self.assertFailure(backend.open(new_id()), PeerUnavailable)
             assert self.faulty.seen == []

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from callfs.backends.s3.xml import (
-    NotUnderstood,
+    InvalidS3XML,
     UploadedPart,
     check_completed,
     format_completion,
@@ -97,7 +97,7 @@ def test_errors() -> None:
 )
 def test_what_is_no_reply(parse: Callable[[bytes], object], body: bytes) -> None:
     """What S3 doesn't reply to this is refused, never taken for an empty list or a success."""
-    with pytest.raises(NotUnderstood):
+    with pytest.raises(InvalidS3XML):
         parse(body)
 
 
@@ -106,5 +106,5 @@ def test_what_is_no_reply(parse: Callable[[bytes], object], body: bytes) -> None
 def test_noise(body: bytes) -> None:
     """Any bytes are understood or refused, nothing else."""
     for parse in PARSERS:
-        with pytest.raises(NotUnderstood):
+        with pytest.raises(InvalidS3XML):
             parse(body)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.backends.localfs.held import BackupUnderWay
+from callfs.backends.localfs.held import BackupInProgress
 from callfs.cli.backups.backup import Making, drop_old
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.generation import ABOUT, BLOBS, NoBackup, about, chosen
@@ -100,7 +100,7 @@ def test_two_at_once(node: Node) -> None:
     """A backup that begins while another one is being made is refused, and takes nothing away from it."""
     first = node.making()
     first.gather()
-    with pytest.raises(BackupUnderWay):
+    with pytest.raises(BackupInProgress):
         node.making().gather()
     assert saved(node.finish(first), "/f") == b"content"
     assert saved(node.backup()[1], "/f") == b"content"

@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IRequestPasser, PassedAnswer
+from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.errors import FileNotFound
 from callfs.metadata.commands import RegisterInstance
 from callfs.web.uploads.others import OtherUploads
@@ -16,17 +16,17 @@ from tests.support.engine import EngineCase
 from tests.support.routes import made_request
 
 
-@implementer(IRequestPasser)
+@implementer(IRequestForwarder)
 class Passer:
     """Notes which URLs another node is asked for."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
 
-    def pass_on(self, instance_id: str, method: str, path: str, *_more: Any) -> Deferred[PassedAnswer]:
-        """See :meth:`IRequestPasser.pass_on`."""
+    def forward(self, instance_id: str, method: str, path: str, *_more: Any) -> Deferred[ForwardedResponse]:
+        """See :meth:`IRequestForwarder.forward`."""
         self.asked.append(path)
-        return succeed(PassedAnswer(200, {}, b""))
+        return succeed(ForwardedResponse(200, {}, b""))
 
 
 class TestOthers(EngineCase):
