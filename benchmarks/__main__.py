@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from benchmarks import before, cluster, erasure, http3, large, memory, pages, s3, small, tls, webdav, workers
-from benchmarks.figures import FULL, QUICK, Figure, Scale, table
+from benchmarks.figures import FULL, QUICK, Figure, Scale, format_table
 from benchmarks.servers import require_nginx
 from benchmarks.wrk import require_wrk
 
@@ -45,14 +45,14 @@ def main(arguments: Sequence[str]) -> int:
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
     with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
-        _check_room(Path(name), scale)
+        _check_free_space(Path(name), scale)
         for benchmark in options.only:
             print(f"{benchmark} ...", file=sys.stderr, flush=True)
-            folder = Path(name) / benchmark
-            folder.mkdir()
-            figures += _BENCHMARKS[benchmark](folder, scale)
-            shutil.rmtree(folder)
-    print(table(figures))
+            directory = Path(name) / benchmark
+            directory.mkdir()
+            figures += _BENCHMARKS[benchmark](directory, scale)
+            shutil.rmtree(directory)
+    print(format_table(figures))
     return 0 if all(figure.met for figure in figures) else 1
 
 
@@ -74,10 +74,10 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
     return options
 
 
-def _check_room(folder: Path, scale: Scale) -> None:
+def _check_free_space(directory: Path, scale: Scale) -> None:
     needed = _NEEDED_BYTES_PER_LARGE_FILE * scale.large_bytes
-    if shutil.disk_usage(folder).free < needed:
-        raise SystemExit(f"the benchmarks need {needed >> 30} GiB free on the disk of {folder}")
+    if shutil.disk_usage(directory).free < needed:
+        raise SystemExit(f"the benchmarks need {needed >> 30} GiB free on the disk of {directory}")
 
 
 if __name__ == "__main__":

@@ -38,10 +38,10 @@ def _event(name: str) -> LogEvent:
 
 def _microseconds(observer: LogObserver, event: LogEvent) -> float:
     """Return the CPU time per event, in microseconds."""
-    began = time.process_time()
+    started = time.process_time()
     for _ in range(_EVENTS):
         observer(event)
-    return (time.process_time() - began) / _EVENTS * 1e6
+    return (time.process_time() - started) / _EVENTS * 1e6
 
 
 def main() -> None:
@@ -52,7 +52,7 @@ def main() -> None:
     for _ in range(_ROUNDS):
         for name, event in events.items():
             times[name].append(_microseconds(observer, event))
-    access, other = (statistics.median(found) for found in times.values())
+    access, other = (statistics.median(samples) for samples in times.values())
     print(f"access event {access:.1f} us, generic event {other:.1f} us, ratio {access / other:.2f}")
 
 

@@ -18,11 +18,11 @@ _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)\r\n", re.IGNORECASE)
 _HEAD_END = b"\r\n\r\n"
 
 
-class UnexpectedAnswer(Exception):
+class UnexpectedResponse(Exception):
     """A server rejected a benchmark request or sent an incomplete response."""
 
 
-def answered(server: Server, method: str, target: str, body: bytes = b"", headers: str = "") -> bytes:
+def send_request(server: Server, method: str, target: str, body: bytes = b"", headers: str = "") -> bytes:
     """
     Send one request on a new connection and return the response body.
 
@@ -30,14 +30,14 @@ def answered(server: Server, method: str, target: str, body: bytes = b"", header
     :raises UnexpectedResponse: the status is not 2xx.
     """
     with server.connect() as connection:
-        more = f"Content-Length: {len(body)}\r\nConnection: close\r\n{headers}"
-        connection.sendall(server.head(method, target, more) + body)
-        pieces = []
-        while piece := connection.recv(_BUFFER_BYTES):
-            pieces.append(piece)
-    head, _, content = b"".join(pieces).partition(_HEAD_END)
+        extra_headers = f"Content-Length: {len(body)}\r\nConnection: close\r\n{headers}"
+        connection.sendall(server.head(method, target, extra_headers) + body)
+        chunks = []
+        while chunk := connection.recv(_BUFFER_BYTES):
+            chunks.append(chunk)
+    head, _, content = b"".join(chunks).partition(_HEAD_END)
     if not head.startswith(b"HTTP/1.1 2"):
-        raise UnexpectedAnswer(f"{method} {target}: {head!r}")
+        raise UnexpectedResponse(f"{method} {target}: {head!r}")
     return content
 
 
@@ -45,15 +45,15 @@ def download(server: Server, target: str, size: int) -> float:
     """Download a file and return the throughput in bytes per second."""
     buffer = bytearray(_BUFFER_BYTES)
     with server.connect() as connection:
-        began = time.perf_counter()
+        started = time.perf_counter()
         connection.sendall(server.head("GET", target, "Connection: close\r\n"))
         received = 0
         while count := connection.recv_into(buffer):
             received += count
-        took = time.perf_counter() - began
+        elapsed = time.perf_counter() - started
     if received < size:
-        raise UnexpectedAnswer(f"received only {received} bytes from {target}")
-    return size / took
+        raise UnexpectedResponse(f"received only {received} bytes from {target}")
+    return size / elapsed
 
 
 def upload(server: Server, target: str, source: Path) -> float:
@@ -64,17 +64,17 @@ def upload(server: Server, target: str, source: Path) -> float:
     """
     size = source.stat().st_size
     with server.connect() as connection, source.open("rb") as file:
-        began = time.perf_counter()
+        started = time.perf_counter()
         connection.sendall(server.head("PUT", target, f"Content-Length: {size}\r\nConnection: close\r\n"))
         connection.sendfile(file)
-        answer = connection.recv(65536)
-        took = time.perf_counter() - began
-    if not answer.startswith(b"HTTP/1.1 20"):
-        raise UnexpectedAnswer(f"upload to {target}: {answer!r}")
-    return size / took
+        response = connection.recv(65536)
+        elapsed = time.perf_counter() - started
+    if not response.startswith(b"HTTP/1.1 20"):
+        raise UnexpectedResponse(f"upload to {target}: {response!r}")
+    return size / elapsed
 
 
-def rate(server: Server, requests: Iterator[bytes], seconds: float) -> float:
+def request_rate(server: Server, requests: Iterator[bytes], seconds: float) -> float:
     """
     Return the requests per second over 32 keep-alive connections, each with one request in flight.
 
@@ -89,15 +89,15 @@ def rate(server: Server, requests: Iterator[bytes], seconds: float) -> float:
             connections[connection.socket.fileno()] = connection
             poll.register(connection.socket, select.EPOLLIN)
             connection.socket.sendall(next(requests))
-        began = time.perf_counter()
-        answers = 0
-        while time.perf_counter() - began < seconds:
+        started = time.perf_counter()
+        responses = 0
+        while time.perf_counter() - started < seconds:
             for descriptor, _ in poll.poll():
                 connection = connections[descriptor]
-                if connection.received():
-                    answers += 1
+                if connection.receive():
+                    responses += 1
                     connection.socket.sendall(next(requests))
-        return answers / (time.perf_counter() - began)
+        return responses / (time.perf_counter() - started)
 
 
 class _Connection:
@@ -107,12 +107,12 @@ class _Connection:
         self.socket = connection
         self._data = b""
 
-    def received(self) -> bool:
+    def receive(self) -> bool:
         """Read the available data and return whether the response is complete."""
-        piece = self.socket.recv(65536)
-        if not piece:
-            raise UnexpectedAnswer("the server closed the connection")
-        self._data += piece
+        chunk = self.socket.recv(65536)
+        if not chunk:
+            raise UnexpectedResponse("the server closed the connection")
+        self._data += chunk
         head_size = self._data.find(_HEAD_END) + len(_HEAD_END)
         if head_size < len(_HEAD_END):
             return False
@@ -120,6 +120,6 @@ class _Connection:
         if len(self._data) < head_size + (int(length[1]) if length else 0):
             return False
         if not self._data.startswith(b"HTTP/1.1 2"):
-            raise UnexpectedAnswer(repr(self._data))
+            raise UnexpectedResponse(repr(self._data))
         self._data = b""
         return True

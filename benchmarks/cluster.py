@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.clients import download, upload
-from benchmarks.figures import GIB, MIB, Figure, Scale, alternating, compared
+from benchmarks.figures import GIB, MIB, Figure, Scale, compare, interleave_pair
 from benchmarks.large import make_source
 from benchmarks.servers import Server, two_nodes
 from tests.support.daemon import Daemon
@@ -16,10 +16,10 @@ from tests.support.daemon import Daemon
 _TARGET = "/v1/files/big"
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Download, then replace, a large file on the first of two nodes through each node, one transfer at a time."""
-    source = make_source(folder / "source", scale.large_bytes)
-    with two_nodes(folder / "nodes") as ((_, holder), (between, other)):
+    source = make_source(directory / "source", scale.large_bytes)
+    with two_nodes(directory / "nodes") as ((_, holder), (proxy_node, other)):
         upload(holder, _TARGET, source)
         growths: dict[str, float] = {}
 
@@ -29,8 +29,8 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
         def put(server: Server) -> float:
             return upload(server, _TARGET, source) / GIB
 
-        def watched(name: str, transfer: Callable[[Server], float]) -> float:
-            rate, growth = _growth_during(between, lambda: transfer(other))
+        def with_memory_tracking(name: str, transfer: Callable[[Server], float]) -> float:
+            rate, growth = _growth_during(proxy_node, lambda: transfer(other))
             growths[name] = max(growth, growths.get(name, growth))
             return rate
 
@@ -38,8 +38,10 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
             warm(other)
         os.sync()
         for name, transfer in (("download", get), ("upload", put)):
-            rates = alternating(scale.rounds, partial(watched, name, transfer), partial(transfer, holder))
-            yield compared(f"one large {name} through another node", 0.5, rates, "GiB/s", "direct")
+            rates = interleave_pair(
+                scale.rounds, partial(with_memory_tracking, name, transfer), partial(transfer, holder)
+            )
+            yield compare(f"one large {name} through another node", 0.5, rates, "GiB/s", "direct")
     for name, growth in growths.items():
         yield _memory(name, growth)
 

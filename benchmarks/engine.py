@@ -20,7 +20,7 @@ from tests.support.memory_backend import MemoryBackend
 CLIENT = Principal("alice")
 
 
-class ThroughEngine:
+class EngineAdapter:
     """
     An adapter that makes the two measured store calls through a file system with an in-memory backend.
 
@@ -33,10 +33,10 @@ class ThroughEngine:
         self.store_id = store.store_id
         self._filesystem = Filesystem(
             metadata=store,
-            backends={"localfs": MemoryBackend(now=_instant, name="localfs")},
+            backends={"localfs": MemoryBackend(now=_now, name="localfs")},
             locks=LocalLocks(reactor),
             settings=EngineSettings(instance_id="node-1"),
-            now=_instant,
+            now=_now,
             clock=reactor,
             token_bytes=token_bytes,
             metrics=Metrics(),
@@ -53,5 +53,5 @@ class ThroughEngine:
         return Deferred.fromCoroutine(self._filesystem.create_file(CLIENT, path, upload))
 
 
-def _instant() -> int:
+def _now() -> int:
     return time.time_ns() // 1000

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import zfec
 
-from benchmarks.clients import answered, download, upload
-from benchmarks.figures import GIB, MIB, Figure, Scale, alternating, compared
+from benchmarks.clients import download, send_request, upload
+from benchmarks.figures import GIB, MIB, Figure, Scale, compare, interleave_pair
 from benchmarks.large import make_source
 from benchmarks.servers import Server, daemon
 from callfs.fs.erasure.codec import encode
@@ -28,49 +28,49 @@ _UPLOADS = 16
 _TARGET = "/v1/files/coded?erasure=true"
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure the codec alone, then memory use, then transfers."""
-    yield _code(scale)
-    source = make_source(folder / "source", scale.large_bytes)
-    with daemon(folder / "daemon", {"erasure": {"enabled": True}}) as (node, server):
+    yield _encoding(scale)
+    source = make_source(directory / "source", scale.large_bytes)
+    with daemon(directory / "daemon", {"erasure": {"enabled": True}}) as (node, server):
         yield _memory(node, server, source, 1, 40)
         yield _memory(node, server, source, _UPLOADS, 160)
-        yield _uploads(server, source, scale, folder / "loop")
-        yield from _downloads(node, server, scale, folder / "loop")
+        yield _uploads(server, source, scale, directory / "loop")
+        yield from _downloads(node, server, scale, directory / "loop")
 
 
-def _code(scale: Scale) -> Figure:
+def _encoding(scale: Scale) -> Figure:
     """Compare the CPU time to compute a stripe's parity with that of calling zfec directly."""
     chunks = tuple(os.urandom(_CHUNK_BYTES) for _ in range(K))
     bare = zfec.Encoder(K, K + M)
 
     def rate(code: object) -> float:
         stripes = max(scale.large_bytes // 8 // _STRIPE_BYTES, 1)
-        began = time.process_time()
+        started = time.process_time()
         for _ in range(stripes):
             code()  # type: ignore[operator]
-        return stripes * _STRIPE_BYTES / (time.process_time() - began) / GIB
+        return stripes * _STRIPE_BYTES / (time.process_time() - started) / GIB
 
-    rates = alternating(
+    rates = interleave_pair(
         scale.rounds,
         lambda: rate(lambda: encode(chunks, K + M, range(K, K + M))),
         lambda: rate(lambda: bare.encode(chunks, range(K, K + M))),
     )
-    return compared("erasure coding, vs. bare zfec", 0.8, rates, "GiB/s", "zfec")
+    return compare("erasure coding, vs. bare zfec", 0.8, rates, "GiB/s", "zfec")
 
 
-def _memory(node: Daemon, server: Server, source: Path, number: int, target: float) -> Figure:
+def _memory(node: Daemon, server: Server, source: Path, concurrency: int, target: float) -> Figure:
     upload(server, _TARGET, source)
     before = node.resident_bytes()
     node.forget_peak()
-    with ThreadPoolExecutor(number) as threads:
-        targets = [f"/v1/files/{each}?erasure=true" for each in range(number)]
+    with ThreadPoolExecutor(concurrency) as threads:
+        targets = [f"/v1/files/{each}?erasure=true" for each in range(concurrency)]
         list(threads.map(lambda each: upload(server, each, source), targets))
     growth = (node.resident_bytes(peak=True) - before) / MIB
-    for each in range(number):
-        answered(server, "DELETE", f"/v1/files/{each}")
+    for each in range(concurrency):
+        send_request(server, "DELETE", f"/v1/files/{each}")
     return Figure(
-        name=f"memory, erasure-coded uploads, {number} at a time",
+        name=f"memory, erasure-coded uploads, {concurrency} at a time",
         value=growth,
         target=target,
         detail=f"growth in resident memory from {before / MIB:.0f} MiB",
@@ -79,39 +79,39 @@ def _memory(node: Daemon, server: Server, source: Path, number: int, target: flo
     )
 
 
-def _uploads(server: Server, source: Path, scale: Scale, folder: Path) -> Figure:
+def _uploads(server: Server, source: Path, scale: Scale, directory: Path) -> Figure:
     def put() -> float:
-        answered(server, "DELETE", "/v1/files/coded")
+        send_request(server, "DELETE", "/v1/files/coded")
         os.sync()
         return upload(server, _TARGET, source) / GIB
 
-    rates = alternating(scale.rounds, put, lambda: _stored(source, folder) / GIB)
-    return compared("one large erasure-coded upload, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
+    rates = interleave_pair(scale.rounds, put, lambda: _baseline_upload(source, directory) / GIB)
+    return compare("one large erasure-coded upload, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
 
 
-def _downloads(node: Daemon, server: Server, scale: Scale, folder: Path) -> Iterator[Figure]:
+def _downloads(node: Daemon, server: Server, scale: Scale, directory: Path) -> Iterator[Figure]:
     def get() -> float:
         return download(server, "/v1/files/coded", scale.large_bytes) / GIB
 
-    rates = alternating(scale.rounds, get, lambda: _loaded(folder, range(K)) / GIB)
-    yield compared("one large erasure-coded download, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
+    rates = interleave_pair(scale.rounds, get, lambda: _baseline_download(directory, range(K)) / GIB)
+    yield compare("one large erasure-coded download, vs. a bare loop", 0.6, rates, "GiB/s", "bare loop")
     healthy = [get() for _ in range(scale.rounds)]
     shards = [path for path in node.blobs() if path.stat().st_size == scale.large_bytes // K]
     for path in shards[:M]:
         path.unlink()
     lost = [get() for _ in range(scale.rounds)]
-    yield compared("the same with m shards lost, vs. none lost", 0.5, (lost, healthy), "GiB/s", "none lost")
+    yield compare("the same with m shards lost, vs. none lost", 0.5, (lost, healthy), "GiB/s", "none lost")
 
 
-def _stored(source: Path, folder: Path) -> float:
+def _baseline_upload(source: Path, directory: Path) -> float:
     """Hash, encode and write a file without a server. Return the throughput in bytes per second."""
-    folder.mkdir(exist_ok=True)
-    coder, began, size = zfec.Encoder(K, K + M), time.perf_counter(), 0
-    whole, hashers = hashlib.sha256(), [hashlib.sha256() for _ in range(K + M)]
-    files = [(folder / str(index)).open("wb", buffering=0) for index in range(K + M)]
+    directory.mkdir(exist_ok=True)
+    coder, started, size = zfec.Encoder(K, K + M), time.perf_counter(), 0
+    file_hasher, hashers = hashlib.sha256(), [hashlib.sha256() for _ in range(K + M)]
+    files = [(directory / str(index)).open("wb", buffering=0) for index in range(K + M)]
     with source.open("rb", buffering=0) as content:
         while stripe := content.read(_STRIPE_BYTES):
-            whole.update(stripe)
+            file_hasher.update(stripe)
             data = [stripe[start : start + _CHUNK_BYTES] for start in range(0, len(stripe), _CHUNK_BYTES)]
             for chunk, file, hasher in zip(
                 [*data, *coder.encode(data, range(K, K + M))], files, hashers, strict=True
@@ -123,16 +123,16 @@ def _stored(source: Path, folder: Path) -> float:
     for file in files:
         os.fsync(file.fileno())
         file.close()
-    return size / (time.perf_counter() - began)
+    return size / (time.perf_counter() - started)
 
 
-def _loaded(folder: Path, indexes: Sequence[int]) -> float:
+def _baseline_download(directory: Path, indexes: Sequence[int]) -> float:
     """Read and verify shards and send their content over a socket. Return the throughput in bytes per second."""
-    began, size = time.perf_counter(), 0
+    started, size = time.perf_counter(), 0
     sender, receiver = socket.socketpair()
-    taking = threading.Thread(target=_take_all, args=(receiver,))
-    taking.start()
-    files = [(folder / str(index)).open("rb", buffering=0) for index in indexes]
+    drainer = threading.Thread(target=_drain, args=(receiver,))
+    drainer.start()
+    files = [(directory / str(index)).open("rb", buffering=0) for index in indexes]
     while chunks := [chunk for file in files if (chunk := file.read(_CHUNK_BYTES))]:
         for chunk in chunks:
             zlib.crc32(chunk)
@@ -141,11 +141,11 @@ def _loaded(folder: Path, indexes: Sequence[int]) -> float:
     for file in files:
         file.close()
     sender.close()
-    taking.join()
-    return size / (time.perf_counter() - began)
+    drainer.join()
+    return size / (time.perf_counter() - started)
 
 
-def _take_all(receiver: socket.socket) -> None:
+def _drain(receiver: socket.socket) -> None:
     buffer = bytearray(1 << 20)
     with receiver:
         while receiver.recv_into(buffer):

@@ -68,34 +68,34 @@ class Figure:
         return self.value <= self.target if self.at_most else self.value >= self.target
 
 
-def in_turns(rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
+def interleave(rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
     """
     Run several measurements in alternating rounds, so that background activity affects all of them.
 
     Dirty pages are synced before each measurement, so none pays for the write-back of another.
     """
-    found: dict[K, list[T]] = {name: [] for name in measures}
+    results: dict[K, list[T]] = {name: [] for name in measures}
     for _ in range(rounds):
         for name, measure in measures.items():
             os.sync()
-            found[name].append(measure())
-    return found
+            results[name].append(measure())
+    return results
 
 
-def alternating(
+def interleave_pair(
     rounds: int, ours: Callable[[], float], theirs: Callable[[], float]
 ) -> tuple[list[float], list[float]]:
     """Run two measurements in alternating rounds; see :func:`interleave`."""
-    found = in_turns(rounds, {"ours": ours, "theirs": theirs})
-    return found["ours"], found["theirs"]
+    results = interleave(rounds, {"ours": ours, "theirs": theirs})
+    return results["ours"], results["theirs"]
 
 
-def compared(
+def compare(
     name: str,
     target: float,
     rates: tuple[Sequence[float], Sequence[float]],
     unit: str,
-    other: str,
+    baseline: str,
     *,
     at_most: bool = False,
 ) -> Figure:
@@ -103,17 +103,17 @@ def compared(
     ours, theirs = rates
     ratios = [one / another for one, another in zip(ours, theirs, strict=True)]
     detail = (
-        f"{_shown(statistics.median(ours))} vs. {_shown(statistics.median(theirs))} {unit} ({other}); rounds from "
+        f"{_format_value(statistics.median(ours))} vs. {_format_value(statistics.median(theirs))} {unit} ({baseline}); rounds from "
         f"{min(ratios):.2f} to {max(ratios):.2f}"
     )
     return Figure(name, statistics.median(ratios), target, detail, at_most)
 
 
-def _shown(value: float) -> str:
+def _format_value(value: float) -> str:
     return f"{value:.2f}" if value < 100 else f"{value:,.0f}"
 
 
-def table(figures: Sequence[Figure]) -> str:
+def format_table(figures: Sequence[Figure]) -> str:
     """Format the figures as a table, one per row."""
     width = max(len(figure.name) for figure in figures)
     lines = [f"{'':{width}}  {'measured':>10}  {'target':>12}         detail"]

@@ -21,10 +21,10 @@ from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import BlobRef, LocalPlacement, Principal
 
 OWNER = "alice"
-_TOGETHER = 500
+_BATCH_SIZE = 500
 
 
-def creation(path: str) -> CreateFile:
+def create_command(path: str) -> CreateFile:
     """Return a ``CreateFile`` command like the one that the engine builds."""
     now = time.time_ns() // 1000
     return CreateFile(
@@ -48,9 +48,9 @@ async def main(reactor: Any, database: str, directory: str, count: str) -> None:
     )
     try:
         await store.open()
-        for start in range(0, int(count), _TOGETHER):
-            end = min(start + _TOGETHER, int(count))
-            await gatherResults([store.apply(creation(f"{directory}/{n:06}")) for n in range(start, end)])
+        for start in range(0, int(count), _BATCH_SIZE):
+            end = min(start + _BATCH_SIZE, int(count))
+            await gatherResults([store.apply(create_command(f"{directory}/{n:06}")) for n in range(start, end)])
     finally:
         await store.close()
         pool.stop()

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.figures import MIB, Figure, Scale, alternating, compared
+from benchmarks.figures import MIB, Figure, Scale, compare, interleave_pair
 from benchmarks.large import make_source
 from benchmarks.servers import USER
 from tests.support.daemon import Daemon
@@ -18,10 +18,10 @@ from tests.support.forking import die_with_parent
 from tests.support.ports import free_port
 
 _CLIENT = "gtlsclient"
-_LARGEST_BYTES = 16 * MIB
+_MAX_BYTES = 16 * MIB
 """Cap on the file size. Typical throughput is a few MiB/s, so a larger file would only take longer."""
 
-_BARE = """\
+_BARE_SERVER_SCRIPT = """\
 import asyncio
 import sys
 
@@ -61,25 +61,25 @@ asyncio.run(main())
 """
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure the download with ngtcp2's client, which is written in C, so the server is the bottleneck."""
-    size = min(scale.large_bytes, _LARGEST_BYTES)
-    source = make_source(folder / "source", size)
-    (folder / "daemon").mkdir()
-    node = Daemon(folder / "daemon", fresh=True, secure=True)
+    size = min(scale.large_bytes, _MAX_BYTES)
+    source = make_source(directory / "source", size)
+    (directory / "daemon").mkdir()
+    node = Daemon(directory / "daemon", fresh=True, secure=True)
     node.start()
     try:
         client = node.client(USER)
         client.stored("/big", source.read_bytes())
 
         def ours() -> float:
-            return _download(node.port, client.link("/big").json()["url"], size, folder)
+            return _download(node.port, client.link("/big").json()["url"], size, directory)
 
-        with _bare_server(folder, node, size) as port:
-            rates = alternating(
-                scale.rounds, ours, lambda: _download(port, f"https://127.0.0.1:{port}/big", size, folder)
+        with _bare_server(directory, node, size) as port:
+            rates = interleave_pair(
+                scale.rounds, ours, lambda: _download(port, f"https://127.0.0.1:{port}/big", size, directory)
             )
-        yield compared("one large download over HTTP/3, vs. bare aioquic", 0.8, rates, "MiB/s", "bare aioquic")
+        yield compare("one large download over HTTP/3, vs. bare aioquic", 0.8, rates, "MiB/s", "bare aioquic")
     finally:
         node.close()
 
@@ -96,34 +96,34 @@ def require_client() -> None:
         )
 
 
-def _download(port: int, url: str, size: int, folder: Path) -> float:
+def _download(port: int, url: str, size: int, directory: Path) -> float:
     """Download a file and return the throughput in MiB/s."""
-    target = folder / "downloaded"
+    target = directory / "downloaded"
     target.mkdir(exist_ok=True)
-    began = time.perf_counter()
+    started = time.perf_counter()
     subprocess.run(
         [_CLIENT, "-q", "--exit-on-all-streams-close", f"--download={target}", "127.0.0.1", str(port), url],
         check=True,
         capture_output=True,
     )
-    took = time.perf_counter() - began
+    elapsed = time.perf_counter() - started
     (file,) = target.iterdir()
     assert file.stat().st_size == size, f"received {file.stat().st_size} bytes"
     file.unlink()
-    return size / MIB / took
+    return size / MIB / elapsed
 
 
 @contextlib.contextmanager
-def _bare_server(folder: Path, node: Daemon, size: int) -> Iterator[int]:
-    script = folder / "bare.py"
-    script.write_text(_BARE)
+def _bare_server(directory: Path, node: Daemon, size: int) -> Iterator[int]:
+    script = directory / "bare.py"
+    script.write_text(_BARE_SERVER_SCRIPT)
     port = free_port()
     command = [sys.executable, str(script), str(node.cert_path), str(node.key_path), str(port), str(size)]
-    running = subprocess.Popen(command, preexec_fn=die_with_parent, stdout=subprocess.PIPE)
+    process = subprocess.Popen(command, preexec_fn=die_with_parent, stdout=subprocess.PIPE)
     try:
-        assert running.stdout is not None
-        assert running.stdout.readline() == b"ready\n"
+        assert process.stdout is not None
+        assert process.stdout.readline() == b"ready\n"
         yield port
     finally:
-        running.terminate()
-        running.wait()
+        process.terminate()
+        process.wait()

@@ -6,8 +6,8 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.clients import answered, download, upload
-from benchmarks.figures import GIB, Figure, Scale, alternating, compared
+from benchmarks.clients import download, send_request, upload
+from benchmarks.figures import GIB, Figure, Scale, compare, interleave_pair
 from benchmarks.servers import Server, daemon, nginx
 
 _BLOCK_BYTES = 1 << 24
@@ -22,10 +22,10 @@ def make_source(path: Path, size: int) -> Path:
     return path
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure uploads, then downloads of the uploaded file."""
-    source = make_source(folder / "source", scale.large_bytes)
-    with daemon(folder / "daemon") as (_, ours), nginx(folder / "nginx") as theirs:
+    source = make_source(directory / "source", scale.large_bytes)
+    with daemon(directory / "daemon") as (_, ours), nginx(directory / "nginx") as theirs:
         yield _uploads(ours, theirs, source, scale)
         yield _downloads(ours, theirs, scale)
 
@@ -40,17 +40,17 @@ def _uploads(ours: Server, theirs: Server, source: Path, scale: Scale) -> Figure
         upload(server, target, source)
 
     def put(server: Server, target: str) -> float:
-        answered(server, "DELETE", target)
+        send_request(server, "DELETE", target)
         os.sync()
         return upload(server, target, source) / GIB
 
-    rates = alternating(scale.rounds, lambda: put(ours, "/v1/files/big"), lambda: put(theirs, "/big"))
-    return compared("one large upload, vs. nginx's WebDAV PUT", 0.5, rates, "GiB/s", "nginx")
+    rates = interleave_pair(scale.rounds, lambda: put(ours, "/v1/files/big"), lambda: put(theirs, "/big"))
+    return compare("one large upload, vs. nginx's WebDAV PUT", 0.5, rates, "GiB/s", "nginx")
 
 
 def _downloads(ours: Server, theirs: Server, scale: Scale) -> Figure:
     def get(server: Server, target: str) -> float:
         return download(server, target, scale.large_bytes) / GIB
 
-    rates = alternating(scale.rounds, lambda: get(ours, "/v1/files/big"), lambda: get(theirs, "/big"))
-    return compared("one large download, vs. nginx", 0.7, rates, "GiB/s", "nginx")
+    rates = interleave_pair(scale.rounds, lambda: get(ours, "/v1/files/big"), lambda: get(theirs, "/big"))
+    return compare("one large download, vs. nginx", 0.7, rates, "GiB/s", "nginx")

@@ -43,36 +43,36 @@ def new_id() -> str:
     return new_blob_id(now(), secrets.token_bytes)
 
 
-def plain_large(folder: Path, chunk: bytes) -> float:
+def plain_large(directory: Path, chunk: bytes) -> float:
     """Return the seconds needed to write 1 GiB with SHA-256 and fsync in one thread."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     digest = hashlib.sha256()
-    with (folder / "plain").open("wb", buffering=0) as file:
+    with (directory / "plain").open("wb", buffering=0) as file:
         for _ in range(GIB // len(chunk)):
             file.write(chunk)
             digest.update(chunk)
         os.fsync(file.fileno())
-    took = time.perf_counter() - began
-    (folder / "plain").unlink()
-    return took
+    elapsed = time.perf_counter() - started
+    (directory / "plain").unlink()
+    return elapsed
 
 
-def plain_small(folder: Path, rename: bool) -> float:
+def plain_small(parent: Path, rename: bool) -> float:
     """Return the files per second that one process can create and fsync in a loop."""
     data = os.urandom(SMALL_BYTES)
-    directory = os.open(folder, os.O_RDONLY)
-    began = time.perf_counter()
+    directory_fd = os.open(parent, os.O_RDONLY)
+    started = time.perf_counter()
     for number in range(SMALL_COUNT // 4):
-        fd = os.open(folder / f"new{number}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        fd = os.open(parent / f"new{number}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         os.write(fd, data)
         os.fsync(fd)
         os.close(fd)
         if rename:
-            os.rename(folder / f"new{number}", folder / f"done{number}")
-            os.fsync(directory)
-    rate = SMALL_COUNT / 4 / (time.perf_counter() - began)
-    os.close(directory)
-    for path in folder.iterdir():
+            os.rename(parent / f"new{number}", parent / f"done{number}")
+            os.fsync(directory_fd)
+    rate = SMALL_COUNT / 4 / (time.perf_counter() - started)
+    os.close(directory_fd)
+    for path in parent.iterdir():
         path.unlink()
     return rate
 
@@ -81,14 +81,14 @@ def plain_small(folder: Path, rename: bool) -> float:
 async def large_upload(backend: LocalBackend, chunk: bytes, declared_size: int | None) -> float:
     """Return the seconds needed to stage, write and commit 1 GiB."""
     blob_id = new_id()
-    began = time.perf_counter()
+    started = time.perf_counter()
     staged = await backend.stage(blob_id, declared_size)
     for _ in range(GIB // len(chunk)):
         await staged.write(chunk)
     await staged.commit()
-    took = time.perf_counter() - began
+    elapsed = time.perf_counter() - started
     await backend.delete(blob_id)
-    return took
+    return elapsed
 
 
 @returns_deferred
@@ -111,26 +111,26 @@ async def small_reader(backend: LocalBackend, ids: list[str]) -> None:
 
 
 async def _rate(work: Callable[[], Deferred[Any]], count: int) -> float:
-    began = time.perf_counter()
+    started = time.perf_counter()
     await work()
-    return count / (time.perf_counter() - began)
+    return count / (time.perf_counter() - started)
 
 
-async def measure(reactor: Any, pool: ThreadPool, folder: Path) -> None:
+async def measure(reactor: Any, pool: ThreadPool, directory: Path) -> None:
     """Run each measurement once and print the results."""
-    (folder / "root").mkdir()
-    (folder / "plain").mkdir()
-    backend = LocalBackend(folder / "root", reactor=reactor, pool=pool, now=now, min_free_bytes=0)
+    (directory / "root").mkdir()
+    (directory / "plain").mkdir()
+    backend = LocalBackend(directory / "root", reactor=reactor, pool=pool, now=now, min_free_bytes=0)
     chunk = os.urandom(CHUNK_BYTES)
     for declared_size in (GIB, None):
-        plain = plain_large(folder / "plain", chunk)
+        plain = plain_large(directory / "plain", chunk)
         ours = await large_upload(backend, chunk, declared_size)
         print(
             f"1 GiB upload, declared size {declared_size}: {GIB / ours / 1e6:.0f} MB/s; "
             f"ratio to plain {plain / ours:.2f}"
         )
 
-    create, rename = plain_small(folder / "plain", False), plain_small(folder / "plain", True)
+    create, rename = plain_small(directory / "plain", False), plain_small(directory / "plain", True)
     # Warm up: the first writes create the 1,024 subdirectories, which should not be measured.
     await gatherResults([small_writer(backend, 100) for _ in range(WRITERS)])
     rate = await _rate(
@@ -143,14 +143,14 @@ async def measure(reactor: Any, pool: ThreadPool, folder: Path) -> None:
     await backend.close()
 
 
-def main(reactor: Any, folder: str = tempfile.gettempdir()) -> Deferred[None]:
+def main(reactor: Any, directory: str = tempfile.gettempdir()) -> Deferred[None]:
     """Run the benchmark in a temporary directory. This is the entry point for ``react``."""
     pool = ThreadPool(minthreads=0, maxthreads=THREADS)
     pool.start()
 
     async def run() -> None:
         try:
-            with tempfile.TemporaryDirectory(dir=folder) as work:
+            with tempfile.TemporaryDirectory(dir=directory) as work:
                 await measure(reactor, pool, Path(work))
         finally:
             pool.stop()

@@ -14,14 +14,14 @@ from benchmarks.servers import daemon
 TRANSFERS = 8
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """
     Run eight uploads and eight downloads concurrently and report the growth in resident memory.
 
     The growth is the peak that the kernel reports minus the resident size before the transfers.
     """
-    source = make_source(folder / "source", scale.large_bytes)
-    with daemon(folder / "daemon") as (node, server):
+    source = make_source(directory / "source", scale.large_bytes)
+    with daemon(directory / "daemon") as (node, server):
         upload(server, "/v1/files/warm", source)
         download(server, "/v1/files/warm", scale.large_bytes)
         before = node.resident_bytes()

@@ -17,8 +17,8 @@ import psycopg
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import react
 
-from benchmarks.engine import ThroughEngine
-from benchmarks.stores import LARGE, SMALL, creation, directly, fill, pages, rate, report
+from benchmarks.engine import EngineAdapter
+from benchmarks.stores import LARGE, SMALL, create_command, direct_creator, fill, measure_pages, rate, report
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import Written
 from callfs.metadata.postgres import lookup
@@ -41,11 +41,9 @@ TOUCH = "UPDATE callfs_inodes SET mtime = 1, ctime = 1, generation = generation 
 Connection = psycopg.Connection[Any]
 
 
-def create_by_hand(
-    connection: Connection, parent_id: str, directory: str, name: str, token_bytes: TokenBytes
-) -> None:
+def create_bare(connection: Connection, parent_id: str, directory: str, name: str, token_bytes: TokenBytes) -> None:
     """Create one file durably using only the write statements, with no reads or checks."""
-    command = creation(f"{directory}/{name}", token_bytes)
+    command = create_command(f"{directory}/{name}", token_bytes)
     connection.execute("BEGIN")
     connection.execute(INSERT_INODE, (parent_id, name, command.content_id, command.inode_id))
     connection.execute(INSERT_BLOB, (command.inode_id, command.blob.id, command.blob.sha256))
@@ -79,36 +77,42 @@ def bare_rate(dsn: str, connections: int, total: int, work: Callable[[Connection
     return total / seconds
 
 
-async def lookups(store: PostgresStore | ThroughEngine, dsn: str, connections: int, what: str) -> None:
+async def lookups(store: PostgresStore | EngineAdapter, dsn: str, connections: int, label: str) -> None:
     """Measure point reads."""
-    through = await rate(LOOKUPS, IN_FLIGHT, lambda number: store.get(f"/small/{number % SMALL:06}"))
+    store_rate = await rate(LOOKUPS, IN_FLIGHT, lambda number: store.get(f"/small/{number % SMALL:06}"))
 
     def look_up(connection: Connection, number: int, call: int) -> object:
         return connection.execute(lookup.BY_PATH, (["small", f"{call % SMALL:06}"], 2)).fetchall()
 
-    report(f"lookups{what}", through, bare_rate(dsn, connections, LOOKUPS, look_up))
+    report(f"lookups{label}", store_rate, bare_rate(dsn, connections, LOOKUPS, look_up))
 
 
-async def creates(create: Callable[[str], Deferred[Written]], dsn: str, connections: int, what: str) -> None:
+async def creates(create: Callable[[str], Deferred[Written]], dsn: str, connections: int, label: str) -> None:
     """Measure durable creations, first in one directory per connection and then in a single directory."""
-    chances = [secrets.token_bytes for _ in range(connections)]
+    random_sources = [secrets.token_bytes for _ in range(connections)]
     for kind, count in (("many directories", connections), ("one directory", 1)):
-        made = f"/store{what}-{count}"
-        names = [f"{made}-{number % count}/{number}" for number in range(CREATES)]
-        through = await rate(CREATES, IN_FLIGHT, lambda number, names=names: create(names[number]))  # type: ignore[misc]
-        by_hand = [f"/hand{what}-{count}-{number}" for number in range(count)]
-        parents = [(await create(f"{path}/first")).inode.parent_id for path in by_hand]
+        prefix = f"/store{label}-{count}"
+        names = [f"{prefix}-{number % count}/{number}" for number in range(CREATES)]
+        store_rate = await rate(CREATES, IN_FLIGHT, lambda number, names=names: create(names[number]))  # type: ignore[misc]
+        bare_directories = [f"/hand{label}-{count}-{number}" for number in range(count)]
+        parents = [(await create(f"{path}/first")).inode.parent_id for path in bare_directories]
 
-        def by_statements(
-            connection: Connection, number: int, call: int, by_hand: Any = by_hand, parents: Any = parents
+        def create_with_statements(
+            connection: Connection,
+            number: int,
+            call: int,
+            bare_directories: Any = bare_directories,
+            parents: Any = parents,
         ) -> None:
-            place = number % len(by_hand)
-            create_by_hand(connection, parents[place], by_hand[place], f"{number}-{call}", chances[number])
+            index = number % len(bare_directories)
+            create_bare(
+                connection, parents[index], bare_directories[index], f"{number}-{call}", random_sources[number]
+            )
 
-        report(f"creates{what}, {kind}", through, bare_rate(dsn, connections, CREATES, by_statements))
+        report(f"creates{label}, {kind}", store_rate, bare_rate(dsn, connections, CREATES, create_with_statements))
 
 
-def fill_by_hand(dsn: str, directory: str, count: int) -> None:
+def bulk_fill(dsn: str, directory: str, count: int) -> None:
     """Bulk-insert many files into a directory."""
     with psycopg.connect(dsn) as connection:
         (parent_id,) = connection.execute(
@@ -129,9 +133,9 @@ def fill_by_hand(dsn: str, directory: str, count: int) -> None:
         )
 
 
-async def main(reactor: Any, given: str = str(CONNECTIONS)) -> None:
+async def main(reactor: Any, connections_argument: str = str(CONNECTIONS)) -> None:
     """Run all measurements."""
-    connections = int(given)
+    connections = int(connections_argument)
     with running(durable=True, autovacuum=True, shared_buffers="128MB") as server:
         dsn = server.new_schema()
         store = PostgresStore(
@@ -144,17 +148,17 @@ async def main(reactor: Any, given: str = str(CONNECTIONS)) -> None:
         await store.open()
         try:
             await fill(store, "/small", SMALL)
-            engine = ThroughEngine(store, reactor)
+            engine = EngineAdapter(store, reactor)
             await lookups(store, dsn, connections, "")
-            await creates(directly(store), dsn, connections, "")
+            await creates(direct_creator(store), dsn, connections, "")
             await lookups(engine, dsn, connections, " through the engine")
             await creates(engine.create, dsn, connections, " through the engine")
             await engine.create("/large/last")
-            fill_by_hand(dsn, "/large", LARGE)
-            await pages(store)
+            bulk_fill(dsn, "/large", LARGE)
+            await measure_pages(store)
         finally:
             await store.close()
 
 
 if __name__ == "__main__":
-    react(lambda reactor, *given: ensureDeferred(main(reactor, *given)), sys.argv[1:])
+    react(lambda reactor, *connections_argument: ensureDeferred(main(reactor, *connections_argument)), sys.argv[1:])

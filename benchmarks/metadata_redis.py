@@ -16,8 +16,8 @@ import txredisapi
 from twisted.internet.defer import Deferred
 from twisted.internet.task import react
 
-from benchmarks.engine import ThroughEngine
-from benchmarks.stores import LARGE, SMALL, creation, directly, fill, pages, rate, report
+from benchmarks.engine import EngineAdapter
+from benchmarks.stores import LARGE, SMALL, create_command, direct_creator, fill, measure_pages, rate, report
 from callfs.metadata.commands import CreateFile, Written
 from callfs.metadata.redis.facts import first_questions
 from callfs.metadata.redis.lua import FACTS, POINT
@@ -29,7 +29,7 @@ IN_FLIGHT = 32
 LOOKUPS = 8_000
 CREATES = 4_000
 
-BY_HAND = """
+BARE_WRITE_SCRIPT = """
 redis.call('SET', KEYS[1] .. 'i:' .. ARGV[1], ARGV[3])
 redis.call('ZADD', KEYS[1] .. 'children', 0, ARGV[2] .. '\\0' .. ARGV[1])
 redis.call('ZADD', KEYS[1] .. 'blobs', 0, ARGV[4] .. '\\0' .. ARGV[1])
@@ -40,39 +40,41 @@ return 'done'
 """
 
 
-async def lookups(store: RedisStore | ThroughEngine, bare: Any, what: str) -> None:
+async def lookups(store: RedisStore | EngineAdapter, bare: Any, label: str) -> None:
     """Measure point reads through the store and with the bare script."""
     paths = [f"/small/{number % SMALL:06}" for number in range(LOOKUPS)]
     await bare.script_load(POINT.body)
-    words = ("callfs:{fs}:", store.store_id, "get")
-    by_hand = await rate(
-        LOOKUPS, IN_FLIGHT, lambda n: bare.execute_command("EVALSHA", POINT.digest, 1, *words, paths[n])
+    arguments = ("callfs:{fs}:", store.store_id, "get")
+    bare_rate = await rate(
+        LOOKUPS, IN_FLIGHT, lambda n: bare.execute_command("EVALSHA", POINT.digest, 1, *arguments, paths[n])
     )
-    through = await rate(LOOKUPS, IN_FLIGHT, lambda n: store.get(paths[n]))
-    report(f"lookups{what}", through, by_hand)
+    store_rate = await rate(LOOKUPS, IN_FLIGHT, lambda n: store.get(paths[n]))
+    report(f"lookups{label}", store_rate, bare_rate)
 
 
-async def creates(create: Callable[[str], Deferred[Written]], store_id: str, bare: Any, what: str) -> None:
+async def creates(create: Callable[[str], Deferred[Written]], store_id: str, bare: Any, label: str) -> None:
     """Measure durable creations through the store and with the bare scripts."""
-    chance = secrets.token_bytes
-    digest = await bare.script_load(BY_HAND)
+    token_bytes = secrets.token_bytes
+    digest = await bare.script_load(BARE_WRITE_SCRIPT)
     await bare.script_load(FACTS.body)
 
     async def write(command: CreateFile) -> None:
-        words = (command.inode_id, command.path, bytes(180), command.blob.id, bytes(24))
-        await bare.execute_command("EVALSHA", digest, 1, "bare:", *words)
+        arguments = (command.inode_id, command.path, bytes(180), command.blob.id, bytes(24))
+        await bare.execute_command("EVALSHA", digest, 1, "bare:", *arguments)
 
-    async def ask_and_write(command: CreateFile) -> None:
-        questions = [word for question in first_questions(command) for word in question]
-        await bare.execute_command("EVALSHA", FACTS.digest, 1, "callfs:{fs}:", store_id, "", "1000", *questions)
+    async def read_and_write(command: CreateFile) -> None:
+        queries = [word for query in first_questions(command) for word in query]
+        await bare.execute_command("EVALSHA", FACTS.digest, 1, "callfs:{fs}:", store_id, "", "1000", *queries)
         await write(command)
 
-    await create(f"/created{what}/first")
-    writes = await rate(CREATES, IN_FLIGHT, lambda n: write(creation(f"/by-hand/{n}", chance)))
-    both = await rate(CREATES, IN_FLIGHT, lambda n: ask_and_write(creation(f"/by-hand-too/{n}", chance)))
-    through = await rate(CREATES, IN_FLIGHT, lambda n: create(f"/created{what}/{n}"))
-    report(f"creates{what}", through, both)
-    print(f"           (vs. the writes alone, {writes:,.0f}/s: ratio {through / writes:.2f})")
+    await create(f"/created{label}/first")
+    writes = await rate(CREATES, IN_FLIGHT, lambda n: write(create_command(f"/by-hand/{n}", token_bytes)))
+    both = await rate(
+        CREATES, IN_FLIGHT, lambda n: read_and_write(create_command(f"/by-hand-too/{n}", token_bytes))
+    )
+    store_rate = await rate(CREATES, IN_FLIGHT, lambda n: create(f"/created{label}/{n}"))
+    report(f"creates{label}", store_rate, both)
+    print(f"           (vs. the writes alone, {writes:,.0f}/s: ratio {store_rate / writes:.2f})")
 
 
 async def main(reactor: Any) -> None:
@@ -93,14 +95,14 @@ async def main(reactor: Any) -> None:
     try:
         await store.open()
         await fill(store, "/small", SMALL)
-        engine = ThroughEngine(store, reactor)
+        engine = EngineAdapter(store, reactor)
         await lookups(store, bare, "")
-        await creates(directly(store), store.store_id, bare, "")
+        await creates(direct_creator(store), store.store_id, bare, "")
         await lookups(engine, bare, " through the engine")
         await creates(engine.create, store.store_id, bare, " through the engine")
         server.configure(appendfsync="no")
         await fill(store, "/large", LARGE)
-        await pages(store)
+        await measure_pages(store)
     finally:
         await bare.disconnect()
         await store.close()

@@ -21,8 +21,8 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
-from benchmarks.engine import ThroughEngine
-from benchmarks.stores import LARGE, SMALL, creation, directly, fill, pages, report
+from benchmarks.engine import EngineAdapter
+from benchmarks.stores import LARGE, SMALL, create_command, direct_creator, fill, measure_pages, report
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import Written
 from callfs.metadata.sqlite.database_file import DatabaseFile
@@ -43,11 +43,11 @@ BY_TWO_NAMES = by_names(2)
 TOUCH = "UPDATE inodes SET mtime = 1, ctime = 1, generation = generation + 1 WHERE id = ?"
 
 
-def create_by_hand(
+def create_bare(
     connection: sqlite3.Connection, parent_id: str, directory: str, name: str, token_bytes: TokenBytes
 ) -> None:
     """Create one file durably using only the write statements, with no reads or checks."""
-    command = creation(f"{directory}/{name}", token_bytes)
+    command = create_command(f"{directory}/{name}", token_bytes)
     connection.execute("BEGIN IMMEDIATE")
     inode_id = packed(command.inode_id)
     connection.execute(INSERT_INODE, (packed(parent_id), name, packed(command.content_id), inode_id))
@@ -56,7 +56,7 @@ def create_by_hand(
     connection.execute("COMMIT")
 
 
-async def lookups(store: SqliteStore | ThroughEngine, bare: sqlite3.Connection, what: str) -> None:
+async def lookups(store: SqliteStore | EngineAdapter, bare: sqlite3.Connection, label: str) -> None:
     """Measure point reads through the store and with the bare statement."""
     names = [f"{number:06}" for number in range(SMALL)] * (LOOKUPS // SMALL)
     paths = [f"/small/{name}" for name in names]
@@ -66,39 +66,39 @@ async def lookups(store: SqliteStore | ThroughEngine, bare: sqlite3.Connection, 
     middle = time.perf_counter()
     for name in names:
         bare.execute(BY_TWO_NAMES, (ROOT, "small", name)).fetchall()
-    report(f"lookups{what}", LOOKUPS / (middle - started), LOOKUPS / (time.perf_counter() - middle))
+    report(f"lookups{label}", LOOKUPS / (middle - started), LOOKUPS / (time.perf_counter() - middle))
 
 
-async def creates(create: Callable[[str], Deferred[Written]], file: DatabaseFile, what: str) -> None:
+async def creates(create: Callable[[str], Deferred[Written]], file: DatabaseFile, label: str) -> None:
     """Measure durable creations through the store and with the bare statements."""
-    names: Iterator[str] = (f"/created{what}/{number}" for number in range(CREATES + SINGLE_CREATES))
+    names: Iterator[str] = (f"/created{label}/{number}" for number in range(CREATES + SINGLE_CREATES))
     started = time.perf_counter()
     for _ in range(CREATES // IN_FLIGHT):
         await gatherResults([create(next(names)) for _ in range(IN_FLIGHT)])
-    together = CREATES / (time.perf_counter() - started)
+    concurrent_rate = CREATES / (time.perf_counter() - started)
     started = time.perf_counter()
     for name in names:
         await create(name)
-    alone = SINGLE_CREATES / (time.perf_counter() - started)
-    parent = (await create(f"/by-hand{what}/first")).inode.parent_id
+    sequential_rate = SINGLE_CREATES / (time.perf_counter() - started)
+    parent = (await create(f"/by-hand{label}/first")).inode.parent_id
     connection = file.writer(5)
-    chance = secrets.token_bytes
+    token_bytes = secrets.token_bytes
     started = time.perf_counter()
     for number in range(SINGLE_CREATES):
-        create_by_hand(connection, parent, f"/by-hand{what}", str(number), chance)
-    by_hand = SINGLE_CREATES / (time.perf_counter() - started)
+        create_bare(connection, parent, f"/by-hand{label}", str(number), token_bytes)
+    bare_rate = SINGLE_CREATES / (time.perf_counter() - started)
     connection.close()
-    report(f"creates{what}, {IN_FLIGHT} in flight", together, by_hand)
-    report(f"creates{what}, one at a time", alone, by_hand)
+    report(f"creates{label}, {IN_FLIGHT} in flight", concurrent_rate, bare_rate)
+    report(f"creates{label}, one at a time", sequential_rate, bare_rate)
 
 
-async def main(reactor: Any, folder: str | None = None) -> None:
+async def main(reactor: Any, directory: str | None = None) -> None:
     """Run all measurements."""
-    place = Path(tempfile.mkdtemp(prefix="callfs-benchmark-", dir=folder))
+    work_directory = Path(tempfile.mkdtemp(prefix="callfs-benchmark-", dir=directory))
     pool = ThreadPool(0, 4)
     pool.start()
     store = SqliteStore(
-        place / "callfs.sqlite3",
+        work_directory / "callfs.sqlite3",
         reactor=reactor,
         pool=pool,
         token_bytes=secrets.token_bytes,
@@ -107,20 +107,20 @@ async def main(reactor: Any, folder: str | None = None) -> None:
     try:
         await store.open()
         await fill(store, "/small", SMALL)
-        file = DatabaseFile(place / "callfs.sqlite3", read_only=False, busy_seconds=5)
+        file = DatabaseFile(work_directory / "callfs.sqlite3", read_only=False, busy_seconds=5)
         reader = file.reader(may_wait=False)
-        engine = ThroughEngine(store, reactor)
+        engine = EngineAdapter(store, reactor)
         await lookups(store, reader, "")
-        await creates(directly(store), file, "")
+        await creates(direct_creator(store), file, "")
         await lookups(engine, reader, " through the engine")
         await creates(engine.create, file, " through the engine")
         reader.close()
         await fill(store, "/large", LARGE)
-        await pages(store)
+        await measure_pages(store)
     finally:
         await store.close()
         pool.stop()
-        shutil.rmtree(place)
+        shutil.rmtree(work_directory)
 
 
 if __name__ == "__main__":

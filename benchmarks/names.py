@@ -23,38 +23,38 @@ OWNER = "alice"
 TOP = "/files"
 STORE_ID = "5" * 32
 _OLDEST_VERSION = 2
-_AT = 1_700_000_000_000_000
+_TIMESTAMP = 1_700_000_000_000_000
 
 
-def folder(number: int) -> str:
+def directory_path(number: int) -> str:
     """Return the path of the directory with the given number."""
     return f"{TOP}/{number:07}"
 
 
-def write_names(path: Path, files: int, in_folder: int, in_order: bool = True) -> None:
+def write_export(path: Path, files: int, per_directory: int, in_order: bool = True) -> None:
     """
     Write an export file with ``files`` files, ``per_directory`` in each directory.
 
     :param in_order: whether inode IDs sort by creation time, as they do in versions after the released one.
     """
-    writing = ExportWriter(Header(store_id=STORE_ID, at=_AT, version=_OLDEST_VERSION))
+    writer = ExportWriter(Header(store_id=STORE_ID, at=_TIMESTAMP, version=_OLDEST_VERSION))
     with path.open("wb") as file:
-        file.write(writing.begin())
-        for records in portions(_records(files, in_folder, in_order)):
-            file.write(writing.records(records))
-        file.write(writing.end())
+        file.write(writer.begin())
+        for records in portions(_records(files, per_directory, in_order)):
+            file.write(writer.records(records))
+        file.write(writer.end())
 
 
-def _records(files: int, in_folder: int, in_order: bool) -> Iterator[Record]:
+def _records(files: int, per_directory: int, in_order: bool) -> Iterator[Record]:
     numbers = ((number, in_order) for number in count(1))
     yield InodeRecord(inode=ROOT_INODE)
     top = _inode(next(numbers), TOP, ROOT_INODE.id)
     yield InodeRecord(inode=top)
-    for start in range(0, files, in_folder):
-        above = _inode(next(numbers), folder(start // in_folder), top.id)
-        yield InodeRecord(inode=above)
-        for name in range(min(in_folder, files - start)):
-            yield InodeRecord(inode=_inode(next(numbers), f"{above.path}/{name:04}.txt", above.id, is_file=True))
+    for start in range(0, files, per_directory):
+        parent = _inode(next(numbers), directory_path(start // per_directory), top.id)
+        yield InodeRecord(inode=parent)
+        for name in range(min(per_directory, files - start)):
+            yield InodeRecord(inode=_inode(next(numbers), f"{parent.path}/{name:04}.txt", parent.id, is_file=True))
 
 
 def _inode(numbered: tuple[int, bool], path: str, parent_id: str, is_file: bool = False) -> Inode:
@@ -68,31 +68,31 @@ def _inode(numbered: tuple[int, bool], path: str, parent_id: str, is_file: bool 
     content: dict[str, Any] = {}
     if is_file:
         blob = BlobRef(
-            new_blob_id(_AT + number, lambda size: digest[:size]), 1024, digest, LocalPlacement("node-1")
+            new_blob_id(_TIMESTAMP + number, lambda size: digest[:size]), 1024, digest, LocalPlacement("node-1")
         )
         content = {"content_type": "text/plain", "content_id": digest[16:].hex(), "blob": blob}
     return Inode(
-        id=new_inode_id(_AT + 1000 * number, lambda size: digest[:size]) if in_order else digest[:16].hex(),
+        id=new_inode_id(_TIMESTAMP + 1000 * number, lambda size: digest[:size]) if in_order else digest[:16].hex(),
         path=path,
         parent_id=parent_id,
         type=InodeType.FILE if is_file else InodeType.DIRECTORY,
         mode=FILE_MODE if is_file else DIRECTORY_MODE,
         owner=OWNER,
-        mtime=_AT + number,
-        ctime=_AT + number,
-        created_at=_AT + number,
+        mtime=_TIMESTAMP + number,
+        ctime=_TIMESTAMP + number,
+        created_at=_TIMESTAMP + number,
         **content,
     )
 
 
-def bring_in(node: Daemon, names: Path) -> None:
+def import_export_file(node: Daemon, export_file: Path) -> None:
     """Import an export file into the empty store of a stopped daemon."""
-    command = [sys.executable, "-m", "callfs", "metadata", "import", "-c", str(node.config_path), str(names)]
+    command = [sys.executable, "-m", "callfs", "metadata", "import", "-c", str(node.config_path), str(export_file)]
     environment = child_environment(node.environment)
     subprocess.run(command, check=True, cwd=node.folder, env=environment, stdout=subprocess.DEVNULL)
 
 
-class Places(Protocol):
+class StoreFactory(Protocol):
     """A factory for metadata stores of one type."""
 
     def new(self) -> dict[str, Any]:
@@ -102,23 +102,23 @@ class Places(Protocol):
         """Return the space that a store uses while no daemon is running on it."""
 
 
-class SqlitePlaces:
+class SqliteFactory:
     """A factory for SQLite stores, each a file in one directory."""
 
-    def __init__(self, place: Path) -> None:
-        self._folder = place
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._numbers = count(1)
 
     def new(self) -> dict[str, Any]:
         """See :class:`StoreFactory`."""
-        return {"type": "sqlite", "sqlite_path": str(self._folder / f"{next(self._numbers)}.sqlite3")}
+        return {"type": "sqlite", "sqlite_path": str(self._directory / f"{next(self._numbers)}.sqlite3")}
 
     def size_bytes(self, store: dict[str, Any]) -> int:
         """See :class:`StoreFactory`."""
         return Path(store["sqlite_path"]).stat().st_size
 
 
-class PostgresPlaces:
+class PostgresFactory:
     """A factory for PostgreSQL stores, each a schema on one server."""
 
     def __init__(self, server: PostgresServer) -> None:
@@ -136,7 +136,7 @@ class PostgresPlaces:
             return int(connection.execute(query).fetchall()[0][0])
 
 
-class RedisPlaces:
+class RedisFactory:
     """A factory for Redis stores. Each store has its own server, so the server's memory use is the store's size."""
 
     def __init__(self, stack: ExitStack) -> None:
@@ -162,19 +162,19 @@ def _used_bytes(server: RedisServer) -> int:
 
 
 @contextmanager
-def _postgres() -> Iterator[PostgresPlaces]:
+def _postgres() -> Iterator[PostgresFactory]:
     with running(durable=True, autovacuum=True, shared_buffers="128MB") as server:
-        yield PostgresPlaces(server)
+        yield PostgresFactory(server)
 
 
 @contextmanager
-def _redis() -> Iterator[RedisPlaces]:
+def _redis() -> Iterator[RedisFactory]:
     with ExitStack() as stack:
-        yield RedisPlaces(stack)
+        yield RedisFactory(stack)
 
 
-def places(kind: str, place: Path) -> AbstractContextManager[Places]:
+def store_factory(kind: str, directory: Path) -> AbstractContextManager[StoreFactory]:
     """Return a context manager that provides a factory for stores of the given type."""
     if kind == "sqlite":
-        return nullcontext(SqlitePlaces(place))
+        return nullcontext(SqliteFactory(directory))
     return _postgres() if kind == "postgres" else _redis()

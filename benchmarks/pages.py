@@ -10,18 +10,18 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.clients import answered
+from benchmarks.clients import send_request
 from benchmarks.figures import Figure, Scale
 from benchmarks.servers import Server, daemon
 from tests.support.forking import child_environment
 
 PAGE = 1000
-_PAGES_A_ROUND = 10
+_PAGES_PER_ROUND = 10
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Time the first page of each directory, and a page from the middle of the large one, over HTTP."""
-    with daemon(folder / "daemon") as (node, server):
+    with daemon(directory / "daemon") as (node, server):
         # Creating the files over HTTP would take minutes, and a listing does not depend on how they were created.
         node.terminate()
         fill(node.database, "/small", PAGE)
@@ -30,21 +30,21 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
         targets = {
             "small": f"/v1/directories/small?limit={PAGE}",
             "first": f"/v1/directories/large?limit={PAGE}",
-            "middle": _middle(server, scale),
+            "middle": _middle_page_target(server, scale),
         }
         times: dict[str, list[float]] = {name: [] for name in targets}
-        for _ in range(scale.rounds * _PAGES_A_ROUND):
+        for _ in range(scale.rounds * _PAGES_PER_ROUND):
             for name, target in targets.items():
-                began = time.perf_counter()
-                page = answered(server, "GET", target)
-                times[name].append(time.perf_counter() - began)
+                started = time.perf_counter()
+                page = send_request(server, "GET", target)
+                times[name].append(time.perf_counter() - started)
                 assert json.loads(page)["count"] == PAGE
     yield _figure(times, scale)
 
 
 def _figure(times: dict[str, list[float]], scale: Scale) -> Figure:
     """Return the figure for the slower of the large directory's two pages."""
-    medians = {name: statistics.median(found) for name, found in times.items()}
+    medians = {name: statistics.median(samples) for name, samples in times.items()}
     return Figure(
         name=f"page of {PAGE:,}, {scale.directory_entries:,} entries vs. {PAGE:,}",
         value=max(medians["first"], medians["middle"]) / medians["small"],
@@ -60,10 +60,10 @@ def fill(database: Path, directory: str, count: int) -> None:
     subprocess.run(command, check=True, env=child_environment())
 
 
-def _middle(server: Server, scale: Scale) -> str:
+def _middle_page_target(server: Server, scale: Scale) -> str:
     """Return the request target of the page that starts halfway through the large directory."""
     first = f"/v1/directories/large?limit={PAGE}"
     target = first
     for _ in range(scale.directory_entries // 2 // PAGE):
-        target = f"{first}&cursor={json.loads(answered(server, 'GET', target))['next_cursor']}"
+        target = f"{first}&cursor={json.loads(send_request(server, 'GET', target))['next_cursor']}"
     return target

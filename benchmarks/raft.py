@@ -19,15 +19,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.figures import Figure, table
-from benchmarks.raft_loads import NodeProcess, Trio
+from benchmarks.figures import Figure, format_table
+from benchmarks.raft_loads import NodeProcess, ProcessCluster
 from tests.support.ports import free_port
 
 IN_FLIGHT = 256
-AS_IT_COMES_MILLISECONDS = 100
+DEFAULT_PERIOD_MILLISECONDS = 100
 """PySyncObj's default interval between batches."""
 
-PERIODS_MILLISECONDS = (0, 1, 5, 20, AS_IT_COMES_MILLISECONDS)
+PERIODS_MILLISECONDS = (0, 1, 5, 20, DEFAULT_PERIOD_MILLISECONDS)
 """The PySyncObj batch intervals to try. 0 disables batching."""
 
 _FSYNC_BYTES = 4096
@@ -45,71 +45,75 @@ class Scale:
 
     rounds: int
     seconds: float
-    alone: int
+    sequential_requests: int
 
 
-FULL = Scale(rounds=7, seconds=2.0, alone=100)
-QUICK = Scale(rounds=2, seconds=1.0, alone=30)
+FULL = Scale(rounds=7, seconds=2.0, sequential_requests=100)
+QUICK = Scale(rounds=2, seconds=1.0, sequential_requests=30)
 
 
-def ours(kind: str, folder: Path) -> Trio:
+def start_callfs(kind: str, directory: Path) -> ProcessCluster:
     """Start three CallFS nodes with the given kind of state machine."""
-    place = folder / kind
-    place.mkdir()
+    cluster_directory = directory / kind
+    cluster_directory.mkdir()
     names = ("n1", "n2", "n3")
     peers = [f"{name}=127.0.0.1:{free_port()}" for name in names]
-    return Trio(
+    return ProcessCluster(
         [
-            NodeProcess("benchmarks.raft_node", [kind, str(place / name), name, *peers], place / f"{name}.log")
+            NodeProcess(
+                "benchmarks.raft_node",
+                [kind, str(cluster_directory / name), name, *peers],
+                cluster_directory / f"{name}.log",
+            )
             for name in names
         ]
     )
 
 
-def theirs(period_milliseconds: int, folder: Path) -> Trio:
+def start_pysyncobj(period_milliseconds: int, directory: Path) -> ProcessCluster:
     """Start three PySyncObj nodes."""
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    return Trio(
+    return ProcessCluster(
         [
             NodeProcess(
                 "benchmarks.raft_pysyncobj",
                 [str(period_milliseconds), own, *(each for each in addresses if each != own)],
-                folder / "pysyncobj.log",
+                directory / "pysyncobj.log",
             )
             for own in addresses
         ]
     )
 
 
-def fastest_period(folder: Path, seconds: float) -> int:
+def fastest_period(directory: Path, seconds: float) -> int:
     """Return the PySyncObj batch interval that is currently fastest on this machine."""
     rates = {}
     for period in PERIODS_MILLISECONDS:
-        with theirs(period, folder) as trio:
-            rates[period] = written(trio, seconds)
-    shown = ", ".join(f"{period} ms {rate:,.0f}/s" for period, rate in rates.items())
-    print(f"PySyncObj throughput by batch interval (0: no batching): {shown}", file=sys.stderr)
+        with start_pysyncobj(period, directory) as cluster:
+            rates[period] = write_rate(cluster, seconds)
+    summary = ", ".join(f"{period} ms {rate:,.0f}/s" for period, rate in rates.items())
+    print(f"PySyncObj throughput by batch interval (0: no batching): {summary}", file=sys.stderr)
     return max(rates, key=lambda period: rates[period])
 
 
-def written(trio: Trio, seconds: float) -> float:
+def write_rate(cluster: ProcessCluster, seconds: float) -> float:
     """Return the entries committed per second when they are proposed on the leader."""
-    return float(trio.leader().ask("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
+    return float(cluster.leader().ask("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
 
 
-def fsyncs(folder: Path, count: int) -> list[float]:
+def time_fsyncs(directory: Path, count: int) -> list[float]:
     """Append a block to a file and fsync it ``count`` times. Return each duration in seconds."""
-    took = []
-    descriptor = os.open(folder / "fsyncs", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    durations = []
+    descriptor = os.open(directory / "fsyncs", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
         for _ in range(count):
-            began = time.perf_counter()
+            started = time.perf_counter()
             os.write(descriptor, bytes(_FSYNC_BYTES))
             os.fsync(descriptor)
-            took.append(time.perf_counter() - began)
+            durations.append(time.perf_counter() - started)
     finally:
         os.close(descriptor)
-    return took
+    return durations
 
 
 class Comparison:
@@ -120,52 +124,52 @@ class Comparison:
     :param period: PySyncObj's fastest batch interval, in milliseconds.
     """
 
-    def __init__(self, name: str, folder: Path, scale: Scale, period: int) -> None:
+    def __init__(self, name: str, directory: Path, scale: Scale, period: int) -> None:
         self._name = name
-        self._folder = folder
+        self._directory = directory
         self._scale = scale
         self._period = period
         self._ours: list[float] = []
-        self._plain: list[float] = []
+        self._default: list[float] = []
         self._tuned: list[float] = []
         self._reads: list[float] = []
         self._their_reads: list[float] = []
-        self._alone: list[float] = []
+        self._latencies: list[float] = []
         self._fsyncs: list[float] = []
         self._cpu = [0.0, 0.0, 0.0, 0.0]
 
     def figures(self) -> list[Figure]:
         """Run the measurements and return their figures."""
         with (
-            ours(self._name, self._folder) as trio,
-            theirs(AS_IT_COMES_MILLISECONDS, self._folder) as plain,
-            theirs(self._period, self._folder) as tuned,
+            start_callfs(self._name, self._directory) as cluster,
+            start_pysyncobj(DEFAULT_PERIOD_MILLISECONDS, self._directory) as plain,
+            start_pysyncobj(self._period, self._directory) as tuned,
         ):
-            entry_bytes = trio.leader().ask("entry_bytes")
+            entry_bytes = cluster.leader().ask("entry_bytes")
             for _ in range(self._scale.rounds):
-                self._round(trio, plain, tuned)
-        return [self._throughput(entry_bytes), self._latency(), self._reading()]
+                self._round(cluster, plain, tuned)
+        return [self._throughput(entry_bytes), self._latency(), self._read_throughput()]
 
-    def _round(self, trio: Trio, plain: Trio, tuned: Trio) -> None:
+    def _round(self, cluster: ProcessCluster, plain: ProcessCluster, tuned: ProcessCluster) -> None:
         seconds = self._scale.seconds
-        loads = ((trio, self._ours), (plain, self._plain), (tuned, self._tuned))
+        loads = ((cluster, self._ours), (plain, self._default), (tuned, self._tuned))
         for number, (nodes, rates) in enumerate(loads):
             before = nodes.cpu_seconds()
-            rates.append(written(nodes, seconds))
+            rates.append(write_rate(nodes, seconds))
             self._cpu[number] += (nodes.cpu_seconds() - before) / (rates[-1] * seconds) / self._scale.rounds
-        self._fsyncs += fsyncs(self._folder, self._scale.alone)
-        self._alone += trio.leader().ask("alone", what="write", count=self._scale.alone)
-        follower = trio.follower()
-        before = trio.cpu_seconds()
+        self._fsyncs += time_fsyncs(self._directory, self._scale.sequential_requests)
+        self._latencies += cluster.leader().ask("alone", what="write", count=self._scale.sequential_requests)
+        follower = cluster.follower()
+        before = cluster.cpu_seconds()
         self._reads.append(follower.ask("load", what="read", in_flight=IN_FLIGHT, seconds=seconds))
-        self._cpu[3] += (trio.cpu_seconds() - before) / (self._reads[-1] * seconds) / self._scale.rounds
+        self._cpu[3] += (cluster.cpu_seconds() - before) / (self._reads[-1] * seconds) / self._scale.rounds
         # PySyncObj's only linearizable read goes through its log, like a write.
         self._their_reads.append(tuned.follower().ask("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
 
     def _throughput(self, entry_bytes: int) -> Figure:
-        ratios = [one / other for one, other in zip(self._ours, self._plain, strict=True)]
+        ratios = [one / other for one, other in zip(self._ours, self._default, strict=True)]
         best = [one / other for one, other in zip(self._ours, self._tuned, strict=True)]
-        one, plain, tuned = (statistics.median(rates) for rates in (self._ours, self._plain, self._tuned))
+        one, plain, tuned = (statistics.median(rates) for rates in (self._ours, self._default, self._tuned))
         own_cpu, plain_cpu, tuned_cpu = (f"{seconds * 1e6:,.0f}" for seconds in self._cpu[:3])
         detail = (
             f"{one:,.0f} vs. {plain:,.0f} entries/s; {_range(ratios)}. Ratio to tuned PySyncObj ({self._period} "
@@ -183,14 +187,14 @@ class Comparison:
         fsync = statistics.median(self._fsyncs) * 1000
         return Figure(
             f"{self._name}: one entry at a time, p50",
-            statistics.median(self._alone) * 1000,
+            statistics.median(self._latencies) * 1000,
             round(3 * fsync + 1, 1),
             f"the target is three fsyncs of {fsync:.2f} ms plus 1 ms",
             at_most=True,
             unit="ms",
         )
 
-    def _reading(self) -> Figure:
+    def _read_throughput(self) -> Figure:
         ratios = [one / other for one, other in zip(self._reads, self._their_reads, strict=True)]
         return Figure(
             f"{self._name}: linearizable reads on a follower, {IN_FLIGHT} in flight",
@@ -218,11 +222,11 @@ def main(arguments: Sequence[str]) -> int:
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
     with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
-        folder = Path(name)
-        period = fastest_period(folder, scale.seconds)
+        directory = Path(name)
+        period = fastest_period(directory, scale.seconds)
         for kind in ("light", "metadata"):
-            figures += Comparison(kind, folder, scale, period).figures()
-    print(table(figures))
+            figures += Comparison(kind, directory, scale, period).figures()
+    print(format_table(figures))
     return 0 if all(figure.met for figure in figures) else 1
 
 

@@ -17,12 +17,12 @@ from typing import Any
 from tests.support.forking import REPOSITORY, die_with_parent
 
 ENTRY_BYTES = 200
-ANSWER_SECONDS = 60.0
+ELECTION_WAIT_SECONDS = 60.0
 
-Ended = Callable[[], None]
+DoneCallback = Callable[[], None]
 
 
-class Load:
+class ConcurrentLoad:
     """
     A workload that keeps a fixed number of requests in flight for a given time, then waits for all of them.
 
@@ -31,29 +31,33 @@ class Load:
     """
 
     def __init__(
-        self, start: Callable[[Ended], None], in_flight: int, seconds: float, ended: Callable[[float], None]
+        self,
+        start: Callable[[DoneCallback], None],
+        in_flight: int,
+        seconds: float,
+        on_done: Callable[[float], None],
     ) -> None:
         self._start = start
-        self._under_way = in_flight
-        self._ended = ended
+        self._in_flight = in_flight
+        self._on_done = on_done
         self._count = 0
-        self._began = time.perf_counter()
-        self._until = self._began + seconds
+        self._started = time.perf_counter()
+        self._deadline = self._started + seconds
         for _ in range(in_flight):
-            start(self._again)
+            start(self._on_response)
 
-    def _again(self) -> None:
+    def _on_response(self) -> None:
         self._count += 1
         now = time.perf_counter()
-        if now < self._until:
-            self._start(self._again)
+        if now < self._deadline:
+            self._start(self._on_response)
             return
-        self._under_way -= 1
-        if not self._under_way:
-            self._ended(self._count / (now - self._began))
+        self._in_flight -= 1
+        if not self._in_flight:
+            self._on_done(self._count / (now - self._started))
 
 
-class Alone:
+class SequentialLoad:
     """
     A workload that sends one request at a time.
 
@@ -61,24 +65,24 @@ class Alone:
     """
 
     def __init__(
-        self, start: Callable[[Ended], None], count: int, ended: Callable[[Sequence[float]], None]
+        self, start: Callable[[DoneCallback], None], count: int, on_done: Callable[[Sequence[float]], None]
     ) -> None:
         self._start = start
         self._count = count
-        self._ended = ended
-        self._took: list[float] = []
+        self._on_done = on_done
+        self._durations: list[float] = []
         self._next()
 
     def _next(self) -> None:
-        self._began = time.perf_counter()
-        self._start(self._again)
+        self._started = time.perf_counter()
+        self._start(self._on_response)
 
-    def _again(self) -> None:
-        self._took.append(time.perf_counter() - self._began)
-        if len(self._took) < self._count:
+    def _on_response(self) -> None:
+        self._durations.append(time.perf_counter() - self._started)
+        if len(self._durations) < self._count:
             self._next()
         else:
-            self._ended(self._took)
+            self._on_done(self._durations)
 
 
 class NodeProcess:
@@ -102,13 +106,13 @@ class NodeProcess:
             )
         self._log = log
 
-    def ask(self, do: str, **details: Any) -> Any:
+    def ask(self, command: str, **details: Any) -> Any:
         """Send a command to the node and wait for the response."""
         process = self._process
         assert process.stdin is not None
         assert process.stdout is not None
         try:
-            process.stdin.write(json.dumps({"do": do, **details}) + "\n")
+            process.stdin.write(json.dumps({"do": command, **details}) + "\n")
             process.stdin.flush()
         except BrokenPipeError:
             line = ""
@@ -127,13 +131,13 @@ class NodeProcess:
             stream.close()
 
 
-class Trio:
+class ProcessCluster:
     """A cluster of three node processes."""
 
     def __init__(self, nodes: Sequence[NodeProcess]) -> None:
         self._nodes = nodes
 
-    def __enter__(self) -> Trio:
+    def __enter__(self) -> ProcessCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -142,22 +146,22 @@ class Trio:
 
     def leader(self) -> NodeProcess:
         """Wait until a node is the leader and is ready, and return it."""
-        return self._who(leads=True)
+        return self._wait_for_node(is_leader=True)
 
     def follower(self) -> NodeProcess:
         """Wait for a leader, then return one of the other nodes."""
         self.leader()
-        return self._who(leads=False)
+        return self._wait_for_node(is_leader=False)
 
     def cpu_seconds(self) -> float:
         """Return the total CPU time used by the three nodes."""
         return sum(float(node.ask("cpu")) for node in self._nodes)
 
-    def _who(self, leads: bool) -> NodeProcess:
-        given_up_at = time.monotonic() + ANSWER_SECONDS
-        while time.monotonic() < given_up_at:
+    def _wait_for_node(self, is_leader: bool) -> NodeProcess:
+        deadline = time.monotonic() + ELECTION_WAIT_SECONDS
+        while time.monotonic() < deadline:
             for node in self._nodes:
-                if node.ask("leads") is leads:
+                if node.ask("leads") is is_leader:
                     return node
             time.sleep(0.05)
         raise SystemExit("timed out waiting for the three nodes to elect a leader")

@@ -25,7 +25,7 @@ from twisted.protocols.basic import LineOnlyReceiver
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from benchmarks.raft_loads import ENTRY_BYTES, Alone, Ended, Load
+from benchmarks.raft_loads import ENTRY_BYTES, ConcurrentLoad, DoneCallback, SequentialLoad
 from callfs.cluster.interfaces import ISnapshot, IStateMachine, Outcome, SnapshotMeta, Step
 from callfs.cluster.log.writer import DiskLog
 from callfs.cluster.metrics import ClusterMetrics
@@ -90,7 +90,7 @@ class CountingState:
         return succeed(None)
 
 
-class Work:
+class Operations:
     """
     The operations that the benchmark can run on the node.
 
@@ -103,80 +103,82 @@ class Work:
         self._store = store
         self._token_bytes = secrets.token_bytes
         self._entry = bytes(ENTRY_BYTES)
-        self._made = 0
+        self._created = 0
 
-    def write(self, ended: Ended) -> None:
+    def write(self, on_done: DoneCallback) -> None:
         """Propose one entry."""
-        writing: Deferred[Any]
-        writing = self._node.propose(self._entry) if self._store is None else self._store.apply(self._command())
-        writing.addCallbacks(lambda _: ended(), _broken)
+        result: Deferred[Any]
+        result = self._node.propose(self._entry) if self._store is None else self._store.apply(self._command())
+        result.addCallbacks(lambda _: on_done(), _abort)
 
-    def read(self, ended: Ended) -> None:
+    def read(self, on_done: DoneCallback) -> None:
         """
         Perform one linearizable read: a directory lookup, or only a read barrier with the light state machine.
         """
-        reading: Deferred[Any]
-        reading = self._node.read_barrier() if self._store is None else self._store.get("/n1-1")
-        reading.addCallbacks(lambda _: ended(), _broken)
+        result: Deferred[Any]
+        result = self._node.read_barrier() if self._store is None else self._store.get("/n1-1")
+        result.addCallbacks(lambda _: on_done(), _abort)
 
     def entry_bytes(self) -> int:
         """Return the size of an encoded command."""
         return len(self._entry if self._store is None else encode_command(self._command()))
 
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Return whether this node is the leader."""
         return self._node.status().raft.role is Role.LEADER
 
     def _command(self) -> CreateDirectory:
-        self._made += 1
+        self._created += 1
         now = time.time_ns() // 1000
         return CreateDirectory(
             at=now,
             principal=Principal("alice"),
-            path=f"/{self._node_id}-{self._made}",
+            path=f"/{self._node_id}-{self._created}",
             inode_id=new_inode_id(now, self._token_bytes),
             parent_ids=(),
         )
 
 
-def _broken(failure: Any) -> None:
+def _abort(failure: Any) -> None:
     failure.printTraceback()
     reactor.stop()
 
 
-class Asked(LineOnlyReceiver):
+class ControlProtocol(LineOnlyReceiver):
     """A protocol that executes the commands read from standard input."""
 
     delimiter = b"\n"
 
-    def __init__(self, work: Work) -> None:
-        self._work = work
+    def __init__(self, operations: Operations) -> None:
+        self._operations = operations
 
     def lineReceived(self, line: bytes) -> None:
         """Execute one command."""
-        asked = json.loads(line)
-        start: Callable[[Ended], None] = self._work.read if asked.get("what") == "read" else self._work.write
-        if asked["do"] == "load":
-            Load(start, asked["in_flight"], asked["seconds"], self._answer)
-        elif asked["do"] == "alone":
-            Alone(start, asked["count"], self._answer)
-        elif asked["do"] == "leads":
-            self._answer(self._work.leads())
-        elif asked["do"] == "entry_bytes":
-            self._answer(self._work.entry_bytes())
+        command = json.loads(line)
+        start: Callable[[DoneCallback], None] = (
+            self._operations.read if command.get("what") == "read" else self._operations.write
+        )
+        if command["do"] == "load":
+            ConcurrentLoad(start, command["in_flight"], command["seconds"], self._respond)
+        elif command["do"] == "alone":
+            SequentialLoad(start, command["count"], self._respond)
+        elif command["do"] == "leads":
+            self._respond(self._operations.is_leader())
+        elif command["do"] == "entry_bytes":
+            self._respond(self._operations.entry_bytes())
         else:
-            self._answer(time.process_time())
+            self._respond(time.process_time())
 
     def connectionLost(self, reason: Any = None) -> None:
         """Stop the reactor when standard input is closed."""
         if reactor.running:
             reactor.stop()
 
-    def _answer(self, answer: Any) -> None:
-        self.sendLine(json.dumps(answer).encode())  # type: ignore[no-untyped-call]
+    def _respond(self, response: Any) -> None:
+        self.sendLine(json.dumps(response).encode())  # type: ignore[no-untyped-call]
 
 
-async def run(kind: str, folder: Path, node_id: str, peers: dict[str, str]) -> None:
+async def run(kind: str, directory: Path, node_id: str, peers: dict[str, str]) -> None:
     """Run the node until standard input is closed."""
     pool, query_pool = ThreadPool(0, 10), ThreadPool(0, 2)
     for each in (pool, query_pool):
@@ -187,7 +189,7 @@ async def run(kind: str, folder: Path, node_id: str, peers: dict[str, str]) -> N
     state: CountingState | MetadataState = CountingState()
     if kind == "metadata":
         state = MetadataState(
-            folder,
+            directory,
             reactor=reactor,
             pool=pool,
             query_pool=query_pool,
@@ -199,7 +201,7 @@ async def run(kind: str, folder: Path, node_id: str, peers: dict[str, str]) -> N
         ClusterSettings(node_id=node_id, raft_address=peers[node_id], bootstrap=node_id == min(peers), peers=peers),
         reactor=reactor,
         pool=pool,
-        log=DiskLog(folder, node_id, reactor=reactor, token_bytes=secrets.token_bytes, seconds=reactor.seconds),
+        log=DiskLog(directory, node_id, reactor=reactor, token_bytes=secrets.token_bytes, seconds=reactor.seconds),
         state=state,
         transport=PeerTransport(
             peers[node_id],
@@ -222,15 +224,15 @@ async def run(kind: str, folder: Path, node_id: str, peers: dict[str, str]) -> N
         await store.open()
     while node.status().raft.leader is None:
         await deferLater(reactor, 0.05)
-    StandardIO(Asked(Work(node, node_id, store)))
+    StandardIO(ControlProtocol(Operations(node, node_id, store)))
     await Deferred()
 
 
-def main(kind: str, folder: str, node_id: str, *peers: str) -> None:
+def main(kind: str, directory: str, node_id: str, *peers: str) -> None:
     """Run the node until it is killed."""
-    Path(folder).mkdir(exist_ok=True)
+    Path(directory).mkdir(exist_ok=True)
     addresses = dict(peer.split("=") for peer in peers)
-    react(lambda _: Deferred.fromCoroutine(run(kind, Path(folder), node_id, addresses)))
+    react(lambda _: Deferred.fromCoroutine(run(kind, Path(directory), node_id, addresses)))
 
 
 if __name__ == "__main__":

@@ -18,14 +18,14 @@ from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, replicated
 
-from benchmarks.raft_loads import ENTRY_BYTES, Alone, Ended, Load
+from benchmarks.raft_loads import ENTRY_BYTES, ConcurrentLoad, DoneCallback, SequentialLoad
 
 _IDLE_SECONDS = 0.01
 _ACTIVE_SECONDS = 0.2
-_ONE_BY_ONE_PERIOD_SECONDS = 0.05
+_UNBATCHED_PERIOD_SECONDS = 0.05
 
 
-class Counting(SyncObj):  # type: ignore[misc]
+class Counter(SyncObj):  # type: ignore[misc]
     """A replicated object that counts entries."""
 
     def __init__(self, own: str, others: list[str], period_seconds: float) -> None:
@@ -35,7 +35,7 @@ class Counting(SyncObj):  # type: ignore[misc]
             SyncObjConf(
                 autoTick=False,
                 appendEntriesUseBatch=period_seconds > 0,
-                appendEntriesPeriod=period_seconds or _ONE_BY_ONE_PERIOD_SECONDS,
+                appendEntriesPeriod=period_seconds or _UNBATCHED_PERIOD_SECONDS,
                 # Long timeouts prevent spurious elections on a busy machine.
                 raftMinTimeout=1.0,
                 raftMaxTimeout=2.0,
@@ -54,7 +54,7 @@ class Counting(SyncObj):  # type: ignore[misc]
 class Node:
     """A node that executes the commands read from standard input."""
 
-    def __init__(self, node: Counting, wait_seconds: float) -> None:
+    def __init__(self, node: Counter, wait_seconds: float) -> None:
         self._node = node
         self._wait_seconds = wait_seconds
         self._entry = os.urandom(ENTRY_BYTES)
@@ -69,24 +69,24 @@ class Node:
                 line = sys.stdin.readline()
                 if not line:
                     return
-                self._do(json.loads(line))
+                self._execute(json.loads(line))
 
-    def _do(self, asked: dict[str, Any]) -> None:
-        if asked["do"] == "load":
+    def _execute(self, command: dict[str, Any]) -> None:
+        if command["do"] == "load":
             self._active_until = math.inf
-            Load(self._put, asked["in_flight"], asked["seconds"], self._ended)
-        elif asked["do"] == "alone":
+            ConcurrentLoad(self._put, command["in_flight"], command["seconds"], self._finish)
+        elif command["do"] == "alone":
             self._active_until = math.inf
-            Alone(self._put, asked["count"], self._ended)
-        elif asked["do"] == "leads":
+            SequentialLoad(self._put, command["count"], self._finish)
+        elif command["do"] == "leads":
             leader = self._node._getLeader()
-            _answer(self._node.isReady() and leader == self._node.selfNode if leader is not None else None)
+            _respond(self._node.isReady() and leader == self._node.selfNode if leader is not None else None)
         else:
-            _answer(time.process_time())
+            _respond(time.process_time())
 
-    def _ended(self, answer: Any) -> None:
+    def _finish(self, response: Any) -> None:
         self._active_until = 0.0
-        _answer(answer)
+        _respond(response)
 
     def _is_active(self) -> bool:
         """Return whether the node has work. An idle node ticks slowly to save CPU while others are measured."""
@@ -96,23 +96,23 @@ class Node:
             self._active_until = max(self._active_until, now + _ACTIVE_SECONDS)
         return now < self._active_until
 
-    def _put(self, ended: Ended) -> None:
+    def _put(self, on_done: DoneCallback) -> None:
         def done(result: object, error: int) -> None:
             if error:
                 raise SystemExit(f"PySyncObj rejected an entry: {error}")
-            ended()
+            on_done()
 
         self._node.put(self._entry, callback=done)
 
 
-def _answer(answer: Any) -> None:
-    print(json.dumps(answer), flush=True)
+def _respond(response: Any) -> None:
+    print(json.dumps(response), flush=True)
 
 
 def main(milliseconds: str, own: str, *others: str) -> None:
     """Run the node until it is killed."""
     period_seconds = float(milliseconds) / 1000
-    Node(Counting(own, list(others), period_seconds), min(period_seconds, _IDLE_SECONDS) or _IDLE_SECONDS).run()
+    Node(Counter(own, list(others), period_seconds), min(period_seconds, _IDLE_SECONDS) or _IDLE_SECONDS).run()
 
 
 if __name__ == "__main__":

@@ -13,21 +13,21 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-from benchmarks.clients import rate
+from benchmarks.clients import request_rate
 from benchmarks.servers import server_of
 from tests.support.raftcluster import running_raft_cluster
 
 FILES = 1_000
 SECONDS = 1.0
-AT_LEAST = 0.9
+MIN_RATIO = 0.9
 
 
 def main(rounds: str = "15") -> None:
     """Fill a three-node cluster, measure each node and print the ratio."""
     settings = {"backend": {"inline_max_size": "4KiB"}}
     with (
-        tempfile.TemporaryDirectory(prefix="callfs-benchmark-") as place,
-        running_raft_cluster(Path(place), settings=settings) as cluster,
+        tempfile.TemporaryDirectory(prefix="callfs-benchmark-") as directory,
+        running_raft_cluster(Path(directory), settings=settings) as cluster,
     ):
         client = cluster.nodes[0].client()
         for number in range(FILES):
@@ -35,14 +35,14 @@ def main(rounds: str = "15") -> None:
         client.close()
         rates: list[list[float]] = [[] for _ in cluster.nodes]
         for _ in range(int(rounds)):
-            for node, found in zip(cluster.nodes, rates, strict=True):
+            for node, samples in zip(cluster.nodes, rates, strict=True):
                 server = server_of(node)
                 heads = (server.head("GET", f"/v1/files/files/{number:04}") for number in range(FILES))
-                found.append(rate(server, itertools.cycle(heads), SECONDS))
+                samples.append(request_rate(server, itertools.cycle(heads), SECONDS))
     slowest, *_, fastest = sorted(map(median, rates))
     print(
         f"GET of 1 KiB, slowest node vs. fastest: {slowest:,.0f} vs. {fastest:,.0f} requests/s   ratio "
-        f"{slowest / fastest:.2f} (at least {AT_LEAST})"
+        f"{slowest / fastest:.2f} (at least {MIN_RATIO})"
     )
 
 

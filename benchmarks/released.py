@@ -18,12 +18,12 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from benchmarks.names import TOP, Places, bring_in, places, write_names
+from benchmarks.names import TOP, StoreFactory, import_export_file, store_factory, write_export
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 
 RELEASED = "365c1c3"
-IN_FOLDER = 3
+FILES_PER_DIRECTORY = 3
 PAGE = 1_000
 ROUNDS = 5
 
@@ -31,19 +31,19 @@ ROUNDS = 5
 def main(kind: str = "sqlite", files: str = "30000") -> None:
     """Fill both stores and print the ratios."""
     with contextlib.ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="callfs-benchmark-")))
-        old_code = released_code(place)
-        names = place / "names.jsonl"
-        write_names(names, int(files), IN_FOLDER, in_order=False)
-        stores = stack.enter_context(places(kind, place))
-        old = filled(place / "old", stores, old_code, names)
-        new = filled(place / "new", stores, old_code, names)
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="callfs-benchmark-")))
+        old_code = released_code(directory)
+        export_file = directory / "names.jsonl"
+        write_export(export_file, int(files), FILES_PER_DIRECTORY, in_order=False)
+        stores = stack.enter_context(store_factory(kind, directory))
+        old = filled_daemon(directory / "old", stores, old_code, export_file)
+        new = filled_daemon(directory / "new", stores, old_code, export_file)
         for node in (old, new):
             stack.callback(node.close)
         new.environment.clear()
         for node in (new, old):
             node.start()
-        seconds = compared([new.client(), old.client()])
+        seconds = median_page_times([new.client(), old.client()])
         for node in (new, old):
             node.terminate()
         sizes = [stores.size_bytes(node.settings["metadata_store"]) / int(files) for node in (new, old)]
@@ -51,50 +51,50 @@ def main(kind: str = "sqlite", files: str = "30000") -> None:
     report("database bytes per file", sizes, 0.7)
 
 
-def released_code(place: Path) -> Path:
+def released_code(directory: Path) -> Path:
     """Extract the released version into a new subdirectory of ``directory`` and return its path."""
-    code = place / "released"
+    code = directory / "released"
     code.mkdir()
     archive = subprocess.run(["git", "archive", RELEASED], check=True, stdout=subprocess.PIPE).stdout
     subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
     return code
 
 
-def filled(place: Path, stores: Places, code: Path, names: Path) -> Daemon:
+def filled_daemon(directory: Path, stores: StoreFactory, code: Path, export_file: Path) -> Daemon:
     """Return a daemon of the released version, not yet started, with ``export_file`` imported into its store."""
-    place.mkdir()
-    node = Daemon(place, {"metadata_store": stores.new()}, fresh=True, environment={"PYTHONPATH": str(code)})
-    bring_in(node, names)
+    directory.mkdir()
+    node = Daemon(directory, {"metadata_store": stores.new()}, fresh=True, environment={"PYTHONPATH": str(code)})
+    import_export_file(node, export_file)
     return node
 
 
-def compared(clients: Sequence[Client]) -> list[float]:
+def median_page_times(clients: Sequence[Client]) -> list[float]:
     """Return each client's median time per page. The clients take turns fetching all pages."""
     seconds: list[list[float]] = [[] for _ in clients]
     for _ in range(ROUNDS):
-        for pages in zip(*map(paged, clients), strict=True):
-            for took, found in zip(pages, seconds, strict=True):
-                found.append(took)
+        for pages in zip(*map(page_times, clients), strict=True):
+            for elapsed, samples in zip(pages, seconds, strict=True):
+                samples.append(elapsed)
     return [median(each) for each in seconds]
 
 
-def paged(client: Client) -> Iterator[float]:
+def page_times(client: Client) -> Iterator[float]:
     """Yield the time taken by each page of a complete recursive listing."""
     query: dict[str, Any] = {"recursive": "true", "limit": PAGE}
     while True:
-        began = time.perf_counter()
-        answer = client.directory(TOP, **query)
-        yield time.perf_counter() - began
-        following = answer.json().get("next_cursor")
-        if following is None:
+        started = time.perf_counter()
+        response = client.directory(TOP, **query)
+        yield time.perf_counter() - started
+        next_cursor = response.json().get("next_cursor")
+        if next_cursor is None:
             break
-        query["cursor"] = following
+        query["cursor"] = next_cursor
 
 
-def report(what: str, values: Sequence[float], at_most: float) -> None:
+def report(label: str, values: Sequence[float], at_most: float) -> None:
     """Print one result line."""
     new, old = values
-    print(f"{what}: {new:.1f} vs. {old:.1f}   ratio {new / old:.2f} (at most {at_most:g})")
+    print(f"{label}: {new:.1f} vs. {old:.1f}   ratio {new / old:.2f} (at most {at_most:g})")
 
 
 if __name__ == "__main__":

@@ -33,14 +33,14 @@ from tests.support.single_log import MEMBERS
 
 ENTRIES = 20_000
 BATCHES = (256, 16, 1)
-SMALL_PART = {256: 1, 16: 2, 1: 10}
+ENTRY_DIVISORS = {256: 1, 16: 2, 1: 10}
 """Divisor of the entry count for each batch size. Small batches are slower, and fewer entries suffice."""
 
-_AT = 1_700_000_000_000_000
+_TIMESTAMP = 1_700_000_000_000_000
 _CLIENT = 2
 
 
-class Applying:
+class Applier:
     """
     A driver that applies commands to a state machine.
 
@@ -55,7 +55,7 @@ class Applying:
     async def open(self) -> None:
         """Open the state machine, then apply a membership and register a client."""
         await self._state.open()
-        await self._state.apply([Step(1, 1, None, MEMBERS), Step(2, 1, Request(0, 0, 0, _AT, 1, b""))])
+        await self._state.apply([Step(1, 1, None, MEMBERS), Step(2, 1, Request(0, 0, 0, _TIMESTAMP, 1, b""))])
 
     async def cost(self, commands: Sequence[Command[Any]], batch: int) -> float:
         """Apply the commands and return the CPU time per command, in seconds."""
@@ -69,36 +69,36 @@ class Applying:
         sequence = next(self._sequences)
         data = METADATA + encode_command(command)
         lowest = max(1, sequence - batch)
-        return Step(next(self._indices), 1, Request(_CLIENT, sequence, lowest, _AT + sequence, 1, data))
+        return Step(next(self._indices), 1, Request(_CLIENT, sequence, lowest, _TIMESTAMP + sequence, 1, data))
 
 
-def loads(make: Commands, folder: str, entries: int) -> Iterator[tuple[str, list[Command[Any]]]]:
+def workloads(factory: Commands, directory: str, entries: int) -> Iterator[tuple[str, list[Command[Any]]]]:
     """Yield the named workloads in order. Later workloads use the files that earlier ones create."""
-    every = range(entries)
+    numbers = range(entries)
     kinds: dict[str, Callable[[int], Command[Any]]] = {
-        "create a directory in /": lambda n: make.make_directory(f"/{folder}-{n}"),
-        "create a file": lambda n: make.create(f"/{folder}/files/{n}"),
-        "replace its content": lambda n: make.put(f"/{folder}/files/{n}"),
-        "rename it": lambda n: make.move(f"/{folder}/files/{n}", f"/{folder}/files/{n}-new"),
-        "move it to another directory": lambda n: make.move(
-            f"/{folder}/files/{n}-new", f"/{folder}/others/{n}", create_parents=True
+        "create a directory in /": lambda n: factory.make_directory(f"/{directory}-{n}"),
+        "create a file": lambda n: factory.create(f"/{directory}/files/{n}"),
+        "replace its content": lambda n: factory.put(f"/{directory}/files/{n}"),
+        "rename it": lambda n: factory.move(f"/{directory}/files/{n}", f"/{directory}/files/{n}-new"),
+        "move it to another directory": lambda n: factory.move(
+            f"/{directory}/files/{n}-new", f"/{directory}/others/{n}", create_parents=True
         ),
-        "reject a duplicate creation": lambda n: make.create(f"/{folder}/others/{n}"),
-        "remove it": lambda n: make.remove(f"/{folder}/others/{n}"),
+        "reject a duplicate creation": lambda n: factory.create(f"/{directory}/others/{n}"),
+        "remove it": lambda n: factory.remove(f"/{directory}/others/{n}"),
     }
     for name, command in kinds.items():
-        yield name, [command(n) for n in every]
+        yield name, [command(n) for n in numbers]
 
 
-async def measured(state: MetadataState, entries: int) -> None:
+async def measure(state: MetadataState, entries: int) -> None:
     """Run all workloads and print the results."""
-    applying = Applying(state)
-    await applying.open()
-    make = Commands()
+    applier = Applier(state)
+    await applier.open()
+    factory = Commands()
     rows: dict[str, list[float]] = {}
     for batch in BATCHES:
-        for name, commands in loads(make, f"by-{batch}", entries // SMALL_PART[batch]):
-            rows.setdefault(name, []).append(await applying.cost(commands, batch) * 1e6)
+        for name, commands in workloads(factory, f"by-{batch}", entries // ENTRY_DIVISORS[batch]):
+            rows.setdefault(name, []).append(await applier.cost(commands, batch) * 1e6)
     print(f"{'CPU µs per entry, by batch size':<36}" + "".join(f"{batch:>8}" for batch in BATCHES))
     for name, costs in rows.items():
         print(f"{name:<36}" + "".join(f"{cost:8.1f}" for cost in costs))
@@ -130,7 +130,7 @@ async def main(reactor: Any, arguments: Sequence[str]) -> None:
                 op_timeout_seconds=60,
                 observer=Metrics(),
             )
-            await measured(state, options.entries)
+            await measure(state, options.entries)
             await state.close()
     finally:
         pool.stop()

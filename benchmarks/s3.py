@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
-from benchmarks.figures import GIB, MIB, Figure, Scale, alternating, compared
+from benchmarks.figures import GIB, MIB, Figure, Scale, compare, interleave_pair
 from benchmarks.large import make_source
 from callfs.backends.s3.backend import S3Backend
 from callfs.backends.s3.settings import S3Settings
@@ -32,32 +32,32 @@ _ROUNDS = 3
 _DISK_THREADS = 8
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """
     Compare an upload through the backend with boto3's ``upload_fileobj``.
 
     The backend computes the SHA-256 of the whole content and of every part. Each upload runs in its own process and
     is timed from its first byte to the last response.
     """
-    source = make_source(folder / "source", scale.large_bytes)
+    source = make_source(directory / "source", scale.large_bytes)
     server = S3Server().start()
     growths: list[float] = []
 
     def upload(side: str) -> float:
-        took, growth = _in_a_process(side, source, server)
+        elapsed, growth = _upload_in_subprocess(side, source, server)
         if side == "ours":
             growths.append(growth)
         client = server.client()
         for key in server.keys("benchmark/"):
             client.delete_object(Bucket=server.bucket, Key=key)
-        return scale.large_bytes / took / GIB
+        return scale.large_bytes / elapsed / GIB
 
     try:
         rounds = min(scale.rounds, _ROUNDS)
-        rates = alternating(rounds, lambda: upload("ours"), lambda: upload("boto3"))
+        rates = interleave_pair(rounds, lambda: upload("ours"), lambda: upload("boto3"))
     finally:
         server.stop()
-    yield compared("one large upload to S3, vs. boto3", 0.6, rates, "GiB/s", "boto3")
+    yield compare("one large upload to S3, vs. boto3", 0.6, rates, "GiB/s", "boto3")
     yield Figure(
         name="memory, one large upload to S3",
         value=max(growths),
@@ -68,42 +68,50 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
     )
 
 
-def _in_a_process(side: str, source: Path, server: S3Server) -> tuple[float, float]:
+def _upload_in_subprocess(side: str, source: Path, server: S3Server) -> tuple[float, float]:
     """Run one upload in a subprocess. Return its duration in seconds and its peak memory growth in MiB."""
-    words = [side, str(source), server.endpoint, server.bucket, server.region, server.access_key, server.encryption]
+    arguments = [
+        side,
+        str(source),
+        server.endpoint,
+        server.bucket,
+        server.region,
+        server.access_key,
+        server.encryption,
+    ]
     run = subprocess.run(
-        [sys.executable, "-m", "benchmarks.s3", *words],
+        [sys.executable, "-m", "benchmarks.s3", *arguments],
         capture_output=True,
         check=True,
         env=os.environ | {"CALLFS_BENCHMARK_S3_SECRET": server.secret_key},
         preexec_fn=die_with_parent,
     )
-    took, growth = json.loads(run.stdout)
-    return took, growth
+    elapsed, growth = json.loads(run.stdout)
+    return elapsed, growth
 
 
-class _Watch:
+class _Meter:
     """A meter of the elapsed time and memory growth between its creation and :meth:`report`."""
 
     def __init__(self) -> None:
         # Reset the peak resident size (proc_pid_clear_refs(5)).
         Path("/proc/self/clear_refs").write_text("5")
         self._before = _resident_bytes("VmRSS")
-        self._began = time.perf_counter()
+        self._started = time.perf_counter()
 
     def report(self) -> None:
         """Print the measurements as JSON for :func:`_upload_in_subprocess`."""
-        took = time.perf_counter() - self._began
-        print(json.dumps([took, (_resident_bytes("VmHWM") - self._before) / MIB]))
+        elapsed = time.perf_counter() - self._started
+        print(json.dumps([elapsed, (_resident_bytes("VmHWM") - self._before) / MIB]))
 
 
 def _resident_bytes(field: str) -> int:
-    found = re.search(rf"{field}:\s+(\d+) kB", Path("/proc/self/status").read_text())
-    assert found is not None
-    return int(found[1]) * 1024
+    match = re.search(rf"{field}:\s+(\d+) kB", Path("/proc/self/status").read_text())
+    assert match is not None
+    return int(match[1]) * 1024
 
 
-def _boto3(source: Path, settings: S3Settings) -> None:
+def _upload_with_boto3(source: Path, settings: S3Settings) -> None:
     """Upload the file with boto3, after one small warm-up upload."""
     import io
 
@@ -119,37 +127,37 @@ def _boto3(source: Path, settings: S3Settings) -> None:
         aws_secret_access_key=settings.secret_key.reveal(),
     )
     client.upload_fileobj(io.BytesIO(b"warm"), settings.bucket, "benchmark/warm")
-    watch = _Watch()
+    meter = _Meter()
     with source.open("rb") as file:
         client.upload_fileobj(file, settings.bucket, "benchmark/boto3")
-    watch.report()
+    meter.report()
 
 
-async def _through_the_backend(reactor: Any, source: Path, settings: S3Settings) -> None:
+async def _upload_with_backend(reactor: Any, source: Path, settings: S3Settings) -> None:
     pool = ThreadPool(0, _DISK_THREADS)
     pool.start()
     backend = S3Backend(
-        settings, reactor=reactor, pool=pool, now=_instant, clock=reactor, random=random.SystemRandom().random
+        settings, reactor=reactor, pool=pool, now=_now, clock=reactor, random=random.SystemRandom().random
     )
     try:
         await _upload(backend, [b"warm"], 4)
-        watch = _Watch()
+        meter = _Meter()
         with source.open("rb", buffering=0) as file:
             await _upload(backend, iter(lambda: file.read(_CHUNK_BYTES), b""), os.fstat(file.fileno()).st_size)
-        watch.report()
+        meter.report()
     finally:
         await backend.close()
         pool.stop()
 
 
 async def _upload(backend: S3Backend, chunks: Any, size: int) -> None:
-    staged = await backend.stage(new_blob_id(_instant(), secrets.token_bytes), size)
+    staged = await backend.stage(new_blob_id(_now(), secrets.token_bytes), size)
     for chunk in chunks:
         await staged.write(chunk)
     await staged.commit()
 
 
-def _instant() -> int:
+def _now() -> int:
     return time.time_ns() // 1000
 
 
@@ -165,10 +173,10 @@ def main(side: str, source: str, endpoint: str, bucket: str, region: str, access
         server_side_encryption=encryption,
     )
     if side == "boto3":
-        _boto3(Path(source), settings)
+        _upload_with_boto3(Path(source), settings)
         return
     run: Callable[[Any], Deferred[None]] = lambda reactor: Deferred.fromCoroutine(  # noqa: E731
-        _through_the_backend(reactor, Path(source), settings)
+        _upload_with_backend(reactor, Path(source), settings)
     )
     react(run, [])
 

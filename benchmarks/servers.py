@@ -21,7 +21,7 @@ from tests.support.forking import die_with_parent
 from tests.support.ports import free_port
 
 USER = "alice"
-_START_SECONDS = 10
+_START_TIMEOUT_SECONDS = 10
 
 _NGINX = """\
 {module}
@@ -73,22 +73,22 @@ class Server:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return connection
 
-    def head(self, method: str, target: str, more: str = "") -> bytes:
+    def head(self, method: str, target: str, extra_headers: str = "") -> bytes:
         """
         Return the request line and headers of a request.
 
         :param extra_headers: additional header lines, each terminated by CRLF.
         """
-        return f"{method} {target} HTTP/1.1\r\nHost: x\r\n{self._headers}{more}\r\n".encode()
+        return f"{method} {target} HTTP/1.1\r\nHost: x\r\n{self._headers}{extra_headers}\r\n".encode()
 
 
 @contextlib.contextmanager
 def daemon(
-    folder: Path, settings: dict[str, Any] | None = None, environment: dict[str, str] | None = None
+    directory: Path, settings: dict[str, Any] | None = None, environment: dict[str, str] | None = None
 ) -> Iterator[tuple[Daemon, Server]]:
     """Run a daemon in a new directory and yield it with its :class:`Server`. The daemon can be restarted."""
-    folder.mkdir()
-    node = Daemon(folder, settings, fresh=True, environment=environment)
+    directory.mkdir()
+    node = Daemon(directory, settings, fresh=True, environment=environment)
     node.start()
     try:
         yield node, server_of(node)
@@ -97,10 +97,10 @@ def daemon(
 
 
 @contextlib.contextmanager
-def two_nodes(folder: Path) -> Iterator[list[tuple[Daemon, Server]]]:
+def two_nodes(directory: Path) -> Iterator[list[tuple[Daemon, Server]]]:
     """Run two daemons that have separate data directories and share their metadata in a Redis server."""
-    folder.mkdir()
-    with running_cluster(folder, "redis", nodes=2) as cluster:
+    directory.mkdir()
+    with running_cluster(directory, "redis", nodes=2) as cluster:
         for node in cluster.nodes:
             # Measure a node started as an operator would start it, not one forked with all modules imported.
             node.fresh = True
@@ -115,7 +115,7 @@ def server_of(node: Daemon) -> Server:
 
 @contextlib.contextmanager
 def nginx(
-    folder: Path, certificate: tuple[Path, Path] | None = None, *, propfind: bool = False
+    directory: Path, certificate: tuple[Path, Path] | None = None, *, propfind: bool = False
 ) -> Iterator[Server]:
     """
     Run a single-process nginx that serves its own directory with WebDAV enabled.
@@ -123,15 +123,17 @@ def nginx(
     :param certificate: the certificate and its key. Without them nginx serves plain HTTP.
     :param propfind: whether to also handle PROPFIND, using the dav-ext module.
     """
-    (folder / "nginx-files").mkdir(parents=True)
+    (directory / "nginx-files").mkdir(parents=True)
     port = free_port()
     user = "user root;" if os.geteuid() == 0 else ""
-    configuration = folder / "nginx.conf"
+    configuration = directory / "nginx.conf"
     tls = "" if certificate is None else " ssl; ssl_certificate {}; ssl_certificate_key {}".format(*certificate)
     module = "load_module modules/ngx_http_dav_ext_module.so;" if propfind else ""
     more = "dav_ext_methods PROPFIND OPTIONS;" if propfind else ""
-    configuration.write_text(_NGINX.format(folder=folder, port=port, user=user, tls=tls, module=module, more=more))
-    with _process("nginx", "-e", str(folder / "nginx.log"), "-c", str(configuration), port=port) as server:
+    configuration.write_text(
+        _NGINX.format(folder=directory, port=port, user=user, tls=tls, module=module, more=more)
+    )
+    with _process("nginx", "-e", str(directory / "nginx.log"), "-c", str(configuration), port=port) as server:
         yield server
 
 
@@ -149,10 +151,10 @@ def require_nginx() -> None:
 
 
 @contextlib.contextmanager
-def bare_klein(folder: Path) -> Iterator[Server]:
+def bare_klein(directory: Path) -> Iterator[Server]:
     """Run a Klein application whose only route, ``/small``, returns 1 KiB."""
-    folder.mkdir()
-    script = folder / "bare_klein.py"
+    directory.mkdir()
+    script = directory / "bare_klein.py"
     script.write_text(_KLEIN)
     port = free_port()
     with _process(sys.executable, str(script), str(port), port=port) as server:
@@ -162,21 +164,21 @@ def bare_klein(folder: Path) -> Iterator[Server]:
 @contextlib.contextmanager
 def _process(*command: str, port: int) -> Iterator[Server]:
     """Run a server process for the duration of the ``with`` block."""
-    running = subprocess.Popen(command, preexec_fn=die_with_parent, stderr=subprocess.DEVNULL)
+    process = subprocess.Popen(command, preexec_fn=die_with_parent, stderr=subprocess.DEVNULL)
     server = Server(port)
     try:
-        deadline = time.monotonic() + _START_SECONDS
-        while not _answers(server):
-            if time.monotonic() > deadline or running.poll() is not None:
+        deadline = time.monotonic() + _START_TIMEOUT_SECONDS
+        while not _is_listening(server):
+            if time.monotonic() > deadline or process.poll() is not None:
                 raise SystemExit(f"{command[0]} failed to start")
             time.sleep(0.05)
         yield server
     finally:
-        running.terminate()
-        running.wait()
+        process.terminate()
+        process.wait()
 
 
-def _answers(server: Server) -> bool:
+def _is_listening(server: Server) -> bool:
     try:
         server.connect().close()
     except OSError:

@@ -18,23 +18,25 @@ from pathlib import Path
 from statistics import median
 from types import MappingProxyType
 
-from benchmarks.names import bring_in, folder, places, write_names
+from benchmarks.names import directory_path, import_export_file, store_factory, write_export
 from tests.support.daemon import Daemon
 from tests.support.http import Answer, Client
 
-FEW = 5_000
-IN_FOLDER = 1_000
+SMALL_STORE_FILES = 5_000
+FILES_PER_DIRECTORY = 1_000
 ROUNDS = 200
-AT_MOST = 1.3
+MAX_RATIO = 1.3
 
-Ask = Callable[[Client, int, int], Answer]
+Operation = Callable[[Client, int, int], Answer]
 """A function that sends one request, given a client, a directory number and the round number."""
 
-QUESTIONS: Mapping[str, Ask] = MappingProxyType(
+OPERATIONS: Mapping[str, Operation] = MappingProxyType(
     {
-        f"page of {IN_FOLDER:,}": lambda client, at, _: client.directory(folder(at), limit=IN_FOLDER),
-        "lookup": lambda client, at, number: client.head(f"{folder(at)}/{number:04}.txt"),
-        "creation": lambda client, at, number: client.post(f"{folder(at)}/new-{number}", b"x" * 1024),
+        f"page of {FILES_PER_DIRECTORY:,}": lambda client, at, _: client.directory(
+            directory_path(at), limit=FILES_PER_DIRECTORY
+        ),
+        "lookup": lambda client, at, number: client.head(f"{directory_path(at)}/{number:04}.txt"),
+        "creation": lambda client, at, number: client.post(f"{directory_path(at)}/new-{number}", b"x" * 1024),
     }
 )
 
@@ -42,28 +44,32 @@ QUESTIONS: Mapping[str, Ask] = MappingProxyType(
 def main(kind: str = "sqlite", files: str = "500000") -> None:
     """Fill the stores and print all ratios."""
     with contextlib.ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="callfs-benchmark-")))
-        stores = stack.enter_context(places(kind, place))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="callfs-benchmark-")))
+        stores = stack.enter_context(store_factory(kind, directory))
         clients = []
-        for count in (int(files), FEW):
-            at = place / str(count)
-            at.mkdir()
-            node = Daemon(at, {"backend": {"inline_max_size": "16KiB"}, "metadata_store": stores.new()}, fresh=True)
+        for count in (int(files), SMALL_STORE_FILES):
+            node_directory = directory / str(count)
+            node_directory.mkdir()
+            node = Daemon(
+                node_directory,
+                {"backend": {"inline_max_size": "16KiB"}, "metadata_store": stores.new()},
+                fresh=True,
+            )
             stack.callback(node.close)
-            names = place / "names.jsonl"
-            write_names(names, count, IN_FOLDER)
-            bring_in(node, names)
-            names.unlink()
-            clients.append((node.start().client(), count // IN_FOLDER))
-        for name, ask in QUESTIONS.items():
-            large, small = compared(ask, clients)
+            export_file = directory / "names.jsonl"
+            write_export(export_file, count, FILES_PER_DIRECTORY)
+            import_export_file(node, export_file)
+            export_file.unlink()
+            clients.append((node.start().client(), count // FILES_PER_DIRECTORY))
+        for name, operation in OPERATIONS.items():
+            large, small = median_times(operation, clients)
             print(
                 f"{name}: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most "
-                f"{AT_MOST})"
+                f"{MAX_RATIO})"
             )
 
 
-def compared(ask: Ask, clients: list[tuple[Client, int]]) -> list[float]:
+def median_times(operation: Operation, clients: list[tuple[Client, int]]) -> list[float]:
     """
     Return the median duration of an operation for each client.
 
@@ -71,12 +77,12 @@ def compared(ask: Ask, clients: list[tuple[Client, int]]) -> list[float]:
     """
     seconds: list[list[float]] = [[] for _ in clients]
     for number in range(ROUNDS):
-        for (client, folders), found in zip(clients, seconds, strict=True):
-            at = random.randrange(folders)
-            began = time.perf_counter()
-            answer = ask(client, at, number)
-            found.append(time.perf_counter() - began)
-            assert answer.status in (200, 201), answer
+        for (client, directories), samples in zip(clients, seconds, strict=True):
+            directory_number = random.randrange(directories)
+            started = time.perf_counter()
+            response = operation(client, directory_number, number)
+            samples.append(time.perf_counter() - started)
+            assert response.status in (200, 201), response
     return [median(each) for each in seconds]
 
 

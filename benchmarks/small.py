@@ -9,53 +9,53 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.clients import answered, rate
-from benchmarks.figures import Figure, Scale, alternating, compared
+from benchmarks.clients import request_rate, send_request
+from benchmarks.figures import Figure, Scale, compare, interleave_pair
 from benchmarks.servers import Server, bare_klein, daemon
 
 _CONTENT = b"x" * 1024
 _READ_FILES = 1000
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure GET, then PUT."""
-    with daemon(folder / "daemon", {"backend": {"inline_max_size": "16KiB"}}) as (_, ours):
-        yield _gets(ours, folder, scale)
-        yield _puts(ours, folder, scale)
+    with daemon(directory / "daemon", {"backend": {"inline_max_size": "16KiB"}}) as (_, ours):
+        yield _gets(ours, directory, scale)
+        yield _puts(ours, directory, scale)
 
 
-def _gets(ours: Server, folder: Path, scale: Scale) -> Figure:
+def _gets(ours: Server, directory: Path, scale: Scale) -> Figure:
     """Measure GETs that cycle through many files, so that no request benefits from the previous one."""
     targets = [f"/v1/files/read/{number:04}" for number in range(_READ_FILES)]
     for target in targets:
-        answered(ours, "PUT", target, _CONTENT)
+        send_request(ours, "PUT", target, _CONTENT)
     our_requests = itertools.cycle([ours.head("GET", target) for target in targets])
-    with bare_klein(folder / "klein") as theirs:
+    with bare_klein(directory / "klein") as theirs:
         their_requests = itertools.repeat(theirs.head("GET", "/small"))
-        rates = alternating(
+        rates = interleave_pair(
             scale.load_rounds,
-            lambda: rate(ours, our_requests, scale.load_seconds),
-            lambda: rate(theirs, their_requests, scale.load_seconds),
+            lambda: request_rate(ours, our_requests, scale.load_seconds),
+            lambda: request_rate(theirs, their_requests, scale.load_seconds),
         )
-    return compared("GET of 1 KiB, 32 connections, vs. a bare Klein route", 0.5, rates, "requests/s", "Klein")
+    return compare("GET of 1 KiB, 32 connections, vs. a bare Klein route", 0.5, rates, "requests/s", "Klein")
 
 
-def _puts(ours: Server, folder: Path, scale: Scale) -> Figure:
+def _puts(ours: Server, directory: Path, scale: Scale) -> Figure:
     """Measure PUTs of new inline files. Content and metadata are durable before each response."""
-    plain = folder / "plain"
+    plain = directory / "plain"
     plain.mkdir()
     requests = _put_requests(ours)
     written = 0.0
     # Warm up, so that the measured store already contains files.
     while written < scale.warm_files:
-        written += rate(ours, requests, 1.0)
-    rates = alternating(
+        written += request_rate(ours, requests, 1.0)
+    rates = interleave_pair(
         scale.load_rounds,
-        lambda: rate(ours, requests, scale.load_seconds),
+        lambda: request_rate(ours, requests, scale.load_seconds),
         lambda: create_and_fsync(plain, scale.load_seconds),
     )
     shutil.rmtree(plain)
-    return compared("PUT of 1 KiB, 32 connections, vs. create + fsync", 1.0, rates, "files/s", "bare loop")
+    return compare("PUT of 1 KiB, 32 connections, vs. create + fsync", 1.0, rates, "files/s", "bare loop")
 
 
 def _put_requests(server: Server) -> Iterator[bytes]:
@@ -64,18 +64,18 @@ def _put_requests(server: Server) -> Iterator[bytes]:
         yield head + _CONTENT
 
 
-def create_and_fsync(folder: Path, seconds: float) -> float:
+def create_and_fsync(directory: Path, seconds: float) -> float:
     """
     Return the files per second that one process can create and fsync in a loop.
 
     The directory is not fsynced, so its entries only become durable periodically.
     """
-    began = time.perf_counter()
+    started = time.perf_counter()
     count = 0
-    while time.perf_counter() - began < seconds:
-        fd = os.open(folder / f"{time.monotonic_ns()}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    while time.perf_counter() - started < seconds:
+        fd = os.open(directory / f"{time.monotonic_ns()}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         os.write(fd, _CONTENT)
         os.fsync(fd)
         os.close(fd)
         count += 1
-    return count / (time.perf_counter() - began)
+    return count / (time.perf_counter() - started)

@@ -17,10 +17,10 @@ from callfs.model import BlobRef, LocalPlacement, Principal
 PAGE = 1_000
 PAGES = 20
 SMALL, LARGE = 1_000, 100_000
-GOAL = 0.4
+MIN_RATIO = 0.4
 
 
-def creation(path: str, token_bytes: TokenBytes) -> CreateFile:
+def create_command(path: str, token_bytes: TokenBytes) -> CreateFile:
     """Return a ``CreateFile`` command like the one that the engine builds."""
     now = time.time_ns() // 1000
     return CreateFile(
@@ -35,15 +35,15 @@ def creation(path: str, token_bytes: TokenBytes) -> CreateFile:
     )
 
 
-def directly(store: IMetadataStore) -> Callable[[str], Deferred[Written]]:
+def direct_creator(store: IMetadataStore) -> Callable[[str], Deferred[Written]]:
     """Return a function that creates a file directly in the store, bypassing the engine."""
-    chance = secrets.token_bytes
-    return lambda path: store.apply(creation(path, chance))
+    token_bytes = secrets.token_bytes
+    return lambda path: store.apply(create_command(path, token_bytes))
 
 
 async def fill(store: IMetadataStore, directory: str, count: int) -> None:
     """Create ``count`` files in a directory."""
-    create = directly(store)
+    create = direct_creator(store)
     for start in range(0, count, 500):
         await gatherResults([create(f"{directory}/{n:06}") for n in range(start, start + 500)])
 
@@ -54,24 +54,24 @@ async def rate(count: int, in_flight: int, job: Callable[[int], Awaitable[Any]])
     """
     numbers: Iterator[int] = iter(range(count))
 
-    async def one_after_the_other() -> None:
+    async def worker() -> None:
         for number in numbers:
             await job(number)
 
     started = time.perf_counter()
-    await gatherResults([Deferred.fromCoroutine(one_after_the_other()) for _ in range(in_flight)])
+    await gatherResults([Deferred.fromCoroutine(worker()) for _ in range(in_flight)])
     return count / (time.perf_counter() - started)
 
 
-def report(what: str, store: float, bare: float) -> None:
+def report(label: str, store: float, bare: float) -> None:
     """Print one result line."""
     print(
-        f"{what:<44} store {store:>9,.0f}/s   bare loop {bare:>9,.0f}/s   "
-        f"ratio {store / bare:.2f} (at least {GOAL})"
+        f"{label:<44} store {store:>9,.0f}/s   bare loop {bare:>9,.0f}/s   "
+        f"ratio {store / bare:.2f} (at least {MIN_RATIO})"
     )
 
 
-async def pages(store: IMetadataStore) -> None:
+async def measure_pages(store: IMetadataStore) -> None:
     """Time a page of a small directory and a page from the middle of a large one, both listed and walked."""
     directories = [await store.get(path) for path in ("/small", "/large")]
     for kind in ("list", "walk"):

@@ -6,7 +6,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.figures import GIB, Figure, Scale, alternating, compared
+from benchmarks.figures import GIB, Figure, Scale, compare, interleave_pair
 from benchmarks.large import make_source
 from benchmarks.servers import USER, nginx
 from tests.support.daemon import Daemon
@@ -14,11 +14,11 @@ from tests.support.daemon import Daemon
 _CIPHER = "TLS_AES_256_GCM_SHA384"
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure the downloads with curl, which supports both HTTP versions and costs the same for every server."""
-    source = make_source(folder / "source", scale.large_bytes)
-    (folder / "daemon").mkdir()
-    node = Daemon(folder / "daemon", fresh=True, secure=True)
+    source = make_source(directory / "source", scale.large_bytes)
+    (directory / "daemon").mkdir()
+    node = Daemon(directory / "daemon", fresh=True, secure=True)
     node.start()
     try:
         url, key = f"{node.origin}/v1/files/big", f"Authorization: Bearer {node.keys[USER]}"
@@ -27,24 +27,24 @@ def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
         def ours(version: str) -> float:
             return _curl(node.cert_path, url, "-H", key, version) / GIB
 
-        with nginx(folder / "nginx", (node.cert_path, node.key_path)) as theirs:
-            (folder / "nginx/nginx-files/big").hardlink_to(source)
+        with nginx(directory / "nginx", (node.cert_path, node.key_path)) as theirs:
+            (directory / "nginx/nginx-files/big").hardlink_to(source)
 
-            def of_nginx() -> float:
+            def nginx_rate() -> float:
                 return _curl(node.cert_path, f"https://127.0.0.1:{theirs.port}/big", "--http1.1") / GIB
 
-            rates = alternating(scale.rounds, lambda: ours("--http1.1"), of_nginx)
-            yield compared("one large download over TLS, vs. nginx", 0.6, rates, "GiB/s", "nginx")
-        rates = alternating(scale.rounds, lambda: ours("--http2"), lambda: ours("--http1.1"))
-        yield compared("the same over HTTP/2, vs. HTTP/1.1", 0.4, rates, "GiB/s", "HTTP/1.1")
+            rates = interleave_pair(scale.rounds, lambda: ours("--http1.1"), nginx_rate)
+            yield compare("one large download over TLS, vs. nginx", 0.6, rates, "GiB/s", "nginx")
+        rates = interleave_pair(scale.rounds, lambda: ours("--http2"), lambda: ours("--http1.1"))
+        yield compare("the same over HTTP/2, vs. HTTP/1.1", 0.4, rates, "GiB/s", "HTTP/1.1")
     finally:
         node.close()
 
 
-def _curl(trusted: Path, url: str, *options: str) -> float:
+def _curl(ca_file: Path, url: str, *options: str) -> float:
     """Run one transfer and return the throughput in bytes per second."""
-    command = ("curl", "-sSf", "--cacert", str(trusted), "--tls13-ciphers", _CIPHER, "-o", "/dev/null")
-    said = subprocess.run(
+    command = ("curl", "-sSf", "--cacert", str(ca_file), "--tls13-ciphers", _CIPHER, "-o", "/dev/null")
+    result = subprocess.run(
         [*command, "-w", "%{speed_download} %{speed_upload}", *options, url], capture_output=True, check=True
     )
-    return max(map(float, said.stdout.split()))
+    return max(map(float, result.stdout.split()))

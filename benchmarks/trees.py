@@ -24,7 +24,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
-from benchmarks.stores import creation, directly
+from benchmarks.stores import create_command, direct_creator
 from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.metadata.commands import Move, Remove
@@ -39,7 +39,7 @@ from tests.support.postgres import running
 from tests.support.redis import DURABLE, RedisServer
 
 SMALL = 10
-IN_FOLDER = 1_000
+FILES_PER_DIRECTORY = 1_000
 ROUNDS = 20
 CREATES = 400
 ALICE = Principal("alice")
@@ -50,48 +50,48 @@ def now() -> int:
     return time.time_ns() // 1000
 
 
-async def fill(store: IMetadataStore, folder: str, count: int) -> None:
+async def fill(store: IMetadataStore, directory: str, count: int) -> None:
     """Create ``count`` files in a tree, with ``FILES_PER_DIRECTORY`` in each subdirectory."""
-    create = directly(store)
-    for start in range(0, count, IN_FOLDER):
-        names = range(start, min(start + IN_FOLDER, count))
-        await gatherResults([create(f"{folder}/{start // IN_FOLDER}/{name}") for name in names])
+    create = direct_creator(store)
+    for start in range(0, count, FILES_PER_DIRECTORY):
+        names = range(start, min(start + FILES_PER_DIRECTORY, count))
+        await gatherResults([create(f"{directory}/{start // FILES_PER_DIRECTORY}/{name}") for name in names])
 
 
-async def rename(store: IMetadataStore, folder: str) -> float:
+async def rename(store: IMetadataStore, directory: str) -> float:
     """Return the median duration of a rename."""
     seconds = []
     for number in range(ROUNDS):
-        names = (folder, f"{folder}-moved") if number % 2 == 0 else (f"{folder}-moved", folder)
+        names = (directory, f"{directory}-moved") if number % 2 == 0 else (f"{directory}-moved", directory)
         move = Move(
             at=now(), principal=ALICE, source=names[0], destination=names[1], parent_ids=(), garbage_not_before_at=0
         )
-        began = time.perf_counter()
+        started = time.perf_counter()
         await store.apply(move)
-        seconds.append(time.perf_counter() - began)
+        seconds.append(time.perf_counter() - started)
     return median(seconds)
 
 
-async def remove(store: IMetadataStore, folder: str) -> float:
+async def remove(store: IMetadataStore, directory: str) -> float:
     """Return the duration of a recursive removal."""
-    command = Remove(at=now(), principal=ALICE, path=folder, garbage_not_before_at=now(), recursive=True)
-    began = time.perf_counter()
+    command = Remove(at=now(), principal=ALICE, path=directory, garbage_not_before_at=now(), recursive=True)
+    started = time.perf_counter()
     await store.apply(command)
-    return time.perf_counter() - began
+    return time.perf_counter() - started
 
 
-async def creates(store: IMetadataStore, folder: str, count: int) -> list[float]:
+async def creates(store: IMetadataStore, directory: str, count: int) -> list[float]:
     """Create files one at a time and return the duration of each creation."""
     seconds = []
     for number in range(count):
-        command = creation(f"/{folder}/{number}", secrets.token_bytes)
-        began = time.perf_counter()
+        command = create_command(f"/{directory}/{number}", secrets.token_bytes)
+        started = time.perf_counter()
         await store.apply(command)
-        seconds.append(time.perf_counter() - began)
+        seconds.append(time.perf_counter() - started)
     return seconds
 
 
-def slowest(seconds: list[float]) -> float:
+def p99(seconds: list[float]) -> float:
     """Return the 99th percentile."""
     return quantiles(seconds, n=100)[-1]
 
@@ -109,18 +109,22 @@ async def opened(store: IMetadataStore) -> AsyncIterator[IMetadataStore]:
 @asynccontextmanager
 async def sqlite(reactor: Any) -> AsyncIterator[IMetadataStore]:
     """Yield a SQLite store in a new file."""
-    place = Path(tempfile.mkdtemp(prefix="callfs-benchmark-"))
+    directory = Path(tempfile.mkdtemp(prefix="callfs-benchmark-"))
     pool = ThreadPool(0, 4)
     pool.start()
     store = SqliteStore(
-        place / "callfs.sqlite3", reactor=reactor, pool=pool, token_bytes=secrets.token_bytes, op_timeout_seconds=60
+        directory / "callfs.sqlite3",
+        reactor=reactor,
+        pool=pool,
+        token_bytes=secrets.token_bytes,
+        op_timeout_seconds=60,
     )
     try:
         async with opened(store):
             yield store
     finally:
         pool.stop()
-        shutil.rmtree(place)
+        shutil.rmtree(directory)
 
 
 @asynccontextmanager
@@ -183,22 +187,22 @@ async def measure(store: IMetadataStore, reactor: Any, files: int) -> None:
             await fill(store, f"/small{number}", SMALL)
         large, small = await rename(store, "/large"), await rename(store, "/small0")
         print(f"rename: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most 1.5)")
-        alone = slowest(await creates(store, "alone", CREATES))
+        idle_p99 = p99(await creates(store, "alone", CREATES))
         small = median([await remove(store, f"/small{number}") for number in range(ROUNDS)])
         large = await remove(store, "/large")
         print(f"removal: {large * 1e3:.2f} vs. {small * 1e3:.2f} ms   ratio {large / small:.2f} (at most 1.5)")
         janitor.startService()
-        began, beside = time.perf_counter(), []
-        while (await store.statistics()).files > len(beside) + CREATES:
-            beside += await creates(store, f"beside{len(beside)}", CREATES)
-        seconds = time.perf_counter() - began
+        started, during_purge = time.perf_counter(), []
+        while (await store.statistics()).files > len(during_purge) + CREATES:
+            during_purge += await creates(store, f"beside{len(during_purge)}", CREATES)
+        seconds = time.perf_counter() - started
         print(
-            f"creations during the purge, 99th percentile: {slowest(beside) * 1e3:.1f} vs. {alone * 1e3:.1f} ms   "
-            f"ratio {slowest(beside) / alone:.2f} (at most 3); purged after {seconds:.0f} s (at most 600)"
+            f"creations during the purge, 99th percentile: {p99(during_purge) * 1e3:.1f} vs. {idle_p99 * 1e3:.1f} ms   "
+            f"ratio {p99(during_purge) / idle_p99:.2f} (at most 3); purged after {seconds:.0f} s (at most 600)"
         )
     finally:
         await janitor.stopService()
 
 
 if __name__ == "__main__":
-    react(lambda reactor, *words: Deferred.fromCoroutine(main(reactor, *words)), sys.argv[1:])
+    react(lambda reactor, *arguments: Deferred.fromCoroutine(main(reactor, *arguments)), sys.argv[1:])

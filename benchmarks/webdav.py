@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from benchmarks.clients import answered
-from benchmarks.figures import Figure, Scale, alternating, compared
+from benchmarks.clients import send_request
+from benchmarks.figures import Figure, Scale, compare, interleave_pair
 from benchmarks.pages import fill
 from benchmarks.servers import Server, daemon, nginx
 
@@ -22,41 +22,41 @@ _BODY = (
 )
 
 
-def measure(folder: Path, scale: Scale) -> Iterator[Figure]:
+def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Send one request at a time, which measures the server's work per request."""
-    with daemon(folder / "daemon") as (node, ours), nginx(folder / "nginx", propfind=True) as theirs:
-        (folder / "nginx/nginx-files/many").mkdir()
+    with daemon(directory / "daemon") as (node, ours), nginx(directory / "nginx", propfind=True) as theirs:
+        (directory / "nginx/nginx-files/many").mkdir()
         node.terminate()
         fill(node.database, "/many", _ENTRIES)
         node.start()
         for number in range(_ENTRIES):
-            (folder / f"nginx/nginx-files/many/{number:05}").write_bytes(b"x")
-        rates = alternating(
-            scale.load_rounds, partial(_listed, ours, "/dav/many"), partial(_listed, theirs, "/many/")
+            (directory / f"nginx/nginx-files/many/{number:05}").write_bytes(b"x")
+        rates = interleave_pair(
+            scale.load_rounds, partial(_listing_rate, ours, "/dav/many"), partial(_listing_rate, theirs, "/many/")
         )
-        yield compared(f"PROPFIND of {_ENTRIES:,} entries, vs. nginx's dav-ext", 0.15, rates, "entries/s", "nginx")
-        _files(ours, "PUT", "/v1/files/few")
+        yield compare(f"PROPFIND of {_ENTRIES:,} entries, vs. nginx's dav-ext", 0.15, rates, "entries/s", "nginx")
+        _file_rate(ours, "PUT", "/v1/files/few")
         for method in ("GET", "PUT"):
-            rates = alternating(
+            rates = interleave_pair(
                 scale.load_rounds,
-                partial(_files, ours, method, "/dav/few"),
-                partial(_files, ours, method, "/v1/files/few"),
+                partial(_file_rate, ours, method, "/dav/few"),
+                partial(_file_rate, ours, method, "/v1/files/few"),
             )
-            yield compared(
+            yield compare(
                 f"{method} of small files over WebDAV, vs. /v1/files", 0.9, rates, "requests/s", "/v1/files"
             )
 
 
-def _listed(server: Server, target: str) -> float:
-    began = time.perf_counter()
-    found = answered(server, "PROPFIND", target, _BODY, "Depth: 1\r\n")
-    took = time.perf_counter() - began
-    assert found.count(b"<D:response>") > _ENTRIES
-    return _ENTRIES / took
+def _listing_rate(server: Server, target: str) -> float:
+    started = time.perf_counter()
+    body = send_request(server, "PROPFIND", target, _BODY, "Depth: 1\r\n")
+    elapsed = time.perf_counter() - started
+    assert body.count(b"<D:response>") > _ENTRIES
+    return _ENTRIES / elapsed
 
 
-def _files(server: Server, method: str, folder: str) -> float:
-    began = time.perf_counter()
+def _file_rate(server: Server, method: str, directory: str) -> float:
+    started = time.perf_counter()
     for number in range(_FILES):
-        answered(server, method, f"{folder}/{number:05}", b"y" if method == "PUT" else b"")
-    return _FILES / (time.perf_counter() - began)
+        send_request(server, method, f"{directory}/{number:05}", b"y" if method == "PUT" else b"")
+    return _FILES / (time.perf_counter() - started)

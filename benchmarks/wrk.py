@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.clients import CONNECTIONS, UnexpectedAnswer, answered
+from benchmarks.clients import CONNECTIONS, UnexpectedResponse, send_request
 from benchmarks.servers import USER, server_of
 from tests.support.daemon import Daemon
 
@@ -67,12 +67,12 @@ class Run:
     """
 
     rate: float
-    slowest_ms: float
+    p99_ms: float
     server_microseconds: float
     client_cores: float
 
 
-class Load:
+class LoadGenerator:
     """A load generator that sends requests for 1 KiB files to one running node."""
 
     def __init__(self, node: Daemon) -> None:
@@ -89,7 +89,7 @@ class Load:
         return self._run(_GET.replace("FILES", str(_FILES)), seconds, connections)
 
     def _store(self, number: int) -> None:
-        answered(server_of(self._node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
+        send_request(server_of(self._node), "PUT", f"/v1/files/read/{number:04}", _CONTENT)
 
     def put(self, seconds: int, connections: int = CONNECTIONS) -> Run:
         """Send PUT requests that create new files."""
@@ -101,15 +101,18 @@ class Load:
         file.write_text(script + _DONE)
         options = ["-t1", f"-c{connections}", f"-d{seconds}", "-s", str(file)]
         headers = ["-H", f"Authorization: Bearer {self._node.keys[USER]}"]
-        began, clients_began = _cpu_seconds(self._node.pid), _client_seconds()
-        said = subprocess.run(
+        server_cpu_before, client_cpu_before = _cpu_seconds(self._node.pid), _client_seconds()
+        output = subprocess.run(
             ["wrk", *options, *headers, self._node.origin], check=True, stdout=subprocess.PIPE, text=True
         ).stdout
-        clients_took, took = _client_seconds() - clients_began, _cpu_seconds(self._node.pid) - began
-        answers, failed, duration, slowest = map(float, said.rpartition("answers")[2].split())
-        if failed or not answers:
-            raise UnexpectedAnswer(said)
-        return Run(1e6 * answers / duration, slowest / 1e3, 1e6 * took / answers, 1e6 * clients_took / duration)
+        client_cpu, server_cpu = (
+            _client_seconds() - client_cpu_before,
+            _cpu_seconds(self._node.pid) - server_cpu_before,
+        )
+        responses, failed, duration, p99 = map(float, output.rpartition("answers")[2].split())
+        if failed or not responses:
+            raise UnexpectedResponse(output)
+        return Run(1e6 * responses / duration, p99 / 1e3, 1e6 * server_cpu / responses, 1e6 * client_cpu / duration)
 
 
 def require_wrk() -> None:
@@ -122,17 +125,17 @@ def require_wrk() -> None:
         raise SystemExit("this benchmark needs wrk, which is not installed: apt-get install -y wrk")
 
 
-def processes_of(pid: int) -> Iterator[int]:
+def process_tree(pid: int) -> Iterator[int]:
     """Yield the IDs of a process and all its descendants."""
     yield pid
     for children in Path(f"/proc/{pid}/task").glob("*/children"):
         for child in children.read_text().split():
-            yield from processes_of(int(child))
+            yield from process_tree(int(child))
 
 
 def _cpu_seconds(pid: int) -> float:
     """Return the CPU time used by a process and its descendants."""
-    stats = [Path(f"/proc/{each}/stat").read_text() for each in processes_of(pid)]
+    stats = [Path(f"/proc/{each}/stat").read_text() for each in process_tree(pid)]
     fields = [stat.rpartition(")")[2].split() for stat in stats]
     return sum(int(each[11]) + int(each[12]) for each in fields) / _TICKS
 
