@@ -13,8 +13,8 @@ from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance
 
-_SILENT_MICROSECONDS = 60_000_000
-_PATIENCE_SECONDS = 5.0
+_HEARTBEAT_TIMEOUT_MICROSECONDS = 60_000_000
+_PROBE_TIMEOUT_SECONDS = 5.0
 
 
 class NodeAlive(StartupError):
@@ -59,10 +59,10 @@ def _is_alive(instance: Instance, config: Config, now: int) -> bool:
 
     A node sends heartbeats only while it has its data directory.
     """
-    if now - instance.last_seen_at > _SILENT_MICROSECONDS:
+    if now - instance.last_seen_at > _HEARTBEAT_TIMEOUT_MICROSECONDS:
         return False
     try:
-        DaemonClient(config, instance.api_endpoint, _PATIENCE_SECONDS, own_certificate=True).get(
+        DaemonClient(config, instance.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=True).get(
             "/v1/internal/nodes"
         )
     except DaemonFailure as failure:

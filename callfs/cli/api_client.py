@@ -85,7 +85,7 @@ class DaemonClient:
         # Ignore proxies configured in the environment, so that only the daemon sees the secret.
         self._opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}),
-            urllib.request.HTTPSHandler(context=_trust(config, url is None, own_certificate)),
+            urllib.request.HTTPSHandler(context=_tls_context(config, url is None, own_certificate)),
             _NoRedirect(),
         )
 
@@ -95,7 +95,7 @@ class DaemonClient:
 
         :raises DaemonFailure: the daemon did not respond, or it rejected the request.
         """
-        return self._ask(urllib.request.Request(self.url + path))  # noqa: S310 - base_url allows only http(s)
+        return self._send(urllib.request.Request(self.url + path))  # noqa: S310 - base_url allows only http(s)
 
     def post(self, path: str, body: Mapping[str, Any]) -> Any:
         """
@@ -105,16 +105,16 @@ class DaemonClient:
         """
         data = json.dumps(body).encode()
         headers = {"Content-Type": "application/json"}
-        return self._ask(urllib.request.Request(self.url + path, data, headers, method="POST"))  # noqa: S310
+        return self._send(urllib.request.Request(self.url + path, data, headers, method="POST"))  # noqa: S310
 
-    def _ask(self, request: urllib.request.Request) -> Any:
+    def _send(self, request: urllib.request.Request) -> Any:
         request.add_header("Authorization", f"Bearer {self._secret}")
         try:
-            with self._opener.open(request, timeout=self._timeout_seconds) as answer:
-                body = answer.read()
-                self.date = answer.headers.get("Date")
+            with self._opener.open(request, timeout=self._timeout_seconds) as response:
+                body = response.read()
+                self.date = response.headers.get("Date")
         except urllib.error.HTTPError as error:
-            raise _refusal(error, self.url) from None
+            raise _parse_error_response(error, self.url) from None
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "reason", error)
             raise DaemonFailure(
@@ -134,10 +134,10 @@ class _NoRedirect(urllib.request.HTTPRedirectHandler):
         """Do not follow the redirect."""
 
 
-def _trust(config: Config, asks_this_node: bool, own_certificate: bool) -> ssl.SSLContext:
+def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:
     """Return the TLS context that verifies the daemon's certificate."""
-    if asks_this_node and config.server.cert_file is not None:
-        return _own_certificate(config.server.cert_file)
+    if is_local and config.server.cert_file is not None:
+        return _pinned_context(config.server.cert_file)
     backend = config.backend
     context = ssl.create_default_context(
         cafile=None if backend.internal_proxy_ca_file is None else str(backend.internal_proxy_ca_file)
@@ -150,7 +150,7 @@ def _trust(config: Config, asks_this_node: bool, own_certificate: bool) -> ssl.S
     return context
 
 
-def _own_certificate(cert_file: Path) -> ssl.SSLContext:
+def _pinned_context(cert_file: Path) -> ssl.SSLContext:
     """
     Return a TLS context that trusts the configured certificate directly.
 
@@ -171,7 +171,7 @@ def _add_certificate(context: ssl.SSLContext, cert_file: Path) -> None:
         raise DaemonFailure(f"cannot use the certificate in server.cert_file: {cert_file}: {error}") from error
 
 
-def _refusal(error: urllib.error.HTTPError, url: str) -> DaemonFailure:
+def _parse_error_response(error: urllib.error.HTTPError, url: str) -> DaemonFailure:
     try:
         body = json.loads(error.read())
         code, message = str(body["code"]), str(body["message"])
@@ -185,7 +185,7 @@ def _refusal(error: urllib.error.HTTPError, url: str) -> DaemonFailure:
     return DaemonFailure(message, code)
 
 
-def failing_with_status(command: str, job: Callable[[], None]) -> None:
+def run_or_exit(command: str, job: Callable[[], None]) -> None:
     """
     Run a command's job. If the daemon is unreachable or rejects a request, print the error and exit with status 1.
 

@@ -10,14 +10,14 @@ from threading import Thread
 import click
 import msgspec
 
-from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, DaemonFailure, failing_with_status, url_option
+from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, DaemonFailure, run_or_exit, url_option
 from callfs.cli.cluster_recover import recover
-from callfs.cli.cluster_status import MemberView, NodeView, gathered, parsed, rendered
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.cluster_status import MemberView, NodeView, gather_view, parse_node_view, render_view
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.schema import Config
 
-CHANGE_SECONDS = 60.0
-STATUS_SECONDS = 5.0
+CHANGE_TIMEOUT_SECONDS = 60.0
+STATUS_TIMEOUT_SECONDS = 5.0
 _ROUTES = "/v1/internal/raft"
 
 
@@ -63,21 +63,23 @@ def join_command(
     Exit status: 0 if the node is a member, 1 if the join was rejected or failed, 2 on a usage or configuration
     error.
     """
-    config: Config = loaded_configuration(config_path()).config
-    joining = {
+    config: Config = load_configuration(config_path()).config
+    payload = {
         "node_id": node_id or config.raft_node_id,
         "raft_addr": raft_addr or config.raft_advertise_addr,
         "api_endpoint": api_endpoint or config.advertise_url,
     }
 
     def job() -> None:
-        answer = DaemonClient(config, leader, CHANGE_SECONDS, internal_secret).post(f"{_ROUTES}/join", joining)
+        response = DaemonClient(config, leader, CHANGE_TIMEOUT_SECONDS, internal_secret).post(
+            f"{_ROUTES}/join", payload
+        )
         click.echo(
-            f"Node {joining['node_id']} has joined the cluster led by {_leader(answer)}. It becomes a voter once "
+            f"Node {payload['node_id']} has joined the cluster led by {_leader(response)}. It becomes a voter once "
             "it has caught up with the log; 'callfs cluster status' shows its progress."
         )
 
-    failing_with_status("cluster join", job)
+    run_or_exit("cluster join", job)
 
 
 @cluster.command("remove")
@@ -93,14 +95,14 @@ def remove_command(url: str | None, node: str) -> None:
     Exit status: 0 if the node is no longer a member, 1 if the removal was rejected or failed, 2 on a usage or
     configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        answer = DaemonClient(config, url, CHANGE_SECONDS).post(f"{_ROUTES}/remove", {"node_id": node})
+        response = DaemonClient(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/remove", {"node_id": node})
         # List the members, so that a user who mistyped the ID sees that the intended node is still one.
-        click.echo(f"Node {node} is not a member of the cluster. Current members: {_members(answer)}.")
+        click.echo(f"Node {node} is not a member of the cluster. Current members: {_members(response)}.")
 
-    failing_with_status("cluster remove", job)
+    run_or_exit("cluster remove", job)
 
 
 @cluster.command("transfer-leader")
@@ -114,13 +116,13 @@ def transfer_command(url: str | None, node: str) -> None:
     Exit status: 0 if NODE is the leader, 1 if the transfer was rejected or failed (the old leader then remains), 2
     on a usage or configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        DaemonClient(config, url, CHANGE_SECONDS).post(f"{_ROUTES}/transfer-leader", {"node_id": node})
+        DaemonClient(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/transfer-leader", {"node_id": node})
         click.echo(f"Node {node} is the leader.")
 
-    failing_with_status("cluster transfer-leader", job)
+    run_or_exit("cluster transfer-leader", job)
 
 
 @cluster.command("status")
@@ -139,38 +141,38 @@ def status_command(url: str | None, as_json: bool) -> None:
     Exit status: 0 if the cluster is healthy, 1 on failure or if problems were found (they are listed), 2 on a usage
     or configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
-    failing_with_status("cluster status", lambda: _show(config, url, as_json))
+    config: Config = load_configuration(config_path()).config
+    run_or_exit("cluster status", lambda: _show(config, url, as_json))
 
 
 def _show(config: Config, url: str | None, as_json: bool) -> None:
-    first = _status_of(DaemonClient(config, url, STATUS_SECONDS))
-    view = gathered(first, partial(_ask, config))
-    click.echo(msgspec.json.format(msgspec.json.encode(view)) if as_json else rendered(view))
+    first = _fetch_status(DaemonClient(config, url, STATUS_TIMEOUT_SECONDS))
+    view = gather_view(first, partial(_query_members, config))
+    click.echo(msgspec.json.format(msgspec.json.encode(view)) if as_json else render_view(view))
     if view.findings:
         sys.exit(FAILURE_STATUS)
 
 
-def _ask(config: Config, members: Sequence[MemberView]) -> Mapping[str, NodeView | str]:
-    answers: dict[str, NodeView | str] = {}
+def _query_members(config: Config, members: Sequence[MemberView]) -> Mapping[str, NodeView | str]:
+    responses: dict[str, NodeView | str] = {}
 
-    def ask(member: MemberView) -> None:
-        answers[member.node_id] = _answer(config, member)
+    def query(member: MemberView) -> None:
+        responses[member.node_id] = _query_member(config, member)
 
     # Use daemon threads so that process exit does not wait for unresponsive nodes.
-    threads = [Thread(target=ask, args=(member,), daemon=True) for member in members]
+    threads = [Thread(target=query, args=(member,), daemon=True) for member in members]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    return answers
+    return responses
 
 
-def _answer(config: Config, member: MemberView) -> NodeView | str:
+def _query_member(config: Config, member: MemberView) -> NodeView | str:
     if not member.api_endpoint:
         return "its API URL is unknown"
     try:
-        view = _status_of(DaemonClient(config, member.api_endpoint, STATUS_SECONDS))
+        view = _fetch_status(DaemonClient(config, member.api_endpoint, STATUS_TIMEOUT_SECONDS))
     except DaemonFailure as failure:
         return str(failure)
     return (
@@ -180,19 +182,19 @@ def _answer(config: Config, member: MemberView) -> NodeView | str:
     )
 
 
-def _status_of(client: DaemonClient) -> NodeView:
-    answer = client.get(f"{_ROUTES}/status")
+def _fetch_status(client: DaemonClient) -> NodeView:
+    response = client.get(f"{_ROUTES}/status")
     try:
-        return parsed(answer)
+        return parse_node_view(response)
     except msgspec.ValidationError as error:
         raise DaemonFailure(f"invalid response from {client.url}: {error}") from None
 
 
-def _leader(answer: object) -> str:
-    leader = answer.get("leader_id") if isinstance(answer, dict) else None
+def _leader(response: object) -> str:
+    leader = response.get("leader_id") if isinstance(response, dict) else None
     return f"node {leader}" if leader else "a node that is still being elected"
 
 
-def _members(answer: object) -> str:
-    members = answer.get("members") if isinstance(answer, dict) else None
+def _members(response: object) -> str:
+    members = response.get("members") if isinstance(response, dict) else None
     return ", ".join(map(str, members or ())) or "unknown"

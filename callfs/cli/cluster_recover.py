@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.cluster.log.file import FILE_NAME, LogFile, LogUnusable
 from callfs.cluster.log.lost_majority import NothingToRecover, Recovery, Survivor
@@ -22,7 +22,7 @@ from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.runtime.file_owner import owner_kept
 
 FAILURE_STATUS = 1
-_BUSY_SECONDS = 10.0
+_BUSY_TIMEOUT_SECONDS = 10.0
 _NO_STATE = SnapshotMeta(0, 0, NO_MEMBERSHIP)
 
 
@@ -47,7 +47,7 @@ def recover(confirmed: bool) -> None:
 
     Exit status: 0 if the node is ready to start, 1 if nothing was changed, 2 on a usage or configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
     try:
         with owner_kept(config.data_paths()):
             done = _recover(config, confirmed)
@@ -62,12 +62,12 @@ def recover(confirmed: bool) -> None:
 
 
 def _recover(config: Config, confirmed: bool) -> bool:
-    folder = config.raft.data_dir
-    _check_stopped(folder, config.raft_node_id)
-    with _held(folder) as state:
-        recovery = Recovery(folder, config.raft_node_id, state, secrets.token_bytes)
+    directory = config.raft.data_dir
+    _check_stopped(directory, config.raft_node_id)
+    with _locked_state(directory) as state:
+        recovery = Recovery(directory, config.raft_node_id, state, secrets.token_bytes)
         survivor = recovery.examine()
-        click.echo("\n".join(described(survivor)))
+        click.echo("\n".join(describe_survivor(survivor)))
         if not confirmed:
             click.echo("Nothing was changed. To perform the recovery, pass --yes-data-may-be-lost.", err=True)
             return False
@@ -82,7 +82,7 @@ def _recover(config: Config, confirmed: bool) -> bool:
     return True
 
 
-def described(survivor: Survivor) -> list[str]:
+def describe_survivor(survivor: Survivor) -> list[str]:
     """
     Return the lines of the report that the operator must read before a recovery.
 
@@ -115,32 +115,32 @@ def described(survivor: Survivor) -> list[str]:
     return lines
 
 
-def _check_stopped(folder: Path, node_id: str) -> None:
+def _check_stopped(directory: Path, node_id: str) -> None:
     """
     Check that the daemon is stopped by opening the log, which gives a clearer error than opening the state.
 
     :raises LogUnusable: the daemon is running, or the log is damaged.
     """
-    if (folder / FILE_NAME).exists():
-        log = LogFile(folder, node_id)
+    if (directory / FILE_NAME).exists():
+        log = LogFile(directory, node_id)
         log.open(secrets.token_bytes)
         log.close()
 
 
 @contextmanager
-def _held(folder: Path) -> Iterator[SnapshotMeta]:
+def _locked_state(directory: Path) -> Iterator[SnapshotMeta]:
     """Lock the state against use by a daemon and yield its snapshot metadata. A missing state is not created."""
-    if current_state(folder) is None:
+    if current_state(directory) is None:
         yield _NO_STATE
         return
-    state = StateFolder(folder / STATE_FOLDER, secrets.token_bytes, _BUSY_SECONDS, (), lambda _: None)
+    state = StateFolder(directory / STATE_FOLDER, secrets.token_bytes, _BUSY_TIMEOUT_SECONDS, (), lambda _: None)
     file = state.open()
     try:
         connection = file.reader(may_wait=True)
         try:
-            found = read_meta(connection)
+            meta = read_meta(connection)
         finally:
             connection.close()
-        yield found
+        yield meta
     finally:
         state.close()

@@ -51,12 +51,12 @@ class NodeView(msgspec.Struct, frozen=True):
     disk_obstacle: str = ""
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether the node believes that it is the leader."""
         return self.role == "leader" and not self.stopped_because
 
 
-Ask = Callable[[Sequence[MemberView]], Mapping[str, NodeView | str]]
+QueryMembers = Callable[[Sequence[MemberView]], Mapping[str, NodeView | str]]
 """A function that queries members concurrently and maps each node ID to its view or to an error message."""
 
 
@@ -99,53 +99,53 @@ class ClusterView(msgspec.Struct, frozen=True, kw_only=True):
     findings: tuple[str, ...]
 
 
-def gathered(first: NodeView, ask: Ask) -> ClusterView:
+def gather_view(first: NodeView, query: QueryMembers) -> ClusterView:
     """
     Merge one node's view of the cluster with each member's view of itself.
 
     :param first: the view of the node that was queried first. Its information about the others may be stale.
     """
-    answers: dict[str, NodeView | str] = {first.node_id: first}
+    responses: dict[str, NodeView | str] = {first.node_id: first}
     members = first.members
     # Run two rounds, because the leader may know members that the first node does not know yet.
     for _ in range(2):
-        unasked = [member for member in members if member.node_id not in answers]
-        if unasked:
-            answers |= ask(unasked)
-        members = _best(first, answers).members
-    return _put_together(first, members, answers)
+        pending = [member for member in members if member.node_id not in responses]
+        if pending:
+            responses |= query(pending)
+        members = _authoritative_view(first, responses).members
+    return _merge(first, members, responses)
 
 
-def _best(first: NodeView, answers: Mapping[str, NodeView | str]) -> NodeView:
+def _authoritative_view(first: NodeView, responses: Mapping[str, NodeView | str]) -> NodeView:
     """Return the view of the leader with the highest term, or else the view of the first node."""
-    return max(_leaders(first, answers), key=lambda view: view.term, default=first)
+    return max(_leaders(first, responses), key=lambda view: view.term, default=first)
 
 
-def _leaders(first: NodeView, answers: Mapping[str, NodeView | str]) -> list[NodeView]:
-    return [view for view in answers.values() if _is_of(view, first.cluster_id) and view.leads]
+def _leaders(first: NodeView, responses: Mapping[str, NodeView | str]) -> list[NodeView]:
+    return [view for view in responses.values() if _is_in_cluster(view, first.cluster_id) and view.is_leader]
 
 
-def _is_of(answer: NodeView | str, cluster_id: str) -> TypeGuard[NodeView]:
-    return isinstance(answer, NodeView) and answer.cluster_id == cluster_id
+def _is_in_cluster(response: NodeView | str, cluster_id: str) -> TypeGuard[NodeView]:
+    return isinstance(response, NodeView) and response.cluster_id == cluster_id
 
 
-def _put_together(
-    first: NodeView, members: Sequence[MemberView], answers: Mapping[str, NodeView | str]
-) -> ClusterView:
-    best = _best(first, answers)
-    leader = best if best.leads else None
+def _merge(first: NodeView, members: Sequence[MemberView], responses: Mapping[str, NodeView | str]) -> ClusterView:
+    best = _authoritative_view(first, responses)
+    leader = best if best.is_leader else None
     peers = {} if leader is None else {peer.node_id: peer for peer in leader.peers}
-    rows = tuple(_row(member, answers.get(member.node_id, ""), leader, peers) for member in members)
+    rows = tuple(_row(member, responses.get(member.node_id, ""), leader, peers) for member in members)
     return ClusterView(
         cluster_id=best.cluster_id,
         leader_id=None if leader is None else leader.node_id,
-        term=max(view.term for view in answers.values() if _is_of(view, first.cluster_id)),
+        term=max(view.term for view in responses.values() if _is_in_cluster(view, first.cluster_id)),
         nodes=rows,
-        findings=tuple(_findings(first, leader, members, answers, peers)),
+        findings=tuple(_findings(first, leader, members, responses, peers)),
     )
 
 
-def _row(member: MemberView, answer: NodeView | str, leader: NodeView | None, peers: Mapping[str, PeerView]) -> Row:
+def _row(
+    member: MemberView, response: NodeView | str, leader: NodeView | None, peers: Mapping[str, PeerView]
+) -> Row:
     peer = peers.get(member.node_id)
     # A leader does not know the log position of a node that has not responded since the election.
     position = peer if peer is not None and peer.match_index else None
@@ -159,80 +159,80 @@ def _row(member: MemberView, answer: NodeView | str, leader: NodeView | None, pe
         raft_addr=member.raft_addr,
         api_endpoint=member.api_endpoint,
     )
-    if isinstance(answer, str):
+    if isinstance(response, str):
         return row
     contact = row.contact_seconds
-    if contact is None and leader is None and answer.leader_id not in (None, member.node_id):
-        contact = answer.leader_silent_seconds
+    if contact is None and leader is None and response.leader_id not in (None, member.node_id):
+        contact = response.leader_silent_seconds
     return msgspec.structs.replace(
         row,
-        role=_role(member, answer),
-        term=answer.term,
+        role=_role(member, response),
+        term=response.term,
         contact_seconds=contact,
-        last_index=answer.last_index,
-        commit_index=answer.commit_index,
-        applied_index=answer.applied_index,
-        lag=None if leader is None else max(leader.last_index - answer.last_index, 0),
+        last_index=response.last_index,
+        commit_index=response.commit_index,
+        applied_index=response.applied_index,
+        lag=None if leader is None else max(leader.last_index - response.last_index, 0),
     )
 
 
-def _role(member: MemberView, answer: NodeView) -> str:
-    if answer.stopped_because:
+def _role(member: MemberView, response: NodeView) -> str:
+    if response.stopped_because:
         return "stopped"
-    if answer.removed:
+    if response.removed:
         return "removed"
-    return answer.role if member.voter else "learner"
+    return response.role if member.voter else "learner"
 
 
 def _findings(
     first: NodeView,
     leader: NodeView | None,
     members: Sequence[MemberView],
-    answers: Mapping[str, NodeView | str],
+    responses: Mapping[str, NodeView | str],
     peers: Mapping[str, PeerView],
 ) -> list[str]:
     if not first.cluster_id:
         return [f"node {first.node_id} has not joined a cluster yet; run 'callfs cluster join'"]
-    found = []
+    findings = []
     if leader is None:
-        found.append(
+        findings.append(
             "no leader is known: a majority of the nodes cannot reach each other, or an election is in progress"
         )
-        found += [
-            f"node {answer.node_id} has no Raft connection to {peer}: {why}"
-            for answer in answers.values()
-            if _is_of(answer, first.cluster_id)
-            for peer, why in answer.unreachable.items()
+        findings += [
+            f"node {response.node_id} has no Raft connection to {peer}: {reason}"
+            for response in responses.values()
+            if _is_in_cluster(response, first.cluster_id)
+            for peer, reason in response.unreachable.items()
         ]
     if first.node_id not in {member.node_id for member in members}:
-        found.append(f"the queried node {first.node_id} is not a member")
+        findings.append(f"the queried node {first.node_id} is not a member")
     for member in members:
-        name, answer = member.node_id, answers.get(member.node_id, "it was not queried")
-        if isinstance(answer, str):
-            found.append(f"node {name} is not responding: {answer}")
+        name, response = member.node_id, responses.get(member.node_id, "it was not queried")
+        if isinstance(response, str):
+            findings.append(f"node {name} is not responding: {response}")
             continue
-        if answer.cluster_id != first.cluster_id:
-            found.append(
-                f"node {name} reports that it belongs to a different cluster ({answer.cluster_id or 'none'})"
+        if response.cluster_id != first.cluster_id:
+            findings.append(
+                f"node {name} reports that it belongs to a different cluster ({response.cluster_id or 'none'})"
             )
-        if answer.stopped_because:
-            found.append(f"node {name} has stopped participating: {answer.stopped_because}")
-        if answer.removed:
-            found.append(f"node {name} reports that it has been removed")
-        if answer.disk_full:
-            found.append(
-                f"node {name} has no space left for its metadata: {answer.disk_obstacle or 'its disk is full'}"
+        if response.stopped_because:
+            findings.append(f"node {name} has stopped participating: {response.stopped_because}")
+        if response.removed:
+            findings.append(f"node {name} reports that it has been removed")
+        if response.disk_full:
+            findings.append(
+                f"node {name} has no space left for its metadata: {response.disk_obstacle or 'its disk is full'}"
             )
-    found += [
+    findings += [
         f"node {peer.node_id} does not count toward the quorum because its disk has changed since it joined or it "
         "has lost acknowledged entries; remove it, empty its raft.data_dir, and join it again"
         for peer in peers.values()
         if peer.other_disk
     ]
-    return found
+    return findings
 
 
-def rendered(view: ClusterView) -> str:
+def render_view(view: ClusterView) -> str:
     """Format the view as a table, followed by the problems found."""
     head = f"Cluster {view.cluster_id or '-'}, leader {view.leader_id or 'unknown'}, term {view.term}"
     columns = ("NODE", "ROLE", "TERM", "CONTACT", "LOG END", "COMMITTED", "APPLIED", "LAG", "RAFT", "API")
@@ -240,12 +240,12 @@ def rendered(view: ClusterView) -> str:
         (
             row.node_id,
             row.role,
-            _shown(row.term),
+            _format_number(row.term),
             "-" if row.contact_seconds is None else f"{row.contact_seconds:.1f} s",
-            _shown(row.last_index),
-            _shown(row.commit_index),
-            _shown(row.applied_index),
-            _shown(row.lag),
+            _format_number(row.last_index),
+            _format_number(row.commit_index),
+            _format_number(row.applied_index),
+            _format_number(row.lag),
             row.raft_addr,
             row.api_endpoint or "-",
         )
@@ -255,14 +255,14 @@ def rendered(view: ClusterView) -> str:
     return "\n".join([head, *table(columns, lines, right=(2, 3, 4, 5, 6, 7)), *findings])
 
 
-def parsed(answer: Any) -> NodeView:
+def parse_node_view(response: Any) -> NodeView:
     """
     Parse a node's status response.
 
     :raises msgspec.ValidationError: the response is not a valid status.
     """
-    return msgspec.convert(answer, NodeView)
+    return msgspec.convert(response, NodeView)
 
 
-def _shown(number: int | None) -> str:
+def _format_number(number: int | None) -> str:
     return "-" if number is None else str(number)

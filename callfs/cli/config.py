@@ -12,7 +12,7 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.display import shown
 from callfs.config.rules import workers_of
 from callfs.config.schema import AUTO
@@ -46,7 +46,7 @@ def new_key() -> str:
     return secrets.token_urlsafe(24)
 
 
-def first_configuration(data: Path, new_secret: Callable[[], str]) -> str:
+def initial_configuration(data: Path, new_secret: Callable[[], str]) -> str:
     """
     Return an initial YAML configuration with a single user, the administrator ``admin``.
 
@@ -84,7 +84,7 @@ def init(directory: Path | None, data: Path | None) -> None:
     only by its owner. An existing file is never overwritten.
     """
     target = _target(config_path(), directory)
-    content = first_configuration(Path("data") if data is None else data.absolute(), new_key)
+    content = initial_configuration(Path("data") if data is None else data.absolute(), new_key)
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
         write_new(target, content)
@@ -146,7 +146,7 @@ def validate() -> None:
     If it is valid, print the effective settings with secrets masked. Otherwise list every problem and exit with
     status 2.
     """
-    loaded = loaded_configuration(config_path())
+    loaded = load_configuration(config_path())
     click.echo("Configuration is valid")
     click.echo(shown(loaded.config), nl=False)
 
@@ -155,7 +155,7 @@ def validate() -> None:
 @config_option
 def show() -> None:
     """Print the effective configuration as YAML, with the source of each value and with secrets masked."""
-    loaded = loaded_configuration(config_path())
+    loaded = load_configuration(config_path())
     sources = dict(loaded.sources)
     if loaded.config.server.workers == AUTO:
         count = workers_of(loaded.config, usable_cores())

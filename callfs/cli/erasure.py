@@ -7,12 +7,12 @@ import time
 
 import click
 
-from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, failing_with_status, url_option
-from callfs.cli.options import config_option, config_path, loaded_configuration
-from callfs.cli.output import shown
+from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, run_or_exit, url_option
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.output import show_progress
 from callfs.config.schema import Config
 
-PAGE = 200
+PAGE_SIZE = 200
 
 
 @click.group()
@@ -33,8 +33,8 @@ def status_command(url: str | None) -> None:
     Exit status: 0 if all files are intact, 1 on failure or if shards are missing or nodes with shards do not
     respond, 2 on a usage or configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
-    failing_with_status("erasure status", lambda: _look(DaemonClient(config, url), queue=False))
+    config: Config = load_configuration(config_path()).config
+    run_or_exit("erasure status", lambda: _scan(DaemonClient(config, url), queue=False))
 
 
 @erasure.command("repair")
@@ -50,30 +50,30 @@ def repair_command(url: str | None) -> None:
     Exit status: 0 if all degraded files are being repaired, 1 on failure or if files are lost, 2 on a usage or
     configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
-    failing_with_status("erasure repair", lambda: _look(DaemonClient(config, url), queue=True))
+    config: Config = load_configuration(config_path()).config
+    run_or_exit("erasure repair", lambda: _scan(DaemonClient(config, url), queue=True))
 
 
-def _look(client: DaemonClient, queue: bool) -> None:
-    coded = damaged = away = queued = 0
+def _scan(client: DaemonClient, queue: bool) -> None:
+    coded = damaged = unavailable = queued = 0
     lost: list[str] = []
     after: str | None = ""
     total = client.get("/v1/internal/replication/files")["files"]
-    with shown("Scanning files", total, time.monotonic) as progress:
+    with show_progress("Scanning files", total, time.monotonic) as progress:
         while after is not None:
-            page = client.post("/v1/internal/erasure/scan", {"after": after, "limit": PAGE, "queue": queue})
+            page = client.post("/v1/internal/erasure/scan", {"after": after, "limit": PAGE_SIZE, "queue": queue})
             coded += page["coded"]
             damaged += page["damaged"]
-            away += page["away"]
+            unavailable += page["away"]
             queued += page["queued"]
             lost += page["lost"]
             after = page["after"]
             progress.step(page["files"], f"{damaged} with missing shards")
-    ordered = f", {queued} repairs queued" if queue else ""
-    click.echo(f"{coded} erasure-coded files, {damaged} with missing shards{ordered}.")
-    if away:
-        click.echo(f"{away} other files have shards on nodes that are not responding.")
+    queued_text = f", {queued} repairs queued" if queue else ""
+    click.echo(f"{coded} erasure-coded files, {damaged} with missing shards{queued_text}.")
+    if unavailable:
+        click.echo(f"{unavailable} other files have shards on nodes that are not responding.")
     for path in lost:
         click.echo(f"lost: {path}: restore it from a backup or remove it")
-    if lost or ((damaged or away) and not queue):
+    if lost or ((damaged or unavailable) and not queue):
         sys.exit(FAILURE_STATUS)

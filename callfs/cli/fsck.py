@@ -18,8 +18,8 @@ from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.adoption import adopt
-from callfs.cli.interrupt import end_on_signals
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
@@ -60,12 +60,12 @@ class Options:
     force: bool
     backend: str | None
 
-    def wants(self, backend: str) -> bool:
+    def includes(self, backend: str) -> bool:
         """Return whether the given backend is to be checked."""
         return self.backend in (None, backend)
 
     @property
-    def changes(self) -> bool:
+    def modifies(self) -> bool:
         """Whether the run writes anything, which requires the daemon to be stopped."""
         return self.repair or self.remove_lost or self.adopt_root
 
@@ -79,7 +79,7 @@ class Disk:
 
 
 @dataclass(frozen=True)
-class Places:
+class Storage:
     """The disk and the bucket to check."""
 
     disk: Disk | None
@@ -95,7 +95,7 @@ class Places:
         return found
 
 
-def chosen_places(reactor: Any, pool: ThreadPool, config: Config, options: Options) -> Places:
+def select_storage(reactor: Any, pool: ThreadPool, config: Config, options: Options) -> Storage:
     """
     Return the disk and the bucket that the options select.
 
@@ -105,10 +105,10 @@ def chosen_places(reactor: Any, pool: ThreadPool, config: Config, options: Optio
     """
     root_path = config.backend.localfs_root_path
     disk = bucket = None
-    if options.wants(LOCAL_BACKEND) and root_path is not None:
+    if options.includes(LOCAL_BACKEND) and root_path is not None:
         blobs = LocalBackend(root_path, reactor=reactor, pool=pool, now=wall_clock, min_free_bytes=0)
         disk = Disk(DataDirectory(root_path, secrets.token_bytes), blobs)
-    if options.wants(S3_BACKEND):
+    if options.includes(S3_BACKEND):
         bucket = shared_bucket(config, reactor, pool, Metrics(), wall_clock)
     if options.backend == S3_BACKEND and bucket is None:
         raise S3Unusable("backend.s3_bucket_name is empty, so this node has no bucket to check")
@@ -121,7 +121,7 @@ def chosen_places(reactor: Any, pool: ThreadPool, config: Config, options: Optio
             "backend.localfs_root_path is empty, so this node has no local disk to check; run the command on a "
             "node that has one"
         )
-    return Places(disk, bucket)
+    return Storage(disk, bucket)
 
 
 async def check_disk(store: IMetadataStore, root: DataDirectory, config: Config, options: Options) -> None:
@@ -165,7 +165,7 @@ async def check_bucket(store: IMetadataStore, bucket: SharedBucket) -> None:
 
 
 @dataclass
-class Tally:
+class Findings:
     """
     The findings of all phases of the check.
 
@@ -173,7 +173,7 @@ class Tally:
     """
 
     findings: list[Finding] = field(default_factory=list)
-    blobs_judged: int = 0
+    blobs_checked: int = 0
 
     def of(self, *kinds: FindingKind) -> list[Finding]:
         """Return the findings of the given kinds."""
@@ -238,18 +238,18 @@ def fsck(
     or configuration error.
     """
     options = Options(deep, repair, remove_lost, adopt_root, force, backend)
-    loaded = loaded_configuration(config_path())
+    loaded = load_configuration(config_path())
     if rebuild_metadata:
         from callfs.cli.backups.rebuild import rebuild
 
         rebuild(loaded.config)
     config: Config = loaded.config
-    end_on_signals("fsck")
-    with owner_kept(config.data_paths() if options.changes else ()):
-        react(lambda reactor: Deferred.fromCoroutine(_ending(_run(reactor, config, options))))
+    exit_on_signals("fsck")
+    with owner_kept(config.data_paths() if options.modifies else ()):
+        react(lambda reactor: Deferred.fromCoroutine(_run_and_exit(_run(reactor, config, options))))
 
 
-async def _ending(run: Coroutine[Deferred[Any], Any, bool]) -> None:
+async def _run_and_exit(run: Coroutine[Deferred[Any], Any, bool]) -> None:
     """Run the check and exit with the status that reflects its outcome."""
     try:
         clean = await run
@@ -264,29 +264,29 @@ async def _ending(run: Coroutine[Deferred[Any], Any, bool]) -> None:
 
 async def _run(reactor: Any, config: Config, options: Options) -> bool:
     pool = ThreadPool(0, _THREADS, "callfs-fsck")
-    places = chosen_places(reactor, pool, config, options)
+    storage = select_storage(reactor, pool, config, options)
     pool.start()
-    store = tool_store(config, reactor, pool, read_only=not options.changes)
+    store = tool_store(config, reactor, pool, read_only=not options.modifies)
     try:
-        if options.changes and places.disk is not None:
-            places.disk.root.lock()
-        identity = None if places.disk is None else places.disk.root.identity()
+        if options.modifies and storage.disk is not None:
+            storage.disk.root.lock()
+        identity = None if storage.disk is None else storage.disk.root.identity()
         await store.open(expected_id=None if identity is None else identity.store_id)
-        if places.disk is not None:
-            await check_disk(store, places.disk.root, config, options)
-        if places.bucket is not None:
-            await check_bucket(store, places.bucket)
-        return await check_all(store, places, config, options)
+        if storage.disk is not None:
+            await check_disk(store, storage.disk.root, config, options)
+        if storage.bucket is not None:
+            await check_bucket(store, storage.bucket)
+        return await check_all(store, storage, config, options)
     finally:
-        if places.bucket is not None:
-            await places.bucket.blobs.close()
+        if storage.bucket is not None:
+            await storage.bucket.blobs.close()
         await store.close()
-        if places.disk is not None:
-            places.disk.root.unlock()
+        if storage.disk is not None:
+            storage.disk.root.unlock()
         pool.stop()
 
 
-async def check_all(store: IMetadataStore, places: Places, config: Config, options: Options) -> bool:
+async def check_all(store: IMetadataStore, storage: Storage, config: Config, options: Options) -> bool:
     """
     Run all checks that the options select and print the findings.
 
@@ -303,47 +303,47 @@ async def check_all(store: IMetadataStore, places: Places, config: Config, optio
             deep=options.deep,
         )
 
-    tally, backends = Tally(), places.backends()
-    await _consume("Database", check(backends).store(), tally)
-    await _consume("Files", check(backends).files(), tally)
+    results, backends = Findings(), storage.backends()
+    await _consume("Database", check(backends).store(), results)
+    await _consume("Files", check(backends).files(), results)
     for name, backend in backends.items():
-        judged = await _consume(f"Blobs ({name})", check({name: backend}).blobs(), tally)
-        tally.blobs_judged += judged if name == LOCAL_BACKEND else 0
-    for finding in tally.findings:
-        click.echo(_line(finding))
-    if any(finding.backend == LOCAL_BACKEND for finding in tally.of(*_LOST)) and not options.remove_lost:
+        checked = await _consume(f"Blobs ({name})", check({name: backend}).blobs(), results)
+        results.blobs_checked += checked if name == LOCAL_BACKEND else 0
+    for finding in results.findings:
+        click.echo(_format_finding(finding))
+    if any(finding.backend == LOCAL_BACKEND for finding in results.of(*_LOST)) and not options.remove_lost:
         click.echo("To recover lost or damaged content from a backup, run 'callfs restore --deep DIR'.", err=True)
-    left = len(tally.findings) - await _mend(store, places, check(backends), tally, options)
-    found = len(tally.findings)
-    click.echo(f"{count_text(found, 'finding')}, {left} unresolved." if found else "Clean: no problems found.")
-    return left == 0
+    remaining = len(results.findings) - await _repair(store, storage, check(backends), results, options)
+    found = len(results.findings)
+    click.echo(f"{count_text(found, 'finding')}, {remaining} unresolved." if found else "Clean: no problems found.")
+    return remaining == 0
 
 
-async def _mend(
-    store: IMetadataStore, places: Places, check: ConsistencyCheck, tally: Tally, options: Options
+async def _repair(
+    store: IMetadataStore, storage: Storage, check: ConsistencyCheck, results: Findings, options: Options
 ) -> int:
     """Apply the requested repairs and return the number of findings resolved. The bucket is never modified."""
-    mended = 0
-    own = {} if places.disk is None else {LOCAL_BACKEND: places.disk.blobs}
-    repair = Repair(metadata=store, backends=own, now=wall_clock, metrics=Metrics())
+    resolved = 0
+    local = {} if storage.disk is None else {LOCAL_BACKEND: storage.disk.blobs}
+    repair = Repair(metadata=store, backends=local, now=wall_clock, metrics=Metrics())
     if options.repair:
-        mended += await _put_back(repair, tally)
-        mended += await _set_aside(repair, tally, options.force)
-        if any(f.backend == S3_BACKEND for f in tally.of(FindingKind.UNNAMED_BLOB, FindingKind.SET_ASIDE_BLOB)):
+        resolved += await _restore_quarantined(repair, results)
+        resolved += await _quarantine_orphans(repair, results, options.force)
+        if any(f.backend == S3_BACKEND for f in results.of(FindingKind.UNNAMED_BLOB, FindingKind.SET_ASIDE_BLOB)):
             click.echo("Orphaned and quarantined blobs in S3 were skipped; the daemons handle them automatically.")
     if options.remove_lost:
-        mended += await _remove_lost(repair, check, tally)
-    return mended
+        resolved += await _remove_lost(repair, check, results)
+    return resolved
 
 
-async def _consume(label: str, report: Report, tally: Tally) -> int:
+async def _consume(label: str, report: Report, results: Findings) -> int:
     """Collect the findings of one phase while showing a progress bar. Return the number of items checked."""
     checked = 0
     hidden = not sys.stderr.isatty()
     with click.progressbar(length=1, label=label, file=sys.stderr, show_pos=True, hidden=hidden) as bar:
         async for step in report:
             if isinstance(step, Finding):
-                tally.findings.append(step)
+                results.findings.append(step)
             elif isinstance(step, Progress):
                 if step.total:
                     bar.length = step.total
@@ -352,25 +352,25 @@ async def _consume(label: str, report: Report, tally: Tally) -> int:
     return checked
 
 
-async def _put_back(repair: Repair, tally: Tally) -> int:
-    put_back = set(await repair.put_back())
-    if put_back:
-        click.echo(f"Restored {len(put_back)} referenced blobs from quarantine.")
-    return sum(finding.blob_id in put_back for finding in tally.of(FindingKind.SET_ASIDE_BLOB))
+async def _restore_quarantined(repair: Repair, results: Findings) -> int:
+    restored = set(await repair.put_back())
+    if restored:
+        click.echo(f"Restored {len(restored)} referenced blobs from quarantine.")
+    return sum(finding.blob_id in restored for finding in results.of(FindingKind.SET_ASIDE_BLOB))
 
 
-async def _set_aside(repair: Repair, tally: Tally, force: bool) -> int:
-    unnamed = [finding for finding in tally.of(FindingKind.UNNAMED_BLOB) if finding.backend == LOCAL_BACKEND]
-    aside = await repair.set_aside(unnamed, tally.blobs_judged, force)
-    if aside:
-        click.echo(f"Quarantined {len(aside)} blobs; they will be deleted in seven days.")
-    return len(aside)
+async def _quarantine_orphans(repair: Repair, results: Findings, force: bool) -> int:
+    orphans = [finding for finding in results.of(FindingKind.UNNAMED_BLOB) if finding.backend == LOCAL_BACKEND]
+    quarantined = await repair.set_aside(orphans, results.blobs_checked, force)
+    if quarantined:
+        click.echo(f"Quarantined {len(quarantined)} blobs; they will be deleted in seven days.")
+    return len(quarantined)
 
 
-async def _remove_lost(repair: Repair, check: ConsistencyCheck, tally: Tally) -> int:
+async def _remove_lost(repair: Repair, check: ConsistencyCheck, results: Findings) -> int:
     """Remove the files whose content is still lost. Return the number of findings resolved."""
-    settled = 0
-    for finding in tally.of(*_LOST):
+    resolved = 0
+    for finding in results.of(*_LOST):
         # Check again. The scan may have taken hours, and a server that restarted during it may have given wrong
         # results.
         current = await check.look_again(finding)
@@ -387,10 +387,10 @@ async def _remove_lost(repair: Repair, check: ConsistencyCheck, tally: Tally) ->
                 continue
             if removed is not None:
                 click.echo(_REMOVED[removed].format(path=finding.path))
-        settled += 1
-    return settled
+        resolved += 1
+    return resolved
 
 
-def _line(finding: Finding) -> str:
+def _format_finding(finding: Finding) -> str:
     where = f"{finding.path}: " if finding.path is not None else ""
     return f"{finding.kind.value}: {where}{finding.detail}"

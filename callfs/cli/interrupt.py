@@ -16,12 +16,12 @@ from contextlib import contextmanager, suppress
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _SHOW_CURSOR = "\x1b[?25h"
-_clean_ups: list[Callable[[], None]] = []
-_ending = threading.Lock()
+_cleanups: list[Callable[[], None]] = []
+_exit_lock = threading.Lock()
 """Held from the arrival of a signal until the process exits, so that no block completes while cleanups run."""
 
 
-def end_on_signals(command: str) -> None:
+def exit_on_signals(command: str) -> None:
     """
     Make SIGINT and SIGTERM terminate the process with the conventional shell status, 128 plus the signal number.
 
@@ -32,23 +32,23 @@ def end_on_signals(command: str) -> None:
 
 
 @contextmanager
-def cleaned_up(clean_up: Callable[[], None]) -> Iterator[None]:
+def cleanup_on_signal(cleanup: Callable[[], None]) -> Iterator[None]:
     """Call ``cleanup`` on another thread if a signal terminates the process during the block."""
-    _clean_ups.append(clean_up)
+    _cleanups.append(cleanup)
     try:
         yield
     finally:
         # Block here after a signal. Otherwise the command could report success for work that is being cleaned up.
-        with _ending:
-            _clean_ups.remove(clean_up)
+        with _exit_lock:
+            _cleanups.remove(cleanup)
 
 
 def _wait(command: str) -> None:
     number = signal.sigwait(_SIGNALS)
-    _ending.acquire()
-    for clean_up in _clean_ups:
+    _exit_lock.acquire()
+    for cleanup in _cleanups:
         with suppress(OSError):
-            clean_up()
+            cleanup()
     with suppress(OSError):
         cursor = _SHOW_CURSOR if sys.stderr.isatty() else ""
         os.write(2, f"{cursor}\ncallfs {command}: interrupted\n".encode())

@@ -15,9 +15,9 @@ from twisted.internet.task import react
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
-from callfs.cli.interrupt import end_on_signals
-from callfs.cli.metadata_file import STANDARD, Batches, checked, kept, opened, written
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.metadata_file import STDIO, Batches, open_input, open_output, spool, validate_export
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import os_error_text
 from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.config.schema import Config
@@ -34,11 +34,11 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.runtime.file_owner import owner_kept
 
 FAILURE_STATUS = 1
-_BUSY_SECONDS = 10.0
+_BUSY_TIMEOUT_SECONDS = 10.0
 _THREADS = 2
 
 
-def copy_position(data_dir: Path, node_id: str) -> str:
+def describe_local_copy(data_dir: Path, node_id: str) -> str:
     """
     Describe the log position of this node's copy of the replicated metadata, which may lack recent changes.
 
@@ -48,20 +48,20 @@ def copy_position(data_dir: Path, node_id: str) -> str:
     path = current_state(data_dir)
     if path is None:
         raise StoreUnusable(f"there is no copy of the metadata in {data_dir}; start the daemon once")
-    found = _recorded(path)
-    if not found.membership.members:
+    meta = _read_snapshot_meta(path)
+    if not meta.membership.members:
         raise StoreUnusable(
             f"node {node_id} has no cluster metadata in {data_dir}; export on a node that 'callfs cluster status' "
             "lists as a member"
         )
     return (
-        f"Using node {node_id}'s local copy of the metadata, up to entry {found.index} of the cluster's log. "
+        f"Using node {node_id}'s local copy of the metadata, up to entry {meta.index} of the cluster's log. "
         "Later changes are not included; 'callfs cluster status' shows the leader's applied index."
     )
 
 
-def _recorded(path: Path) -> SnapshotMeta:
-    file = DatabaseFile(path, read_only=True, busy_seconds=_BUSY_SECONDS)
+def _read_snapshot_meta(path: Path) -> SnapshotMeta:
+    file = DatabaseFile(path, read_only=True, busy_seconds=_BUSY_TIMEOUT_SECONDS)
     try:
         connection = file.reader(may_wait=True)
         try:
@@ -93,7 +93,7 @@ def metadata() -> None:
 
 @metadata.command("export")
 @config_option
-@click.argument("file", metavar="[FILE|-]", default=STANDARD, type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", metavar="[FILE|-]", default=STDIO, type=click.Path(dir_okay=False, allow_dash=True))
 def export_command(file: str) -> None:
     """
     Export the configured metadata store to FILE or to standard output.
@@ -113,9 +113,9 @@ def export_command(file: str) -> None:
         statistics = await store.statistics()
         total = statistics.files + statistics.directories + statistics.links
         total += statistics.garbage + statistics.replications
-        with written(file) as stream, _progress("Exporting", total) as bar:
+        with open_output(file) as stream, _progress("Exporting", total) as bar:
             counts = await export_metadata(store, stream.write, wall_clock(), bar.update)
-        click.echo(f"Exported {_described(counts)}.", err=True)
+        click.echo(f"Exported {_format_counts(counts)}.", err=True)
 
     run_with_store("metadata export", job, read_only=True)
 
@@ -124,7 +124,7 @@ def export_command(file: str) -> None:
 @config_option
 @click.option("--again", is_flag=True, help="Discard an unfinished import and start over.")
 @click.argument(
-    "file", metavar="[FILE|-]", default=STANDARD, type=click.Path(exists=True, dir_okay=False, allow_dash=True)
+    "file", metavar="[FILE|-]", default=STDIO, type=click.Path(exists=True, dir_okay=False, allow_dash=True)
 )
 def import_command(file: str, again: bool) -> None:
     """
@@ -137,17 +137,17 @@ def import_command(file: str, again: bool) -> None:
     """
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
-        with opened(file) as stream:
-            takes_all = store.keeps_contents and store.keeps_shards
-            if file == STANDARD and not takes_all:
+        with open_input(file) as stream:
+            supports_all = store.keeps_contents and store.keeps_shards
+            if file == STDIO and not supports_all:
                 # Spool the input, because records that the store cannot hold must be detected before the import
                 # starts.
-                stream = await deferToThreadPool(reactor, pool, kept, stream)
-            is_known = file != STANDARD or not takes_all
-            whole = await deferToThreadPool(reactor, pool, checked, stream) if is_known else None
+                stream = await deferToThreadPool(reactor, pool, spool, stream)
+            is_seekable = file != STDIO or not supports_all
+            prescanned = await deferToThreadPool(reactor, pool, validate_export, stream) if is_seekable else None
             await store.open(importing=True)
-            counts = await bring_in(store, Batches(stream), reactor, pool, whole, again)
-        click.echo(f"Imported {_described(counts)}.")
+            counts = await import_batches(store, Batches(stream), reactor, pool, prescanned, again)
+        click.echo(f"Imported {_format_counts(counts)}.")
 
     run_with_store("metadata import", job, read_only=False)
 
@@ -179,14 +179,14 @@ def find_command(blob_id: str) -> None:
     run_with_store("metadata find", job, read_only=True)
 
 
-async def bring_in(
+async def import_batches(
     store: IMetadataStore,
     batches: Batches,
     reactor: Any,
     pool: ThreadPool,
-    whole: ExportReader | None,
+    prescanned: ExportReader | None,
     again: bool,
-    advice: str = "callfs metadata import --again",
+    retry_command: str = "callfs metadata import --again",
 ) -> Counts:
     """
     Import the records from ``batches``.
@@ -197,27 +197,27 @@ async def bring_in(
     """
     # Read the first batch before starting, so that input that is not an export leaves the store untouched.
     records = await deferToThreadPool(reactor, pool, batches.next)
-    reading = batches.reading
-    moving = Import(store, now=wall_clock, token_bytes=secrets.token_bytes)
-    if whole is None:
-        await moving.begin(again)
+    reader = batches.reader
+    importer = Import(store, now=wall_clock, token_bytes=secrets.token_bytes)
+    if prescanned is None:
+        await importer.begin(again)
     else:
-        await moving.begin(again, whole.has_contents, whole.has_shards)
+        await importer.begin(again, prescanned.has_contents, prescanned.has_shards)
     try:
-        with _progress("Importing", None if whole is None else whole.tally.counts.all) as bar:
+        with _progress("Importing", None if prescanned is None else prescanned.tally.counts.all) as bar:
             while records:
-                await moving.add(records)
+                await importer.add(records)
                 bar.update(len(records))
                 records = await deferToThreadPool(reactor, pool, batches.next)
-        with _progress("Checking", reading.tally.counts.all) as bar:
-            await moving.check(reading.tally, bar.update)
-        await moving.finish(reading.header.store_id)
+        with _progress("Checking", reader.tally.counts.all) as bar:
+            await importer.check(reader.tally, bar.update)
+        await importer.finish(reader.header.store_id)
     except (CallFSError, StoreUnusable, ExportUnreadable, ImportMismatch) as error:
         raise CommandFailed(
             f"{error}. The import is incomplete, and no daemon will use this store. Fix the cause, then run "
-            f"'{advice}'"
+            f"'{retry_command}'"
         ) from error
-    return reading.tally.counts
+    return reader.tally.counts
 
 
 def run_with_store(command: str, job: Job, read_only: bool) -> None:
@@ -227,29 +227,29 @@ def run_with_store(command: str, job: Job, read_only: bool) -> None:
     :param command: the command as the user types it, without ``callfs``.
     :param read_only: whether the job changes nothing, so that the daemon may keep running.
     """
-    config: Config = loaded_configuration(config_path()).config
-    end_on_signals(command)
+    config: Config = load_configuration(config_path()).config
+    exit_on_signals(command)
     with owner_kept(() if read_only else config.data_paths()):
-        react(lambda reactor: Deferred.fromCoroutine(_ending(command, reactor, config, job, read_only)))
+        react(lambda reactor: Deferred.fromCoroutine(_run_job(command, reactor, config, job, read_only)))
 
 
-async def _ending(command: str, reactor: Any, config: Config, job: Job, read_only: bool) -> None:
+async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_only: bool) -> None:
     pool = ThreadPool(0, _THREADS, "callfs-metadata")
     pool.start()
     store = tool_store(config, reactor, pool, read_only=read_only)
     try:
         if config.raft_metadata and read_only:
-            click.echo(copy_position(config.raft.data_dir, config.raft_node_id), err=True)
+            click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
         await job(store, reactor, pool)
     except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, OSError) as error:
-        click.echo(f"callfs {command}: {_explained(error)}", err=True)
+        click.echo(f"callfs {command}: {_format_error(error)}", err=True)
         sys.exit(FAILURE_STATUS)
     finally:
         await store.close()
         pool.stop()
 
 
-def _explained(error: Exception) -> str:
+def _format_error(error: Exception) -> str:
     if isinstance(error, FileExistsError):
         return f"{error.filename} already exists and was left unchanged"
     if isinstance(error, OSError):
@@ -265,7 +265,7 @@ def _progress(label: str, total: int | None) -> Any:
     )
 
 
-def _described(counts: Counts) -> str:
+def _format_counts(counts: Counts) -> str:
     return (
         f"{counts.inodes} files and directories, {counts.links} links, {counts.garbage} garbage queue entries, "
         f"{counts.condemned} condemned blobs, {counts.instances} nodes, {counts.replications} pending replicas"

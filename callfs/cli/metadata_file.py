@@ -11,29 +11,29 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from callfs.cli.interrupt import cleaned_up
+from callfs.cli.interrupt import cleanup_on_signal
 from callfs.metadata.export_format import Record, portions
 from callfs.metadata.export_reader import MAX_LINE_BYTES, ExportReader
 from callfs.runtime.durable_files import sync_folder
 
-STANDARD = "-"
+STDIO = "-"
 """The file name that stands for standard input or output."""
 
 
 @contextmanager
-def written(name: str) -> Iterator[BinaryIO]:
+def open_output(name: str) -> Iterator[BinaryIO]:
     """
     Create a file that only its owner can read. It is synced after the block, or removed if the block fails.
 
     :raises OSError: the file cannot be written. An existing file raises ``FileExistsError``.
     """
-    if name == STANDARD:
-        with _written_to_output() as stream:
+    if name == STDIO:
+        with _open_stdout() as stream:
             yield stream
         return
     descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
-        with cleaned_up(lambda: os.unlink(name)), open(descriptor, "wb") as file:
+        with cleanup_on_signal(lambda: os.unlink(name)), open(descriptor, "wb") as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
@@ -45,26 +45,26 @@ def written(name: str) -> Iterator[BinaryIO]:
 
 
 @contextmanager
-def _written_to_output() -> Iterator[BinaryIO]:
+def _open_stdout() -> Iterator[BinaryIO]:
     try:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
     except OSError:
         # The reader is gone. Redirect the buffered data so that the flush at interpreter exit does not fail again.
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, sys.stdout.fileno())
-        os.close(nowhere)
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, sys.stdout.fileno())
+        os.close(devnull)
         raise
 
 
 @contextmanager
-def opened(name: str) -> Iterator[BinaryIO]:
+def open_input(name: str) -> Iterator[BinaryIO]:
     """
     Open the file for reading.
 
     :raises OSError: the file cannot be opened.
     """
-    if name == STANDARD:
+    if name == STDIO:
         yield sys.stdin.buffer
         return
     with open(name, "rb") as file:
@@ -80,9 +80,9 @@ class Batches:
     """
 
     def __init__(self, stream: BinaryIO) -> None:
-        self.reading = ExportReader()
+        self.reader = ExportReader()
         self._stream = stream
-        self._portions = portions(self._records())
+        self._batches = portions(self._records())
 
     def next(self) -> Sequence[Record]:
         """
@@ -90,17 +90,17 @@ class Batches:
 
         :raises callfs.metadata.export_reader.ExportUnreadable: the export is invalid.
         """
-        return next(self._portions, ())
+        return next(self._batches, ())
 
     def _records(self) -> Iterator[Record]:
         while line := self._stream.readline(MAX_LINE_BYTES):
-            record = self.reading.line(line)
+            record = self.reader.line(line)
             if record is not None:
                 yield record
-        self.reading.end()
+        self.reader.end()
 
 
-def checked(stream: BinaryIO) -> ExportReader:
+def validate_export(stream: BinaryIO) -> ExportReader:
     """
     Validate a whole export before it is used, then rewind the stream. This call blocks.
 
@@ -112,10 +112,10 @@ def checked(stream: BinaryIO) -> ExportReader:
     while batches.next():
         pass
     stream.seek(0)
-    return batches.reading
+    return batches.reader
 
 
-def kept(stream: BinaryIO) -> BinaryIO:
+def spool(stream: BinaryIO) -> BinaryIO:
     """
     Copy a non-seekable stream to an anonymous temporary file, which is deleted on exit. This call blocks.
 

@@ -10,25 +10,25 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from callfs.cli.api_client import DaemonClient, DaemonFailure, failing_with_status, url_option
-from callfs.cli.options import config_option, config_path, loaded_configuration
-from callfs.cli.output import shown, size_text, table
+from callfs.cli.api_client import DaemonClient, DaemonFailure, run_or_exit, url_option
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.output import show_progress, size_text, table
 from callfs.config.schema import Config
 
-BATCH = 16
+BATCH_SIZE = 16
 """
 The number of copies per request. It is small because progress is shown per batch and a failed batch is repeated.
 """
 
-BATCH_SECONDS = 6 * 3600.0
-CLOSING_SECONDS = 1.0
+BATCH_TIMEOUT_SECONDS = 6 * 3600.0
+DRAIN_SETTLE_SECONDS = 1.0
 """How long a node may still accept new files after its drain starts."""
-MOST_PASSES = 25
+MAX_PASSES = 25
 _S3 = "s3"
 
 
 @dataclass
-class Tally:
+class DrainTotals:
     """The copies that were moved off a node, and those that could not be moved."""
 
     moved: int = 0
@@ -37,7 +37,7 @@ class Tally:
 
 
 @dataclass
-class _Pass:
+class _PassResult:
     """The result of one pass over all copies on the node."""
 
     moved: int = 0
@@ -65,7 +65,7 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
 
     Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
 
     def job() -> None:
         client = DaemonClient(config, url)
@@ -76,18 +76,18 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
         if as_json:
             click.echo(msgspec.json.format(msgspec.json.encode(nodes)).decode())
             return
-        heads = ("NODE", "URL", "LAST SEEN", *(("COPIES", "SIZE") if usage else ()))
+        headers = ("NODE", "URL", "LAST SEEN", *(("COPIES", "SIZE") if usage else ()))
         rows = [
             (each["instance_id"], each["url"], each["last_seen_at"])
             + ((str(each["copies"]), size_text(each["bytes"])) if usage else ())
             for each in nodes
         ]
         if any(each.get("draining") for each in nodes):
-            heads += ("STATE",)
+            headers += ("STATE",)
             rows = [(*row, "draining" if each["draining"] else "") for row, each in zip(rows, nodes, strict=True)]
-        click.echo("\n".join(table(heads, rows, right=(3, 4))))
+        click.echo("\n".join(table(headers, rows, right=(3, 4))))
 
-    failing_with_status("node list", job)
+    run_or_exit("node list", job)
 
 
 @node.command("drain")
@@ -114,32 +114,32 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
     Exit status: 0 if the node is empty, 1 on failure or if data remains (it is listed), 2 on a usage or
     configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        client = DaemonClient(config, url, BATCH_SECONDS)
-        tally = Tally()
+        client = DaemonClient(config, url, BATCH_TIMEOUT_SECONDS)
+        totals = DrainTotals()
         try:
-            _drain(client, instance, _place(target), tally)
+            _drain(client, instance, _destination(target), totals)
         except DaemonFailure as failure:
-            if not tally.moved:
+            if not totals.moved:
                 raise
             raise DaemonFailure(
-                f"{failure}. Relocated {_copies(tally.moved)}; run the drain again to resume"
+                f"{failure}. Relocated {_copies(totals.moved)}; run the drain again to resume"
             ) from failure
-        click.echo(f"Relocated {_copies(tally.moved)}; {size_text(tally.bytes)} copied.")
-        if tally.failed:
-            for path, reason in tally.failed:
+        click.echo(f"Relocated {_copies(totals.moved)}; {size_text(totals.bytes)} copied.")
+        if totals.failed:
+            for path, reason in totals.failed:
                 click.echo(f"{path}: {reason}")
             raise DaemonFailure(
-                f"still on {instance}: {_copies(len(tally.failed))}. Fix the problems listed above and run the "
+                f"still on {instance}: {_copies(len(totals.failed))}. Fix the problems listed above and run the "
                 "drain again"
             )
         click.echo(f"Nothing is left on {instance}.")
         if forget:
             _forget(client, instance)
 
-    failing_with_status("node drain", job)
+    run_or_exit("node drain", job)
 
 
 @node.command("undrain")
@@ -154,15 +154,15 @@ def undrain_command(url: str | None, instance: str) -> None:
 
     Exit status: 0 on success, 1 on failure, 2 on a usage or configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        answer = DaemonClient(config, url).post("/v1/internal/nodes/undrain", {"instance_id": instance})
+        response = DaemonClient(config, url).post("/v1/internal/nodes/undrain", {"instance_id": instance})
         click.echo(
-            f"{instance} accepts new files{' again' if answer['was_draining'] else '; it was not draining'}."
+            f"{instance} accepts new files{' again' if response['was_draining'] else '; it was not draining'}."
         )
 
-    failing_with_status("node undrain", job)
+    run_or_exit("node undrain", job)
 
 
 @node.command("forget")
@@ -182,57 +182,59 @@ def forget_command(url: str | None, instance: str, force: bool) -> None:
     Exit status: 0 if the node was forgotten, 1 if the request was rejected or failed, 2 on a usage or configuration
     error.
     """
-    config: Config = loaded_configuration(config_path()).config
-    failing_with_status("node forget", lambda: _forget(DaemonClient(config, url), instance, force))
+    config: Config = load_configuration(config_path()).config
+    run_or_exit("node forget", lambda: _forget(DaemonClient(config, url), instance, force))
 
 
 def _copies(count: int) -> str:
     return "1 copy" if count == 1 else f"{count} copies"
 
 
-def _place(target: str | None) -> dict[str, Any]:
+def _destination(target: str | None) -> dict[str, Any]:
     if target is None:
         return {}
     return {"to_s3": True} if target == _S3 else {"to_instance": target}
 
 
-def _drain(client: DaemonClient, instance: str, place: dict[str, Any], tally: Tally) -> None:
+def _drain(client: DaemonClient, instance: str, destination: dict[str, Any], totals: DrainTotals) -> None:
     """Repeat passes until one finds nothing or moves nothing, because files may reach the node in the meantime."""
-    for _ in range(MOST_PASSES):
-        held = client.get(f"/v1/internal/nodes/{quote(instance, safe='')}/copies")["copies"]
-        found = _one_pass(client, {"instance_id": instance, "limit": BATCH, **place}, held, tally)
-        tally.failed = found.failed
-        if not found.moved and (found.failed or not found.skipped):
+    for _ in range(MAX_PASSES):
+        copy_count = client.get(f"/v1/internal/nodes/{quote(instance, safe='')}/copies")["copies"]
+        result = _run_pass(
+            client, {"instance_id": instance, "limit": BATCH_SIZE, **destination}, copy_count, totals
+        )
+        totals.failed = result.failed
+        if not result.moved and (result.failed or not result.skipped):
             return
     raise DaemonFailure(f"{instance} is still receiving new files; make sure that no client sends files to it")
 
 
-def _one_pass(client: DaemonClient, asking: dict[str, Any], held: int, tally: Tally) -> _Pass:
-    found = _Pass()
+def _run_pass(client: DaemonClient, request: dict[str, Any], copy_count: int, totals: DrainTotals) -> _PassResult:
+    result = _PassResult()
     after: str | None = ""
-    with shown("Draining", held, time.monotonic) as progress:
+    with show_progress("Draining", copy_count, time.monotonic) as progress:
         while after is not None:
-            batch = client.post("/v1/internal/nodes/drain", {**asking, "after": after})
+            batch = client.post("/v1/internal/nodes/drain", {**request, "after": after})
             failed = tuple((each["path"], each["reason"]) for each in batch["failed"])
-            found.moved += batch["moved"]
-            found.skipped += batch["skipped"]
-            found.failed += failed
-            tally.moved += batch["moved"]
-            tally.bytes += batch["bytes"]
+            result.moved += batch["moved"]
+            result.skipped += batch["skipped"]
+            result.failed += failed
+            totals.moved += batch["moved"]
+            totals.bytes += batch["bytes"]
             after = batch["after"]
             if batch.get("closing"):
                 # Wait until no new file can arrive behind the cursor, then restart from the beginning.
-                time.sleep(CLOSING_SECONDS)
-                after, found.skipped, found.failed = "", 0, ()
+                time.sleep(DRAIN_SETTLE_SECONDS)
+                after, result.skipped, result.failed = "", 0, ()
             progress.step(
                 batch["moved"] + batch["skipped"] + len(failed),
-                f"{size_text(tally.bytes)} copied, {len(found.failed)} failed",
+                f"{size_text(totals.bytes)} copied, {len(result.failed)} failed",
             )
-    return found
+    return result
 
 
 def _forget(client: DaemonClient, instance: str, force: bool = False) -> None:
-    answer = client.post("/v1/internal/nodes/forget", {"instance_id": instance, "force": force})
+    response = client.post("/v1/internal/nodes/forget", {"instance_id": instance, "force": force})
     click.echo(
-        f"Forgot node {instance}. Blobs that were still queued for deletion on its disk: {answer['garbage']}."
+        f"Forgot node {instance}. Blobs that were still queued for deletion on its disk: {response['garbage']}."
     )

@@ -16,7 +16,7 @@ USAGE_STATUS = 2
 """The exit status for a usage or configuration error."""
 
 
-def _remember(ctx: click.Context, _parameter: click.Parameter, value: str | None) -> None:
+def _store_path(ctx: click.Context, _parameter: click.Parameter, value: str | None) -> None:
     # A context passes its object to the contexts of its subcommands, which are parsed later. The option therefore
     # works before or after a command's name, and the last occurrence wins.
     if value is not None:
@@ -30,7 +30,7 @@ def config_option(function: F) -> F:
         "--config",
         metavar="PATH",
         expose_value=False,
-        callback=_remember,
+        callback=_store_path,
         help="Configuration file, YAML or JSON according to its extension.",
     )(function)
 
@@ -41,7 +41,7 @@ def config_path() -> Path | None:
     return path
 
 
-def loaded_configuration(path: Path | None, *, warn: bool = True) -> Any:
+def load_configuration(path: Path | None, *, warn: bool = True) -> Any:
     """
     Load the configuration for a command.
 

@@ -9,19 +9,19 @@ from typing import Any
 
 import click
 
-LINE_SECONDS = 5.0
+LINE_INTERVAL_SECONDS = 5.0
 """The interval between progress lines when the output is not a terminal."""
 
 _UNITS = ("KiB", "MiB", "GiB", "TiB")
 
 
-def table(heads: Sequence[str], rows: Sequence[Sequence[str]], right: Collection[int] = ()) -> list[str]:
+def table(headers: Sequence[str], rows: Sequence[Sequence[str]], right: Collection[int] = ()) -> list[str]:
     """
     Align rows in columns, one line per row. Unprintable characters are replaced, so a cell cannot break its line.
 
     :param right: the zero-based indexes of the right-aligned columns.
     """
-    cells = [[_plain(cell) for cell in row] for row in (heads, *rows)]
+    cells = [[_printable(cell) for cell in row] for row in (headers, *rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return [
         "  ".join(
@@ -40,9 +40,9 @@ def size_text(size: int) -> str:
     return f"{size} B"
 
 
-def count_text(count: int, one: str, several: str = "") -> str:
+def count_text(count: int, singular: str, plural: str = "") -> str:
     """Format a count with its noun, such as ``1 file`` or ``2 files``."""
-    return f"{count} {one if count == 1 else several or f'{one}s'}"
+    return f"{count} {singular if count == 1 else plural or f'{singular}s'}"
 
 
 def os_error_text(error: OSError) -> str:
@@ -50,7 +50,7 @@ def os_error_text(error: OSError) -> str:
     return f"{error.filename or 'the output'}: {error.strerror}"
 
 
-def _plain(text: str) -> str:
+def _printable(text: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in text)
 
 
@@ -70,7 +70,7 @@ class Progress:
         self._lines = lines
         self._seconds = seconds
         self._done = 0
-        self._said_at = seconds()
+        self._printed_at = seconds()
 
     def step(self, count: int, detail: str = "") -> None:
         """
@@ -81,14 +81,14 @@ class Progress:
         self._done += count
         if not self._lines:
             self._bar.update(count)
-        elif self._seconds() - self._said_at >= LINE_SECONDS:
-            self._said_at = self._seconds()
-            said = f"{self._label}: {self._done} of {max(self._total, self._done)}"
-            click.echo(f"{said}, {detail}" if detail else said, err=True)
+        elif self._seconds() - self._printed_at >= LINE_INTERVAL_SECONDS:
+            self._printed_at = self._seconds()
+            line = f"{self._label}: {self._done} of {max(self._total, self._done)}"
+            click.echo(f"{line}, {detail}" if detail else line, err=True)
 
 
 @contextmanager
-def shown(label: str, total: int, seconds: Callable[[], float]) -> Iterator[Progress]:
+def show_progress(label: str, total: int, seconds: Callable[[], float]) -> Iterator[Progress]:
     """
     Show progress for the duration of a block.
 

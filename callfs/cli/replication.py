@@ -9,12 +9,12 @@ from typing import Any
 import click
 import msgspec
 
-from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, failing_with_status, url_option
-from callfs.cli.options import config_option, config_path, loaded_configuration
-from callfs.cli.output import shown, table
+from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, run_or_exit, url_option
+from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.output import show_progress, table
 from callfs.config.schema import Config
 
-PAGE = 1000
+PAGE_SIZE = 1000
 
 
 @click.group()
@@ -34,16 +34,20 @@ def status_command(url: str | None, as_json: bool) -> None:
     Exit status: 0 if no replication has failed recently, 1 on failure or if some replicas could not be created yet
     (they will be retried), 2 on a usage or configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
 
     def job() -> None:
         status = DaemonClient(config, url).get("/v1/internal/replication")
-        text = msgspec.json.format(msgspec.json.encode(status)).decode() if as_json else "\n".join(_lines(status))
+        text = (
+            msgspec.json.format(msgspec.json.encode(status)).decode()
+            if as_json
+            else "\n".join(_format_status(status))
+        )
         click.echo(text)
         if any(each["failing"] for each in status["backlog"]):
             sys.exit(FAILURE_STATUS)
 
-    failing_with_status("replication status", job)
+    run_or_exit("replication status", job)
 
 
 @replication.command("queue-missing")
@@ -61,38 +65,40 @@ def queue_command(url: str | None, dry_run: bool) -> None:
     Exit status: 0 if all files were scanned, 1 on failure or if --dry-run finds a missing replica, 2 on a usage or
     configuration error.
     """
-    config: Config = loaded_configuration(config_path()).config
+    config: Config = load_configuration(config_path()).config
 
     def job() -> None:
         client = DaemonClient(config, url)
-        files, lacking, queued = _scan(client, queue=not dry_run)
-        click.echo(f"{files} files, {lacking} without a replica, {queued} newly queued.")
-        if dry_run and lacking:
+        files, missing, queued = _scan(client, queue=not dry_run)
+        click.echo(f"{files} files, {missing} without a replica, {queued} newly queued.")
+        if dry_run and missing:
             sys.exit(FAILURE_STATUS)
 
-    failing_with_status("replication queue-missing", job)
+    run_or_exit("replication queue-missing", job)
 
 
 def _scan(client: DaemonClient, queue: bool) -> tuple[int, int, int]:
-    files = lacking = queued = 0
+    files = missing = queued = 0
     after: str | None = ""
     total = client.get("/v1/internal/replication/files")["files"]
-    with shown("Scanning files", total, time.monotonic) as progress:
+    with show_progress("Scanning files", total, time.monotonic) as progress:
         while after is not None:
-            asking = {"after": after, "limit": PAGE, "queue": queue}
-            page = client.post("/v1/internal/replication/scan", asking)
+            request = {"after": after, "limit": PAGE_SIZE, "queue": queue}
+            page = client.post("/v1/internal/replication/scan", request)
             files += page["files"]
-            lacking += page["lacking"]
+            missing += page["lacking"]
             queued += page["queued"]
             after = page["after"]
-            progress.step(page["files"], f"{lacking} without a replica")
-    return files, lacking, queued
+            progress.step(page["files"], f"{missing} without a replica")
+    return files, missing, queued
 
 
-def _lines(status: Any) -> list[str]:
-    where = status["replica_backend"]
+def _format_status(status: Any) -> list[str]:
+    backend = status["replica_backend"]
     head = (
-        f"Replicas are stored in {where}." if where else "Replication is not enabled in this node's configuration."
+        f"Replicas are stored in {backend}."
+        if backend
+        else "Replication is not enabled in this node's configuration."
     )
     rows = [
         (each["instance_id"], str(each["waiting"]), str(each["failing"]), each["oldest_queued_at"])

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 from twisted.logger import globalLogBeginner
 
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.loader import load
 from callfs.daemon.workers.fork_server import forked_early
 from callfs.errors import StartupError
@@ -36,7 +36,7 @@ def server() -> None:
 
 
 def run_server(
-    path: Path | None, failpoint: Failpoint = no_failpoint, begins: Callable[[], object] = lambda: None
+    path: Path | None, failpoint: Failpoint = no_failpoint, on_start: Callable[[], object] = lambda: None
 ) -> int:
     """
     Run a node until it is signaled to stop.
@@ -46,7 +46,7 @@ def run_server(
     :param on_start: called when the node begins to start. The process must not create threads before that.
     :return: the exit status.
     """
-    loaded = loaded_configuration(path, warn=False)
+    loaded = load_configuration(path, warn=False)
     fork_server = forked_early(loaded.config)
     with kept_for_good():
         from twisted.internet import reactor
@@ -69,6 +69,6 @@ def run_server(
         return FAILURE_STATUS
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
     reactor.callWhenRunning(service.startService)
-    begins()
+    on_start()
     reactor.run()
     return FAILURE_STATUS if service.failed else 0

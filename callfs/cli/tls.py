@@ -19,8 +19,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from callfs.cli.config import write_new
 from callfs.cli.options import config_option
 
-_NAMES_OF_THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
-_LONGEST_COMMON_NAME = 64
+_LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
+_MAX_COMMON_NAME_LENGTH = 64
 
 
 def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
@@ -31,7 +31,7 @@ def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
     :param days: the validity period.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0][:_LONGEST_COMMON_NAME])])
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0][:_MAX_COMMON_NAME_LENGTH])])
     now = datetime.datetime.now(datetime.UTC)
     usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
     certificate = (
@@ -66,11 +66,11 @@ def _share_with_daemon(key_file: Path) -> None:
     """
     If running as root, give the key the owner and mode of the adjacent configuration, so the daemon can read it.
     """
-    beside = key_file.with_name("config.yaml")
-    if os.geteuid() == 0 and beside.exists():
-        like = beside.stat()
-        os.chown(key_file, like.st_uid, like.st_gid)
-        key_file.chmod(like.st_mode & 0o640)
+    config_file = key_file.with_name("config.yaml")
+    if os.geteuid() == 0 and config_file.exists():
+        config_stat = config_file.stat()
+        os.chown(key_file, config_stat.st_uid, config_stat.st_gid)
+        key_file.chmod(config_stat.st_mode & 0o640)
 
 
 @click.group()
@@ -104,7 +104,7 @@ def self_signed(directory: Path, names: tuple[str, ...], days: int) -> None:
     Clients must be configured to trust the certificate, for example with curl --cacert server.crt. Existing files
     are never overwritten.
     """
-    chosen = names or tuple(dict.fromkeys((socket.gethostname(), *_NAMES_OF_THIS_MACHINE)))
+    chosen = names or tuple(dict.fromkeys((socket.gethostname(), *_LOOPBACK_NAMES)))
     try:
         certificate, key = self_signed_pair(chosen, days)
     except ValueError as error:

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from callfs.cli.api_client import DaemonClient, DaemonFailure, failing_with_status
+from callfs.cli.api_client import DaemonClient, DaemonFailure, run_or_exit
 from callfs.config.schema import AuthConfig, Config, ServerConfig
 from callfs.config.secret import Secret
 from tests.cli.servers import Asked, Behaviour, Reply, played, refusal
@@ -181,12 +181,12 @@ class TestStatus:
             raise DaemonFailure("no")
 
         with pytest.raises(SystemExit) as caught:
-            failing_with_status("node drain", job)
+            run_or_exit("node drain", job)
         assert caught.value.code == 1
         assert capsys.readouterr().err == "callfs node drain: no\n"
 
     def test_success(self) -> None:
         """One that doesn't fail is simply done."""
         done: list[int] = []
-        failing_with_status("node drain", lambda: done.append(1))
+        run_or_exit("node drain", lambda: done.append(1))
         assert done == [1]

@@ -7,14 +7,14 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from callfs.cli.config import init
-from callfs.cli.metadata_file import written
+from callfs.cli.metadata_file import open_output
 from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 
 
 def test_export(tmp_path: Path) -> None:
     """An export is on the disk, and so is its name, before the command ends."""
-    with DiskCalls(tmp_path) as calls, written(str(tmp_path / "names.jsonl")) as file:
+    with DiskCalls(tmp_path) as calls, open_output(str(tmp_path / "names.jsonl")) as file:
         file.write(b"{}\n")
     assert calls.seen == [("fsync", "names.jsonl"), ("fsync", ".")]
 

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 import yaml
 
-from callfs.cli.metadata_file import checked
+from callfs.cli.metadata_file import validate_export
 from callfs.metadata.decisions.write_locks import LOCKS, MOST_CHARACTERS_OF_USER, WriteLock
 from callfs.metadata.export_format import (
     CondemnedRecord,
@@ -392,7 +392,7 @@ def test_the_locks_of_many_users() -> None:
         for number in range(30)
     ]
     root = msgspec.structs.replace(ROOT_INODE, headers={LOCKS: msgspec.json.encode(locks).decode()})
-    assert checked(io.BytesIO(b"".join(lines([InodeRecord(inode=root)])))).tally.counts.inodes == 1
+    assert validate_export(io.BytesIO(b"".join(lines([InodeRecord(inode=root)])))).tally.counts.inodes == 1
 
 
 def test_find(tmp_path: Path) -> None:

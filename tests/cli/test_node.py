@@ -14,8 +14,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
 from callfs.cli import main
-from callfs.cli.node import MOST_PASSES
-from callfs.cli.output import LINE_SECONDS, shown
+from callfs.cli.node import MAX_PASSES
+from callfs.cli.output import LINE_INTERVAL_SECONDS, show_progress
 from callfs.errors import PeerUnavailable
 from callfs.metadata.commands import PostponeReplication
 from tests.cli.servers import Asked, Behaviour, played, refusal
@@ -272,7 +272,7 @@ class TestTheCommandsOwnPart:
         status, _, err, posts = self.drained(
             tmp_path, lambda asked: batch(1) if asked.method == "POST" else {"copies": 1, "bytes": 0}
         )
-        assert (status, len(posts)) == (1, MOST_PASSES)
+        assert (status, len(posts)) == (1, MAX_PASSES)
         assert "n2 still gets new files" in err
 
     @pytest.mark.parametrize(
@@ -306,12 +306,12 @@ class TestProgress:
     def test_lines(self, capsys: pytest.CaptureFixture[str]) -> None:
         """Where nobody watches a bar there is a line every few seconds, never more of them than that."""
         now = [0.0]
-        with shown("Draining", 10, lambda: now[0]) as progress:
+        with show_progress("Draining", 10, lambda: now[0]) as progress:
             progress.step(1, "a")
-            now[0] = LINE_SECONDS
+            now[0] = LINE_INTERVAL_SECONDS
             progress.step(1, "b")
             progress.step(1, "c")
-            now[0] = 2 * LINE_SECONDS
+            now[0] = 2 * LINE_INTERVAL_SECONDS
             progress.step(9)
         assert capsys.readouterr().err == "Draining: 2 of 10, b\nDraining: 12 of 12\n"
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from callfs.ids import is_blob_id
 from callfs.runtime.file_owner import give_owner
 
-_COPY_ENDING = ".copy"
+_COPY_SUFFIX = ".copy"
 
 
 class BlobTree:
@@ -23,20 +23,20 @@ class BlobTree:
     :param directory: the top of the tree. It is created when the first blob is added.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self._made: set[str] = set()
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._created: set[str] = set()
 
     def path(self, blob_id: str) -> Path:
         """Return the path of a blob, whether or not it exists."""
-        return self.folder / blob_id[-2:] / blob_id
+        return self.directory / blob_id[-2:] / blob_id
 
     def ids(self) -> Iterator[str]:
         """Yield the IDs of all blobs in the tree, one subdirectory at a time."""
         with suppress(FileNotFoundError):
-            for shard in sorted(os.listdir(self.folder)):
+            for shard in sorted(os.listdir(self.directory)):
                 with suppress(FileNotFoundError, NotADirectoryError):
-                    yield from filter(is_blob_id, os.listdir(self.folder / shard))
+                    yield from filter(is_blob_id, os.listdir(self.directory / shard))
 
     def has(self, blob_id: str, size: int) -> bool:
         """Return whether a blob exists and has the given size."""
@@ -45,7 +45,7 @@ class BlobTree:
         except FileNotFoundError:
             return False
 
-    def take(self, blob_id: str, sources: Iterable[Path], size: int | None = None) -> bool:
+    def add(self, blob_id: str, sources: Iterable[Path], size: int | None = None) -> bool:
         """
         Add a blob from the first source that exists, unless the tree already has it.
 
@@ -56,15 +56,15 @@ class BlobTree:
         target = self.path(blob_id)
         if target.exists() if size is None else self.has(blob_id, size):
             return True
-        if blob_id[-2:] not in self._made:
-            for folder in (self.folder, target.parent):
-                if not folder.exists():
-                    folder.mkdir(mode=0o700, parents=True)
-                    give_owner(folder, folder.parent)
-            self._made.add(blob_id[-2:])
-        return any(_taken(source, target, size) for source in sources)
+        if blob_id[-2:] not in self._created:
+            for directory in (self.directory, target.parent):
+                if not directory.exists():
+                    directory.mkdir(mode=0o700, parents=True)
+                    give_owner(directory, directory.parent)
+            self._created.add(blob_id[-2:])
+        return any(_link_or_copy(source, target, size) for source in sources)
 
-    def mend(self, blob_id: str, source: Path, sha256: bytes) -> None:
+    def repair(self, blob_id: str, source: Path, sha256: bytes) -> None:
         """Replace a blob that has the wrong checksum with ``source``, if ``source`` has the right one."""
         if not _has_content(self.path(blob_id), sha256) and _has_content(source, sha256):
             _copy(source, self.path(blob_id))
@@ -79,7 +79,7 @@ def _has_content(path: Path, sha256: bytes) -> bool:
         return False
 
 
-def _taken(source: Path, target: Path, size: int | None) -> bool:
+def _link_or_copy(source: Path, target: Path, size: int | None) -> bool:
     try:
         if size is not None and os.lstat(source).st_size != size:
             return False
@@ -98,26 +98,26 @@ def _taken(source: Path, target: Path, size: int | None) -> bool:
 
 def _copy(source: Path, target: Path) -> None:
     """Copy a blob under a temporary name, so that an interrupted copy never has the blob's name."""
-    unfinished = target.with_name(target.name + _COPY_ENDING)
+    temporary = target.with_name(target.name + _COPY_SUFFIX)
     # An existing entry with this name could be a link, which the copy would follow.
-    unfinished.unlink(missing_ok=True)
-    shutil.copy2(source, unfinished, follow_symlinks=False)
+    temporary.unlink(missing_ok=True)
+    shutil.copy2(source, temporary, follow_symlinks=False)
     if os.geteuid() == 0:
         owner = os.lstat(source)
-        os.chown(unfinished, owner.st_uid, owner.st_gid)
-    unfinished.rename(target)
+        os.chown(temporary, owner.st_uid, owner.st_gid)
+    temporary.rename(target)
 
 
-def sync_disk(folder: Path) -> None:
+def sync_disk(directory: Path) -> None:
     """
     Flush the whole file system that contains a directory to stable storage.
 
     :raises OSError: some data could not be written.
     """
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
             error = ctypes.get_errno()
-            raise OSError(error, os.strerror(error), str(folder))
+            raise OSError(error, os.strerror(error), str(directory))
     finally:
         os.close(descriptor)

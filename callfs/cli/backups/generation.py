@@ -29,7 +29,7 @@ UNFINISHED = "unfinished"
 METADATA = "metadata.jsonl"
 IDENTITY = "identity.json"
 BLOBS = "blobs"
-ABOUT = "backup.json"
+MANIFEST = "backup.json"
 
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z(-\d+)?")
 _VERSION = 1
@@ -54,42 +54,42 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     version: int = _VERSION
 
 
-def generations(folder: Path, instance_id: str | None = None) -> list[Path]:
+def generations(directory: Path, instance_id: str | None = None) -> list[Path]:
     """
     Return the completed backups in a directory, oldest first.
 
     :param instance_id: the node whose backups to return, or ``None`` for all nodes.
     """
     try:
-        names = os.listdir(folder)
+        names = os.listdir(directory)
     except FileNotFoundError:
         return []
-    found = [folder / name for name in sorted(names) if _NAME.fullmatch(name)]
-    return found if instance_id is None else [each for each in found if _is_of(each, instance_id)]
+    found = [directory / name for name in sorted(names) if _NAME.fullmatch(name)]
+    return found if instance_id is None else [each for each in found if _belongs_to(each, instance_id)]
 
 
-def _is_of(generation: Path, instance_id: str) -> bool:
+def _belongs_to(generation: Path, instance_id: str) -> bool:
     try:
-        return about(generation).instance_id == instance_id
+        return read_manifest(generation).instance_id == instance_id
     except NoBackup:
         return False
 
 
-def chosen(folder: Path, instance_id: str) -> Path:
+def select_backup(directory: Path, instance_id: str) -> Path:
     """
     Return the backup to restore: the directory itself if it is a backup, or else the newest one in it.
 
     :param instance_id: the node to restore. If it has no backup, another node's backup is returned.
     :raises NoBackup: there is no backup, or one that may be the newest cannot be read.
     """
-    if (folder / ABOUT).is_file():
-        return folder
-    found = generations(folder)
+    if (directory / MANIFEST).is_file():
+        return directory
+    found = generations(directory)
     if not found:
-        raise NoBackup(f"there is no completed backup in {folder}")
+        raise NoBackup(f"there is no completed backup in {directory}")
     for generation in reversed(found):
         try:
-            if about(generation).instance_id == instance_id:
+            if read_manifest(generation).instance_id == instance_id:
                 return generation
         except NoBackup as error:
             raise NoBackup(f"{error}. To restore an older backup instead, specify its directory") from error
@@ -104,25 +104,25 @@ def blobs_of(record: Record, instance_id: str) -> Iterator[BlobRef]:
                 yield each
 
 
-def about(generation: Path) -> About:
+def read_manifest(generation: Path) -> About:
     """
     Read the manifest of a backup.
 
     :raises NoBackup: the manifest is unreadable or invalid.
     """
     try:
-        found = msgspec.json.decode((generation / ABOUT).read_bytes(), type=About)
+        manifest = msgspec.json.decode((generation / MANIFEST).read_bytes(), type=About)
     except PermissionError as error:
-        whose = "belongs to another user; as root, transfer it to the daemon's user with 'chown -R'"
-        raise NoBackup(f"{generation} {whose}") from error
+        problem = "belongs to another user; as root, transfer it to the daemon's user with 'chown -R'"
+        raise NoBackup(f"{generation} {problem}") from error
     except (OSError, msgspec.DecodeError) as error:
         raise NoBackup(f"{generation} is not a backup: {error}") from error
-    if found.version != _VERSION:
+    if manifest.version != _VERSION:
         raise NoBackup(f"{generation} was created by a newer version of CallFS; upgrade this installation")
-    return found
+    return manifest
 
 
-def marked_as(generation: Path) -> Identity:
+def read_identity(generation: Path) -> Identity:
     """
     Read the identity of the data directory that was backed up.
 

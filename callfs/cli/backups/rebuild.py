@@ -22,7 +22,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.backends.localfs.labels import Label, read_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.stray_log import put_stray_log_away
+from callfs.cli.backups.stray_log import move_stale_wal_aside
 from callfs.cli.metadata import CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
@@ -55,7 +55,7 @@ CREATE TABLE directories (path TEXT PRIMARY KEY, owner TEXT) WITHOUT ROWID;
 """
 
 
-class Names:
+class RecoveredTree:
     """
     The file tree reconstructed from the labels of all blobs. Its methods block.
 
@@ -70,18 +70,20 @@ class Names:
         self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
         self._database.executescript(_TABLES)
 
-    def gather(self) -> int:
+    def scan(self) -> int:
         """Read all labels and return the number of files."""
         self._database.execute("BEGIN")
         for blob_id in self._blobs.ids():
             label = read_label(str(self._blobs.path(blob_id)))
-            path = None if label is None else _usable(label.path)
+            path = None if label is None else _usable_path(label.path)
             if label is None or path is None:
                 path, label = self._recovered(blob_id), Label("", "", b"")
             self._add(path, blob_id, label)
         # A path that is a directory for other files cannot also be a file.
-        both = self._database.execute("SELECT path, blob FROM files WHERE path IN (SELECT path FROM directories)")
-        for path, blob_id in both.fetchall():
+        conflicts = self._database.execute(
+            "SELECT path, blob FROM files WHERE path IN (SELECT path FROM directories)"
+        )
+        for path, blob_id in conflicts.fetchall():
             self._database.execute("UPDATE files SET path = ? WHERE path = ?", (self._recovered(blob_id), path))
         self._database.execute("COMMIT")
         count: int = self._database.execute("SELECT count(*) FROM files").fetchone()[0]
@@ -132,8 +134,8 @@ class Names:
         return path
 
     def _add_directories(self, path: str, owner: str) -> None:
-        folders = [(folder, owner) for folder in ancestors(path) if folder != "/"]
-        self._database.executemany("INSERT OR IGNORE INTO directories VALUES (?, ?)", folders)
+        directories = [(directory, owner) for directory in ancestors(path) if directory != "/"]
+        self._database.executemany("INSERT OR IGNORE INTO directories VALUES (?, ?)", directories)
 
     def records(self, instance_id: str, now: int) -> Iterator[InodeRecord]:
         """Yield the records of the root, the directories and the files, with parents before their children."""
@@ -156,26 +158,26 @@ class Names:
                     mtime=at,
                     ctime=at,
                     created_at=at,
-                    content_id=None if blob_id is None else _hashed(blob_id),
+                    content_id=None if blob_id is None else _hash_id(blob_id),
                     blob=blob,
                 )
             )
 
 
-def _usable(path: str) -> str | None:
+def _usable_path(path: str) -> str | None:
     """Return the path if a file can have it, or ``None``. Blob IDs in :data:`_RECOVERED` are reserved."""
-    is_given_out = path == _RECOVERED or (parent(path) == _RECOVERED and is_blob_id(name(path)))
+    is_reserved = path == _RECOVERED or (parent(path) == _RECOVERED and is_blob_id(name(path)))
     try:
-        return path if path != "/" and canonical(path) == path and not is_given_out else None
+        return path if path != "/" and canonical(path) == path and not is_reserved else None
     except InvalidPath:
         return None
 
 
 def _inode_id(path: str) -> str:
-    return ROOT_INODE_ID if path == "/" else _hashed(path)
+    return ROOT_INODE_ID if path == "/" else _hash_id(path)
 
 
-def _hashed(text: str) -> str:
+def _hash_id(text: str) -> str:
     """Return 32 deterministic hex digits, so that no table of directory IDs has to be kept in memory."""
     return hashlib.sha256(text.encode()).hexdigest()[:32]
 
@@ -199,21 +201,21 @@ def rebuild(config: Config) -> None:
             raise CommandFailed("there is no data directory with files; check backend.localfs_root_path")
         root.lock()
         try:
-            put_stray_log_away(config)
-            names = Names(path)
-            count = await in_thread(names.gather)
+            move_stale_wal_aside(config)
+            tree = RecoveredTree(path)
+            count = await in_thread(tree.scan)
             await store.open(importing=True)
-            await _fill(store, names, config, root, identity.root_id)
+            await _fill(store, tree, config, root, identity.root_id)
         except Conflict as error:
             raise CommandFailed("the metadata store is not empty; nothing was changed") from error
         finally:
             root.unlock()
-        click.echo(f"Rebuilt the metadata of {count} files." + _without_name(names.unknown))
+        click.echo(f"Rebuilt the metadata of {count} files." + _recovered_note(tree.unknown))
 
     run_with_store("fsck --rebuild-metadata", job, read_only=False)
 
 
-def _without_name(count: int) -> str:
+def _recovered_note(count: int) -> str:
     if not count:
         return ""
     return (
@@ -222,21 +224,23 @@ def _without_name(count: int) -> str:
     )
 
 
-async def _fill(store: IMetadataStore, names: Names, config: Config, root: DataDirectory, root_id: str) -> None:
+async def _fill(
+    store: IMetadataStore, tree: RecoveredTree, config: Config, root: DataDirectory, root_id: str
+) -> None:
     instance_id, now = config.instance_discovery.instance_id, wall_clock()
-    moving, tally = Import(store, now=wall_clock, token_bytes=secrets.token_bytes), Tally()
-    await moving.begin(again=True, has_contents=False)
+    importer, tally = Import(store, now=wall_clock, token_bytes=secrets.token_bytes), Tally()
+    await importer.begin(again=True, has_contents=False)
 
     def records() -> Iterator[Record]:
-        yield from names.records(instance_id, now)
+        yield from tree.records(instance_id, now)
         yield InstanceRecord(instance=Instance(instance_id, root_id, config.advertise_url, now))
 
-    for portion in portions(records()):
-        tally.add(portion)
-        await moving.add(portion)
-    await moving.check(tally, lambda _count: None)
+    for batch in portions(records()):
+        tally.add(batch)
+        await importer.add(batch)
+    await importer.check(tally, lambda _count: None)
     # Use a new store ID. Blobs on other nodes and in the bucket are unreferenced here, so under the old ID they
     # would be collected as garbage. Under an unknown ID, those nodes and the bucket reject the store instead.
     store_id = new_store_id(secrets.token_bytes)
     root.adopt(store_id, root_id)
-    await moving.finish(store_id)
+    await importer.finish(store_id)

@@ -17,12 +17,21 @@ from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree, sync_disk
-from callfs.cli.backups.generation import BLOBS, METADATA, About, NoBackup, about, blobs_of, chosen, marked_as
-from callfs.cli.backups.stray_log import put_stray_log_away
-from callfs.cli.fsck import Disk, Options, Places, check_all
-from callfs.cli.metadata import CommandFailed, bring_in, run_with_store
-from callfs.cli.metadata_file import Batches, checked, opened
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.backups.generation import (
+    BLOBS,
+    METADATA,
+    About,
+    NoBackup,
+    blobs_of,
+    read_identity,
+    read_manifest,
+    select_backup,
+)
+from callfs.cli.backups.stray_log import move_stale_wal_aside
+from callfs.cli.fsck import Disk, Options, Storage, check_all
+from callfs.cli.metadata import CommandFailed, import_batches, run_with_store
+from callfs.cli.metadata_file import Batches, open_input, validate_export
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict
@@ -32,11 +41,11 @@ from callfs.runtime.durable_files import replace_durably
 
 _MARKER = "restoring"
 """The file that marks an unfinished restore. It holds the identity of the data directory that was backed up."""
-_PAGE = 1000
-_JUST_LOOK = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
+_PAGE_SIZE = 1000
+_CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
 
-class Target:
+class RestoreTarget:
     """
     The data directory that a backup is restored to. Its methods block.
 
@@ -62,8 +71,8 @@ class Target:
         found = self.root.identity()
         if found == self._identity:
             return
-        begun = self._marker.exists() and self._marker.read_bytes() == format_identity(self._identity)
-        if found is not None or (self.root.has_blobs() and not begun):
+        started = self._marker.exists() and self._marker.read_bytes() == format_identity(self._identity)
+        if found is not None or (self.root.has_blobs() and not started):
             raise CommandFailed(
                 f"{self._path} already contains other files; move them away or set backend.localfs_root_path to "
                 "an empty directory. Nothing was changed"
@@ -74,16 +83,16 @@ class Target:
         """Remove the marker, leaving the directory as it was found. No blobs have been restored yet."""
         self._marker.unlink(missing_ok=True)
 
-    def take(self, blobs: Iterable[BlobRef], source: BlobTree, deep: bool) -> None:
+    def restore_blobs(self, blobs: Iterable[BlobRef], source: BlobTree, deep: bool) -> None:
         """
         Restore the blobs that are missing, skipping those that are incomplete in the backup.
 
         :param deep: whether to also read existing blobs and replace damaged ones.
         """
         for blob in blobs:
-            self._blobs.take(blob.id, [source.path(blob.id)], blob.size)
+            self._blobs.add(blob.id, [source.path(blob.id)], blob.size)
             if deep:
-                self._blobs.mend(blob.id, source.path(blob.id), blob.sha256)
+                self._blobs.repair(blob.id, source.path(blob.id), blob.sha256)
 
     def finish(self) -> None:
         """Make the data durable, then write the directory's identity. A daemon does not use it until then."""
@@ -110,45 +119,49 @@ def restore(folder: Path, deep: bool) -> None:
     Exit status: 0 on success, 1 on failure or if the final check finds problems, 2 on a usage or configuration
     error.
     """
-    config: Config = loaded_configuration(config_path(), warn=False).config
+    config: Config = load_configuration(config_path(), warn=False).config
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         async def in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
             return await deferToThreadPool(reactor, pool, function, *arguments)
 
         try:
-            generation = chosen(folder, config.instance_discovery.instance_id)
-            described = about(generation)
-            target = _target(config, generation, described)
+            generation = select_backup(folder, config.instance_discovery.instance_id)
+            manifest = read_manifest(generation)
+            target = _target(config, generation, manifest)
         except NoBackup as error:
             raise CommandFailed(str(error)) from error
-        names = str(generation / METADATA)
-        with opened(names) as stream:
-            whole = await in_thread(checked, stream)
+        metadata_file = str(generation / METADATA)
+        with open_input(metadata_file) as stream:
+            prescanned = await in_thread(validate_export, stream)
         if target is not None:
             await in_thread(target.begin)
         try:
-            put_stray_log_away(config)
+            move_stale_wal_aside(config)
             await store.open(importing=True)
-            if store.store_id == described.store_id:
+            if store.store_id == manifest.store_id:
                 click.echo("The metadata store already has its metadata, which is kept.")
             else:
-                with opened(names) as stream:
-                    advice = f"callfs restore {folder}"
-                    await bring_in(store, Batches(stream), reactor, pool, whole, again=True, advice=advice)
+                with open_input(metadata_file) as stream:
+                    retry_command = f"callfs restore {folder}"
+                    await import_batches(
+                        store, Batches(stream), reactor, pool, prescanned, again=True, retry_command=retry_command
+                    )
             if target is None:
                 click.echo(f"Restored the metadata from {generation}.")
                 return
             source = BlobTree(generation / BLOBS)
-            with opened(names) as stream:
-                blobs = _blobs(Batches(stream), described.instance_id)
-                while page := await in_thread(lambda: list(islice(blobs, _PAGE))):
-                    named = await store.named_blobs([each.id for each in page])
-                    await in_thread(target.take, [each for each in page if each.id in named], source, deep)
+            with open_input(metadata_file) as stream:
+                blobs = _blobs(Batches(stream), manifest.instance_id)
+                while page := await in_thread(lambda: list(islice(blobs, _PAGE_SIZE))):
+                    referenced = await store.named_blobs([each.id for each in page])
+                    await in_thread(
+                        target.restore_blobs, [each for each in page if each.id in referenced], source, deep
+                    )
             await in_thread(target.finish)
             click.echo(f"Restored {generation}.")
             if not await check_all(
-                store, _places(config, target, reactor, pool), config, replace(_JUST_LOOK, deep=deep)
+                store, _storage(config, target, reactor, pool), config, replace(_CHECK_ONLY, deep=deep)
             ):
                 raise CommandFailed("the final check found the problems listed above")
         except Conflict as error:
@@ -172,13 +185,13 @@ def _blobs(batches: Batches, instance_id: str) -> Iterator[BlobRef]:
             yield from blobs_of(record, instance_id)
 
 
-def _target(config: Config, generation: Path, described: About) -> Target | None:
+def _target(config: Config, generation: Path, manifest: About) -> RestoreTarget | None:
     """Return the data directory to restore to, or ``None`` for a node without one."""
     instance_id = config.instance_discovery.instance_id
-    if described.instance_id != instance_id:
+    if manifest.instance_id != instance_id:
         raise NoBackup(
-            f"{generation} is a backup of node {described.instance_id}, but this node is {instance_id}; set "
-            f"instance_discovery.instance_id to {described.instance_id}, or specify a backup of this node"
+            f"{generation} is a backup of node {manifest.instance_id}, but this node is {instance_id}; set "
+            f"instance_discovery.instance_id to {manifest.instance_id}, or specify a backup of this node"
         )
     root = config.backend.localfs_root_path
     if not (generation / BLOBS).exists() and not (generation / "identity.json").exists():
@@ -188,12 +201,12 @@ def _target(config: Config, generation: Path, described: About) -> Target | None
             f"{generation} contains files, but backend.localfs_root_path is empty, so there is no data directory "
             "to restore them to"
         )
-    return Target(root, marked_as(generation))
+    return RestoreTarget(root, read_identity(generation))
 
 
-def _places(config: Config, target: Target, reactor: Any, pool: ThreadPool) -> Places:
+def _storage(config: Config, target: RestoreTarget, reactor: Any, pool: ThreadPool) -> Storage:
     assert config.backend.localfs_root_path is not None
     blobs = LocalBackend(
         config.backend.localfs_root_path, reactor=reactor, pool=pool, now=wall_clock, min_free_bytes=0
     )
-    return Places(Disk(target.root, blobs), None)
+    return Storage(Disk(target.root, blobs), None)

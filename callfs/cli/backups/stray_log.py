@@ -9,7 +9,7 @@ import click
 from callfs.config.schema import Config
 
 
-def put_stray_log_away(config: Config) -> None:
+def move_stale_wal_aside(config: Config) -> None:
     """
     Rename the write-ahead log of a missing database, so that it is not applied to the new one.
 
@@ -21,8 +21,9 @@ def put_stray_log_away(config: Config) -> None:
     database.with_name(f"{database.name}-shm").unlink(missing_ok=True)
     log = database.with_name(f"{database.name}-wal")
     if log.exists() and log.stat().st_size:
-        away = log.with_name(f"{log.name}.{time.time_ns()}")
-        log.rename(away)
+        renamed = log.with_name(f"{log.name}.{time.time_ns()}")
+        log.rename(renamed)
         click.echo(
-            f"{log} was left behind by a database that no longer exists. It was renamed to {away.name}.", err=True
+            f"{log} was left behind by a database that no longer exists. It was renamed to {renamed.name}.",
+            err=True,
         )

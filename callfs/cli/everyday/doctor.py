@@ -23,7 +23,7 @@ from zope.interface import implementer
 from callfs.cli.api_client import DaemonClient, DaemonFailure
 from callfs.cli.everyday.running_daemon import running_pid
 from callfs.cli.metadata import CommandFailed, run_with_store
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
@@ -33,11 +33,11 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance
 from callfs.telemetry.metrics import Metrics
 
-_FEWEST_FILES = 4096
-_MOST_SKEW_SECONDS = 5.0
-_PATIENCE_SECONDS = 5.0
-_SOON_DAYS = 30
-_SILENT_SECONDS = 60
+_MIN_OPEN_FILES = 4096
+_MAX_SKEW_SECONDS = 5.0
+_PROBE_TIMEOUT_SECONDS = 5.0
+_EXPIRY_WARNING_DAYS = 30
+_HEARTBEAT_TIMEOUT_SECONDS = 60
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Finding:
     :param problem: the problem and its remedy, or an empty string if the check passed.
     """
 
-    about: str
+    subject: str
     problem: str = ""
 
 
@@ -65,7 +65,7 @@ def doctor() -> None:
 
     Exit status: 0 if all checks pass, 1 if problems were found, 2 on a usage or configuration error.
     """
-    loaded = loaded_configuration(config_path(), warn=False)
+    loaded = load_configuration(config_path(), warn=False)
     config: Config = loaded.config
     problems = 0
 
@@ -73,57 +73,57 @@ def doctor() -> None:
         nonlocal problems
         for each in findings:
             mark = "FINDING" if each.problem else "ok     "
-            click.echo(f"{mark} {each.about}" + (f": {each.problem}" if each.problem else ""))
+            click.echo(f"{mark} {each.subject}" + (f": {each.problem}" if each.problem else ""))
             problems += bool(each.problem)
 
-    show(_found("configuration", loaded.warnings))
-    show([*folders(config), *certificates(config), open_files(config)])
+    show(_to_findings("configuration", loaded.warnings))
+    show([*check_directories(config), *check_certificates(config), check_open_files(config)])
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         nodes: list[Instance] = []
-        with _warnings() as warnings:
+        with _capture_warnings() as warnings:
             try:
                 await store.open()
                 await store.check()
                 nodes += await store.instances()
             except (CallFSError, StartupError) as error:
                 warnings.append(str(error))
-        show(_found(f"metadata store ({config.metadata_store.type})", warnings))
-        with _warnings() as warnings:
+        show(_to_findings(f"metadata store ({config.metadata_store.type})", warnings))
+        with _capture_warnings() as warnings:
             if bucket := shared_bucket(config, reactor, pool, Metrics(), wall_clock):
                 try:
                     await bucket.bucket.check()
                 except (CallFSError, StartupError) as error:
                     warnings.append(str(error))
                 await bucket.blobs.close()
-                show(_found("S3", warnings))
-        show(reached(config, nodes))
+                show(_to_findings("S3", warnings))
+        show(check_nodes(config, nodes))
         if problems:
             raise CommandFailed(f"{problems} finding{'s' if problems > 1 else ''}")
 
     run_with_store("doctor", job, read_only=True)
 
 
-def folders(config: Config) -> Iterator[Finding]:
+def check_directories(config: Config) -> Iterator[Finding]:
     """Check the permissions and free space of the data directories on this machine."""
-    for place in dict.fromkeys(path if path.is_dir() else path.parent for path in config.data_paths()):
-        about = f"directory {place}"
-        if not place.is_dir():
+    for directory in dict.fromkeys(path if path.is_dir() else path.parent for path in config.data_paths()):
+        subject = f"directory {directory}"
+        if not directory.is_dir():
             yield Finding(
-                about,
+                subject,
                 "it does not exist; check that its disk is mounted. A new node creates the last path component "
                 "itself",
             )
-        elif not os.access(place, os.R_OK | os.W_OK | os.X_OK):
-            yield Finding(about, "the current user cannot write to it; it must be owned by the daemon's user")
+        elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
+            yield Finding(subject, "the current user cannot write to it; it must be owned by the daemon's user")
         else:
-            free = shutil.disk_usage(place).free
+            free = shutil.disk_usage(directory).free
             needed = config.server.min_free_bytes
-            full = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}; free up space"
-            yield Finding(about, full if free < needed * 2 else "")
+            problem = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}; free up space"
+            yield Finding(subject, problem if free < needed * 2 else "")
 
 
-def certificates(config: Config) -> Iterator[Finding]:
+def check_certificates(config: Config) -> Iterator[Finding]:
     """Check the expiry dates of the configured certificates."""
     for key in ("server.cert_file", "raft.tls_cert_file", "raft.tls_ca_file", "backend.internal_proxy_ca_file"):
         section, _, name = key.partition(".")
@@ -131,16 +131,18 @@ def certificates(config: Config) -> Iterator[Finding]:
         if path is None:
             continue
         try:
-            ends = min(each.not_valid_after_utc for each in x509.load_pem_x509_certificates(path.read_bytes()))
+            expires_at = min(
+                each.not_valid_after_utc for each in x509.load_pem_x509_certificates(path.read_bytes())
+            )
         except (OSError, ValueError) as error:
             yield Finding(key, f"cannot read {path}: {error}")
             continue
-        left = ends - datetime.now(UTC)
-        soon = f"it expires on {ends.date()}; install a new certificate, then run systemctl reload callfs"
-        yield Finding(key, soon if left.days < _SOON_DAYS else "")
+        remaining = expires_at - datetime.now(UTC)
+        problem = f"it expires on {expires_at.date()}; install a new certificate, then run systemctl reload callfs"
+        yield Finding(key, problem if remaining.days < _EXPIRY_WARNING_DAYS else "")
 
 
-def open_files(config: Config) -> Finding:
+def check_open_files(config: Config) -> Finding:
     """Check the daemon's open file limit, or this process's limit if the daemon is not running."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     pid = running_pid(config)
@@ -149,49 +151,51 @@ def open_files(config: Config) -> Finding:
             limit = resource.prlimit(pid, resource.RLIMIT_NOFILE)[1]
         except OSError:
             return Finding("open files")
-    few = f"the daemon's limit is {limit}, including connections; set LimitNOFILE=65536 in its systemd unit"
-    return Finding("open files", few if 0 <= limit < _FEWEST_FILES else "")
+    problem = f"the daemon's limit is {limit}, including connections; set LimitNOFILE=65536 in its systemd unit"
+    return Finding("open files", problem if 0 <= limit < _MIN_OPEN_FILES else "")
 
 
-def reached(config: Config, nodes: list[Instance]) -> Iterator[Finding]:
+def check_nodes(config: Config, nodes: list[Instance]) -> Iterator[Finding]:
     """Contact the local daemon and all other nodes, and compare their clocks with the local clock."""
     if running_pid(config) is None and config.backend.localfs_root_path is not None:
         yield Finding(
             "daemon", "not running on this machine; run systemctl start callfs and check journalctl -u callfs"
         )
     for node in nodes:
-        about = f"node {node.id} at {node.api_endpoint}"
+        subject = f"node {node.id} at {node.api_endpoint}"
         silent_seconds = wall_clock() // 1_000_000 - node.last_seen_at // 1_000_000
-        if silent_seconds > _SILENT_SECONDS:
+        if silent_seconds > _HEARTBEAT_TIMEOUT_SECONDS:
             yield Finding(
-                about,
+                subject,
                 f"last seen {silent_seconds} s ago. Start it or, if it is permanently gone, run callfs node drain "
                 f"{node.id}",
             )
             continue
         try:
             # Other nodes must be able to verify the certificate. A single node may trust its own.
-            client = DaemonClient(config, node.api_endpoint, _PATIENCE_SECONDS, own_certificate=len(nodes) == 1)
+            client = DaemonClient(
+                config, node.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=len(nodes) == 1
+            )
             client.get("/v1/internal/nodes")
         except DaemonFailure as failure:
-            yield Finding(about, str(failure))
+            yield Finding(subject, str(failure))
             continue
         skew_seconds = abs(parsedate_to_datetime(client.date).timestamp() - time.time()) if client.date else 0.0
-        wrong = f"its clock differs from the local clock by {skew_seconds:.0f} s; synchronize both with chrony"
-        yield Finding(about, wrong if skew_seconds > _MOST_SKEW_SECONDS else "")
+        problem = f"its clock differs from the local clock by {skew_seconds:.0f} s; synchronize both with chrony"
+        yield Finding(subject, problem if skew_seconds > _MAX_SKEW_SECONDS else "")
 
 
-def _found(about: str, warnings: Sequence[str]) -> list[Finding]:
-    return [Finding(about, warning) for warning in warnings] or [Finding(about)]
+def _to_findings(subject: str, warnings: Sequence[str]) -> list[Finding]:
+    return [Finding(subject, warning) for warning in warnings] or [Finding(subject)]
 
 
 @contextmanager
-def _warnings() -> Iterator[list[str]]:
+def _capture_warnings() -> Iterator[list[str]]:
     """Collect the warnings that a node's components log while they are being opened."""
     collector = _Collector()
     globalLogPublisher.addObserver(collector)
     try:
-        yield collector.said
+        yield collector.messages
     finally:
         globalLogPublisher.removeObserver(collector)
 
@@ -199,8 +203,8 @@ def _warnings() -> Iterator[list[str]]:
 @implementer(ILogObserver)
 class _Collector:
     def __init__(self) -> None:
-        self.said: list[str] = []
+        self.messages: list[str] = []
 
     def __call__(self, event: LogEvent) -> None:
         if event.get("log_level") in (LogLevel.warn, LogLevel.error, LogLevel.critical):
-            self.said.append(formatEvent(event))
+            self.messages.append(formatEvent(event))

@@ -25,7 +25,7 @@ def running_pid(config: Config) -> int | None:
     return None
 
 
-def reread(config: Config) -> str:
+def reload_daemon(config: Config) -> str:
     """Signal the daemon to reload its configuration. Return a message for the user."""
     if config.backend.localfs_root_path is None:
         return "If a daemon is running here, it keeps the old configuration until you run systemctl reload callfs"

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.config import first_configuration, new_key, write_new
-from callfs.cli.options import config_path, loaded_configuration
+from callfs.cli.config import initial_configuration, new_key, write_new
+from callfs.cli.options import config_path, load_configuration
 from callfs.cli.server import run_server
 from callfs.config.addresses import parse_host_port
 from callfs.config.schema import Config
 
-_PATIENCE_SECONDS = 30
+_STARTUP_TIMEOUT_SECONDS = 30
 
 
 @click.command()
@@ -47,13 +47,13 @@ def serve(folder: Path, listen: str | None) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not path.exists():
-            write_new(path, first_configuration(Path("data"), new_key))
+            write_new(path, initial_configuration(Path("data"), new_key))
             (folder / "data").mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         click.echo(f"callfs serve: {error.filename or path}: {error.strerror}", err=True)
         sys.exit(1)
-    config: Config = loaded_configuration(path, warn=False).config
-    if _is_taken(config.server.listen_addr):
+    config: Config = load_configuration(path, warn=False).config
+    if _is_in_use(config.server.listen_addr):
         click.echo(
             f"callfs serve: {config.server.listen_addr} is already in use; stop the other process or choose "
             "another address with --listen, for example `callfs serve --listen 127.0.0.1:8444 "
@@ -61,7 +61,7 @@ def serve(folder: Path, listen: str | None) -> None:
             err=True,
         )
         sys.exit(1)
-    if config.metrics.listen_addr and _is_taken(config.metrics.listen_addr):
+    if config.metrics.listen_addr and _is_in_use(config.metrics.listen_addr):
         # Prometheus or a second node may be using this port, and a quick test does not need it.
         click.echo(
             f"{config.metrics.listen_addr} is already in use; metrics are available only at /metrics, with an API "
@@ -69,20 +69,20 @@ def serve(folder: Path, listen: str | None) -> None:
             err=True,
         )
         os.environ["CALLFS_METRICS__LISTEN_ADDR"] = ""
-    announcing = threading.Thread(target=_announce, args=(config,), daemon=True)
-    sys.exit(run_server(path, begins=announcing.start))
+    announcer = threading.Thread(target=_announce, args=(config,), daemon=True)
+    sys.exit(run_server(path, on_start=announcer.start))
 
 
-def _is_taken(address: str) -> bool:
+def _is_in_use(address: str) -> bool:
     """Return whether another program is listening on the address. Startup reports any other problem with it."""
-    where = parse_host_port(address)
-    if where is None:
+    endpoint = parse_host_port(address)
+    if endpoint is None:
         return False
-    family = socket.AF_INET6 if ":" in where.host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as trial:
-        trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    family = socket.AF_INET6 if ":" in endpoint.host else socket.AF_INET
+    with socket.socket(family, socket.SOCK_STREAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            trial.bind((where.host, where.port))
+            probe.bind((endpoint.host, endpoint.port))
         except OSError as error:
             return error.errno == errno.EADDRINUSE
     return False
@@ -95,7 +95,7 @@ def _announce(config: Config) -> None:
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {key}"})  # noqa: S310 - our own address
     # Ignore proxies configured in the environment. They would see the key and cannot reach a local address.
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    deadline = time.monotonic() + _PATIENCE_SECONDS
+    deadline = time.monotonic() + _STARTUP_TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         try:
             with opener.open(request, timeout=1):

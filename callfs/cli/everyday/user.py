@@ -15,8 +15,8 @@ from typing import Any
 import click
 
 from callfs.cli.config import new_key
-from callfs.cli.everyday.running_daemon import reread
-from callfs.cli.options import config_option, config_path, loaded_configuration
+from callfs.cli.everyday.running_daemon import reload_daemon
+from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import table
 from callfs.config.edit import CannotEdit, with_value
 from callfs.config.files import read_file, read_text
@@ -28,7 +28,7 @@ from callfs.runtime.durable_files import sync_folder
 FAILURE_STATUS = 1
 
 
-class Refused(Exception):
+class UserChangeError(Exception):
     """The change cannot be made. The message gives the reason."""
 
 
@@ -42,27 +42,27 @@ class UserFile:
 
     def __init__(self, loaded: Loaded) -> None:
         if loaded.path is None:
-            raise Refused("the configuration comes only from environment variables; change the users there")
+            raise UserChangeError("the configuration comes only from environment variables; change the users there")
         self._loaded = loaded
         self._path = loaded.path.resolve()
         # Hold the lock until the process exits. Otherwise one of two concurrent changes would undo the other.
-        self._lock = _locked(self._path)
+        self._lock = _lock_file(self._path)
         auth = read_file(self._path).tree.get("auth") or {}
         for name in ("api_key_users", "admins"):
-            if is_file_reference(elsewhere := auth.get(name)):
-                raise Refused(f"auth.{name} is stored in the file {elsewhere['file']}; change it there")
+            if is_file_reference(reference := auth.get(name)):
+                raise UserChangeError(f"auth.{name} is stored in the file {reference['file']}; change it there")
         self.keys: dict[str, Any] = dict(auth.get("api_key_users") or {})
         self.admins: list[str] = [str(name) for name in auth.get("admins") or []]
         self._admins_before = tuple(self.admins)
 
-    def known(self, name: str) -> str:
+    def require_user(self, name: str) -> str:
         """
         Return the name of an existing user.
 
         :raises UserChangeError: the user does not exist.
         """
         if name not in self.keys:
-            raise Refused(f"there is no user {name} in {self._path}; 'callfs user list' shows all users")
+            raise UserChangeError(f"there is no user {name} in {self._path}; 'callfs user list' shows all users")
         return name
 
     def write(self, name: str, key: str | None) -> None:
@@ -80,14 +80,14 @@ class UserFile:
                 text = with_value(text, is_json, "auth", "admins", self.admins)
             self._replace(text, name, key)
         except CannotEdit as error:
-            raise Refused(f"{error}; edit {self._path} manually") from error
+            raise UserChangeError(f"{error}; edit {self._path} manually") from error
         except ConfigurationError as error:
             # Omit the source location, which refers to the temporary file.
             reasons = "; ".join(str(replace(problem, source="")) for problem in error.problems)
-            raise Refused(f"nothing was changed: {reasons}") from error
+            raise UserChangeError(f"nothing was changed: {reasons}") from error
         except OSError as error:
-            raise Refused(f"{error.filename or self._path}: {error.strerror}") from error
-        click.echo(reread(self._loaded.config), err=True)
+            raise UserChangeError(f"{error.filename or self._path}: {error.strerror}") from error
+        click.echo(reload_daemon(self._loaded.config), err=True)
 
     def _replace(self, text: str, name: str, key: str | None) -> None:
         """Validate the new text in a temporary file, then replace the old file, keeping its owner and mode."""
@@ -102,20 +102,22 @@ class UserFile:
                 if (os.geteuid(), os.getegid()) != (before.st_uid, before.st_gid):
                     os.fchown(descriptor, before.st_uid, before.st_gid)
                 os.fsync(descriptor)
-            tried = load(new, os.environ, Path.cwd())
-            keys = [each.reveal() for each in tried.config.auth.api_key_users.get(name, ())]
+            candidate = load(new, os.environ, Path.cwd())
+            keys = [each.reveal() for each in candidate.config.auth.api_key_users.get(name, ())]
             if (key in keys) if key else not keys:
                 new.rename(self._path)
                 sync_folder(str(self._path.parent))
                 return
-            where = tried.sources.get(f"auth.api_key_users.{name}", tried.sources["auth.api_key_users"])
-            raise Refused(f"nothing was changed: the {where} overrides {self._path}. Make the change there")
+            source = candidate.sources.get(f"auth.api_key_users.{name}", candidate.sources["auth.api_key_users"])
+            raise UserChangeError(
+                f"nothing was changed: the {source} overrides {self._path}. Make the change there"
+            )
         finally:
             with suppress(FileNotFoundError):
                 new.unlink()
 
 
-def _locked(path: Path) -> int:
+def _lock_file(path: Path) -> int:
     """Lock a file, allowing for another process replacing it while this one waits."""
     while True:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -129,10 +131,10 @@ def _locked(path: Path) -> int:
 
 def _change(command: str, name: str, change: Callable[[UserFile], str | None]) -> None:
     try:
-        users = UserFile(loaded_configuration(config_path(), warn=False))
+        users = UserFile(load_configuration(config_path(), warn=False))
         key = change(users)
         users.write(name, key)
-    except Refused as error:
+    except UserChangeError as error:
         click.echo(f"callfs user {command}: {error}", err=True)
         sys.exit(FAILURE_STATUS)
     if key is not None:
@@ -159,7 +161,7 @@ def add(name: str, admin: bool) -> None:
 
     def change(users: UserFile) -> str:
         if name in users.keys:
-            raise Refused(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
+            raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
         users.keys[name] = key = new_key()
         if admin:
             users.admins.append(name)
@@ -180,9 +182,9 @@ def rotate(name: str, now: bool) -> None:
     """
 
     def change(users: UserFile) -> str:
-        before = users.keys[users.known(name)]
+        before = users.keys[users.require_user(name)]
         if isinstance(before, Mapping):
-            raise Refused(f"the key of {name} is stored in the file {before.get('file')}; change it there")
+            raise UserChangeError(f"the key of {name} is stored in the file {before.get('file')}; change it there")
         last = before if isinstance(before, str) else before[0]
         key = new_key()
         users.keys[name] = key if now else [key, last]
@@ -198,7 +200,7 @@ def remove(name: str) -> None:
     """Remove the user NAME. The user's files are kept and remain owned by NAME."""
 
     def change(users: UserFile) -> None:
-        del users.keys[users.known(name)]
+        del users.keys[users.require_user(name)]
         users.admins = [admin for admin in users.admins if admin != name]
 
     _change("remove", name, change)
@@ -208,7 +210,7 @@ def remove(name: str) -> None:
 @config_option
 def list_command() -> None:
     """List the users from all configuration sources, without their keys."""
-    auth = loaded_configuration(config_path(), warn=False).config.auth
+    auth = load_configuration(config_path(), warn=False).config.auth
     rows = [
         (name, str(len(keys)), "yes" if name in auth.admins else "") for name, keys in auth.keys_by_user().items()
     ]

@@ -36,7 +36,7 @@ def where(name: str) -> None:
             raise CommandFailed(f"{inode.path} is a directory; only files have content")
         urls = {instance.id: instance.api_endpoint for instance in await store.instances()}
         click.echo(f"{inode.path}: {size_text(inode.blob.size)}, owned by {inode.owner}")
-        rows = [(copy.id, *_place(copy, urls)) for copy in inode.blob.stored() or inode.blob.copies()]
+        rows = [(copy.id, *_location(copy, urls)) for copy in inode.blob.stored() or inode.blob.copies()]
         click.echo("\n".join(table(("BLOB", "BACKEND", "NODE", "URL"), rows)))
 
     run_with_store("where", job, read_only=True)
@@ -56,6 +56,6 @@ async def _inode(store: IMetadataStore, name: str) -> Inode:
     return inode
 
 
-def _place(copy: BlobRef, urls: dict[str, str]) -> tuple[str, str, str]:
+def _location(copy: BlobRef, urls: dict[str, str]) -> tuple[str, str, str]:
     node = copy.placement.instance_id if isinstance(copy.placement, LocalPlacement) else ""
     return backend_of(copy.placement), node or "all", urls.get(node, "")

@@ -22,20 +22,20 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 
 from __future__ import annotations
 
-_HERE = "callfs.cli.files"
+_PACKAGE = "callfs.cli.files"
 
 COMMANDS = {
-    "login": (f"{_HERE}.login", "login", "Save a server's URL and API key."),
-    "ls": (f"{_HERE}.look", "ls", "List directories."),
-    "tree": (f"{_HERE}.look", "tree", "Show a directory as a tree."),
-    "cat": (f"{_HERE}.look", "cat", "Write files to standard output."),
-    "get": (f"{_HERE}.transfer", "get", "Download files and directories."),
-    "put": (f"{_HERE}.transfer", "put", "Upload files and directories."),
-    "sync": (f"{_HERE}.transfer", "sync", "Synchronize a local and a remote directory."),
-    "cp": (f"{_HERE}.change", "cp", "Copy remote files and directories."),
-    "mv": (f"{_HERE}.change", "mv", "Move or rename files and directories."),
-    "rm": (f"{_HERE}.change", "rm", "Delete files and directories."),
-    "mkdir": (f"{_HERE}.change", "mkdir", "Create directories."),
-    "share": (f"{_HERE}.share", "share", "Create, list and revoke share links."),
+    "login": (f"{_PACKAGE}.login", "login", "Save a server's URL and API key."),
+    "ls": (f"{_PACKAGE}.look", "ls", "List directories."),
+    "tree": (f"{_PACKAGE}.look", "tree", "Show a directory as a tree."),
+    "cat": (f"{_PACKAGE}.look", "cat", "Write files to standard output."),
+    "get": (f"{_PACKAGE}.transfer", "get", "Download files and directories."),
+    "put": (f"{_PACKAGE}.transfer", "put", "Upload files and directories."),
+    "sync": (f"{_PACKAGE}.transfer", "sync", "Synchronize a local and a remote directory."),
+    "cp": (f"{_PACKAGE}.change", "cp", "Copy remote files and directories."),
+    "mv": (f"{_PACKAGE}.change", "mv", "Move or rename files and directories."),
+    "rm": (f"{_PACKAGE}.change", "rm", "Delete files and directories."),
+    "mkdir": (f"{_PACKAGE}.change", "mkdir", "Create directories."),
+    "share": (f"{_PACKAGE}.share", "share", "Create, list and revoke share links."),
 }
 """The file commands. Each maps to its module, its attribute name in that module, and its summary in the help."""

@@ -8,8 +8,8 @@ from posixpath import normpath
 
 import click
 
-from callfs.cli.files.outcome import STATUS_HELP, Failures, UsageFailure, reported
-from callfs.cli.files.places import Place, Servers, check_names, parse
+from callfs.cli.files.outcome import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.places import RemotePath, Servers, check_unique_names, parse
 from callfs.cli.files.trees import server_items
 from callfs.client import ApiError, Client, FileNotFound
 
@@ -25,7 +25,7 @@ def cp(sources: tuple[str, ...], target: str, recursive: bool, force: bool) -> N
 
     If TARGET is a directory or ends with '/', the sources are copied into it. Otherwise TARGET is the new name.
     """
-    with reported("cp") as failures:
+    with report_failures("cp") as failures:
         servers = Servers()
         for source, destination in _pairs(servers, sources, parse(target)):
             entry = servers.client(source).stat(source.path)
@@ -38,27 +38,27 @@ def cp(sources: tuple[str, ...], target: str, recursive: bool, force: bool) -> N
                 raise UsageFailure(f"cannot copy {entry.path} into itself")
             servers.client(destination).mkdir(destination.path)
             for each in server_items(servers.client(source), normpath(entry.path).rstrip("/"), failures.add):
-                there = Place(destination.server, destination.below(each.path))
+                copy_to = RemotePath(destination.server, destination.join(each.path))
                 if each.is_directory:
-                    servers.client(there).mkdir(there.path)
+                    servers.client(copy_to).mkdir(copy_to.path)
                 else:
-                    _copy(servers, Place(source.server, source.below(each.path)), there, force)
+                    _copy(servers, RemotePath(source.server, source.join(each.path)), copy_to, force)
 
 
-def _is_inside(servers: Servers, place: Place, directory: Place) -> bool:
+def _is_inside(servers: Servers, remote: RemotePath, directory: RemotePath) -> bool:
     """Return whether a path is the directory or lies inside it. Copying there would recurse endlessly."""
-    if servers.client(place).url != servers.client(directory).url:
+    if servers.client(remote).url != servers.client(directory).url:
         return False
-    return f"{normpath(place.path)}/".startswith(f"{normpath(directory.path).rstrip('/')}/")
+    return f"{normpath(remote.path)}/".startswith(f"{normpath(directory.path).rstrip('/')}/")
 
 
-def _copy(servers: Servers, source: Place, target: Place, force: bool) -> None:
+def _copy(servers: Servers, source: RemotePath, target: RemotePath, force: bool) -> None:
     if source.server == target.server:
         servers.client(source).copy(source.path, target.path, overwrite=force)
         return
     with servers.client(source).open(source.path) as file:
-        kind = file.entry.content_type
-        servers.client(target).write(target.path, file, content_type=kind, overwrite=force)
+        content_type = file.entry.content_type
+        servers.client(target).write(target.path, file, content_type=content_type, overwrite=force)
 
 
 @click.command(epilog=STATUS_HELP)
@@ -72,21 +72,21 @@ def mv(sources: tuple[str, ...], target: str, force: bool) -> None:
     Each move is atomic, regardless of the size of the directory. If TARGET is a directory or ends with '/', the
     sources are moved into it. Otherwise TARGET is the new name.
     """
-    with reported("mv"):
+    with report_failures("mv"):
         servers = Servers()
         for source, destination in _pairs(servers, sources, parse(target)):
-            servers.the_client(source, destination).move(source.path, destination.path, overwrite=force)
+            servers.common_client(source, destination).move(source.path, destination.path, overwrite=force)
 
 
-def _pairs(servers: Servers, sources: tuple[str, ...], target: Place) -> list[tuple[Place, Place]]:
+def _pairs(servers: Servers, sources: tuple[str, ...], target: RemotePath) -> list[tuple[RemotePath, RemotePath]]:
     """Pair each source with its destination path."""
-    found = list(dict.fromkeys(place for text in sources for place in servers.matching(parse(text))))
+    matches = list(dict.fromkeys(remote for text in sources for remote in servers.glob(parse(text))))
     if target.path.endswith("/") or is_directory(servers.client(target), target.path):
-        check_names(each.name for each in found)
-        return [(each, Place(target.server, target.below(each.name))) for each in found]
-    if len(found) > 1:
+        check_unique_names(each.name for each in matches)
+        return [(each, RemotePath(target.server, target.join(each.name))) for each in matches]
+    if len(matches) > 1:
         raise UsageFailure(f"{target.path} is not a directory; multiple sources require a directory as the target")
-    return [(each, target) for each in found]
+    return [(each, target) for each in matches]
 
 
 def is_directory(client: Client, path: str) -> bool:
@@ -103,19 +103,19 @@ def is_directory(client: Client, path: str) -> bool:
 @click.option("-f", "--force", is_flag=True, help="Ignore paths that do not exist.")
 def rm(paths: tuple[str, ...], recursive: bool, force: bool) -> None:
     """Delete files and empty directories on a server. Paths can contain the wildcards '*' and '?'."""
-    with reported("rm") as failures:
+    with report_failures("rm") as failures:
         servers = Servers()
         for text in paths:
-            with _told(failures, force):
-                for place in list(servers.matching(parse(text))):
+            with _report_and_continue(failures, force):
+                for remote in list(servers.glob(parse(text))):
                     # Continue with the rest if a directory is not empty or another client has already removed the
                     # path.
-                    with _told(failures, force):
-                        servers.client(place).remove(place.path, recursive=recursive)
+                    with _report_and_continue(failures, force):
+                        servers.client(remote).remove(remote.path, recursive=recursive)
 
 
 @contextmanager
-def _told(failures: Failures, force: bool) -> Iterator[None]:
+def _report_and_continue(failures: Failures, force: bool) -> Iterator[None]:
     """Report an API error and continue. With ``force``, a missing path is not reported."""
     try:
         yield
@@ -128,8 +128,8 @@ def _told(failures: Failures, force: bool) -> Iterator[None]:
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 def mkdir(paths: tuple[str, ...]) -> None:
     """Create directories on a server, including missing parents. An existing directory is not an error."""
-    with reported("mkdir"):
+    with report_failures("mkdir"):
         servers = Servers()
         for text in paths:
-            place = parse(text)
-            servers.client(place).mkdir(place.path)
+            remote = parse(text)
+            servers.client(remote).mkdir(remote.path)

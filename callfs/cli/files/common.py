@@ -60,4 +60,4 @@ def local_time(when: datetime) -> str:
 
 def printable(text: str) -> str:
     """Replace unprintable characters, so that a name cannot send control sequences to the terminal."""
-    return "".join(sign if sign.isprintable() else "?" for sign in text)
+    return "".join(character if character.isprintable() else "?" for character in text)

@@ -9,16 +9,16 @@ from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 from typing import Self
 
-from callfs.cli.files.meter import Meter
+from callfs.cli.files.meter import ProgressMeter
 from callfs.cli.files.outcome import Failures
 from callfs.client import AuthenticationFailed, ConnectionFailed, InsufficientStorage
 from callfs.client.bodies import Progress
 
-MOST_WAITING = 2000
+MAX_QUEUED_TRANSFERS = 2000
 """The maximum number of queued transfers: enough for a useful progress bar, but few enough to bound memory."""
 
 
-class Crew:
+class TransferPool:
     """
     A pool of threads that run transfers. A failed transfer is reported, and the others continue.
 
@@ -29,10 +29,10 @@ class Crew:
 
     def __init__(self, jobs: int, failures: Failures) -> None:
         self.failures = failures
-        self.meter = Meter()
-        self._pool = ThreadPoolExecutor(jobs, thread_name_prefix="callfs-transfer")
-        self._room = threading.Semaphore(MOST_WAITING)
-        self._over = threading.Event()
+        self.meter = ProgressMeter()
+        self._executor = ThreadPoolExecutor(jobs, thread_name_prefix="callfs-transfer")
+        self._slots = threading.Semaphore(MAX_QUEUED_TRANSFERS)
+        self._aborted = threading.Event()
 
     def __enter__(self) -> Self:
         self.meter.__enter__()
@@ -42,52 +42,52 @@ class Crew:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if error is not None:
-            self._over.set()
+            self._aborted.set()
         self.wait()
         self.meter.__exit__(kind, error, trace)
 
-    def do(self, about: str, size: int, transfer: Callable[[Progress], object]) -> None:
+    def submit(self, label: str, size: int, transfer: Callable[[Progress], object]) -> None:
         """
         Queue a transfer. This call blocks while the queue is full.
 
         :param label: the name of the transfer in error messages.
         :param size: the number of bytes to be transferred.
         """
-        self._room.acquire()
-        self.meter.expect(size)
-        self._pool.submit(self._carry_out, about, transfer)
+        self._slots.acquire()
+        self.meter.add_file(size)
+        self._executor.submit(self._run_transfer, label, transfer)
 
     def wait(self) -> None:
         """Wait for all transfers to finish. No more can be submitted afterwards."""
         self.meter.complete = True
-        self._pool.shutdown()
+        self._executor.shutdown()
 
-    def failed(self, error: Exception, about: str = "") -> None:
+    def report_error(self, error: Exception, label: str = "") -> None:
         """Report an error."""
-        self.meter.above(lambda: self.failures.add(error, about))
+        self.meter.print_above(lambda: self.failures.add(error, label))
 
-    def left_out(self, path: str) -> None:
+    def report_skipped(self, path: str) -> None:
         """Report that a path was skipped."""
         text = f"skipped {path}: symlinks to directories, devices and pipes are not copied"
-        self.meter.above(lambda: self.failures.note(text))
+        self.meter.print_above(lambda: self.failures.note(text))
 
-    def _carry_out(self, about: str, transfer: Callable[[Progress], object]) -> None:
+    def _run_transfer(self, label: str, transfer: Callable[[Progress], object]) -> None:
         try:
-            if not self._over.is_set():
-                transfer(self.meter.moved)
+            if not self._aborted.is_set():
+                transfer(self.meter.add_bytes)
         except Exception as error:
             # Record unexpected exceptions too, because a command that deletes files first checks that nothing
             # failed.
-            if not self._over.is_set():
-                if _ends_all(error):
-                    self._over.set()
-                self.failed(error, about)
+            if not self._aborted.is_set():
+                if _is_fatal(error):
+                    self._aborted.set()
+                self.report_error(error, label)
         finally:
-            self.meter.finished()
-            self._room.release()
+            self.meter.finish_file()
+            self._slots.release()
 
 
-def _ends_all(error: Exception) -> bool:
+def _is_fatal(error: Exception) -> bool:
     if isinstance(error, OSError):
         return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
     return isinstance(error, ConnectionFailed | AuthenticationFailed | InsufficientStorage)

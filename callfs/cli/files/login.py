@@ -10,13 +10,13 @@ import click
 
 from callfs.cli.files import servers
 from callfs.cli.files.common import json_option, print_json
-from callfs.cli.files.outcome import STATUS_HELP, UsageFailure, reported
+from callfs.cli.files.outcome import STATUS_HELP, UsageFailure, report_failures
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("url", required=False)
 @click.option(
-    "-n", "--name", default=servers.UNNAMED, help="Name for the server, used in paths such as NAME:/docs."
+    "-n", "--name", default=servers.DEFAULT_NAME, help="Name for the server, used in paths such as NAME:/docs."
 )
 @click.option(
     "--ca-file", type=click.Path(exists=True, dir_okay=False), help="Additional CA certificates to trust for TLS."
@@ -30,7 +30,7 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
     The key is prompted for, or read from standard input. It is stored in ~/.config/callfs/servers.json, which only
     you can read.
     """
-    with reported("login"):
+    with report_failures("login"):
         path = servers.store_path(os.environ)
         known = servers.load(path)
         if forget:
@@ -50,7 +50,7 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
                     "letter or digit"
                 )
             trusted = None if ca_file is None else str(Path(ca_file).resolve())
-            server = servers.Server(url.rstrip("/"), _key(), trusted)
+            server = servers.Server(url.rstrip("/"), _read_key(), trusted)
             with server.client() as client:
                 client.stat("/")
             # Reload the file, since other servers may have been saved while this command waited for the key.
@@ -58,7 +58,7 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
             click.echo(f"Saved {server.url} as {name}.", err=True)
 
 
-def _key() -> str:
+def _read_key() -> str:
     if sys.stdin.isatty():
         return str(click.prompt("API key", hide_input=True, err=True)).strip()
-    return servers.key_in(sys.stdin.readline())
+    return servers.clean_key(sys.stdin.readline())

@@ -8,9 +8,9 @@ import sys
 import click
 
 from callfs.cli.files.common import json_option, local_time, print_entry, printable
-from callfs.cli.files.outcome import STATUS_HELP, reported
-from callfs.cli.files.places import Place, Servers, parse
-from callfs.cli.files.trees import warn_of_closed
+from callfs.cli.files.outcome import STATUS_HELP, report_failures
+from callfs.cli.files.places import RemotePath, Servers, parse
+from callfs.cli.files.trees import warn_if_unreadable
 from callfs.cli.output import count_text, size_text
 from callfs.client import Entry
 
@@ -35,22 +35,22 @@ def ls(paths: tuple[str, ...], as_long: bool, recursive: bool, as_json: bool) ->
             name = f"{entry.mode:04o}  {printable(entry.owner):8}  {size:>10}  {local_time(entry.mtime)}  {name}"
         click.echo(name)
 
-    with reported("ls") as failures:
+    with report_failures("ls") as failures:
         servers = Servers()
-        places = [found for text in paths or ("/",) for found in servers.matching(parse(text))]
-        for place in places:
-            client = servers.client(place)
-            entry = client.stat(place.path)
+        remotes = [found for text in paths or ("/",) for found in servers.glob(parse(text))]
+        for remote in remotes:
+            client = servers.client(remote)
+            entry = client.stat(remote.path)
             if not entry.is_directory:
-                show(entry, entry.path if len(places) > 1 else entry.name)
+                show(entry, entry.path if len(remotes) > 1 else entry.name)
                 continue
             start = len(entry.path.rstrip("/")) + 1
-            if len(places) > 1 and not as_json:
+            if len(remotes) > 1 and not as_json:
                 click.echo(f"{printable(entry.path)}:")
-            for each in client.list(place.path, recursive=recursive):
+            for each in client.list(remote.path, recursive=recursive):
                 show(each, each.path[start:])
                 if recursive:
-                    warn_of_closed(client, each, failures.add)
+                    warn_if_unreadable(client, each, failures.add)
 
 
 @click.command(epilog=STATUS_HELP)
@@ -58,19 +58,19 @@ def ls(paths: tuple[str, ...], as_long: bool, recursive: bool, as_json: bool) ->
 @click.option("-d", "--depth", type=click.IntRange(1), help="Maximum depth to show.")
 def tree(path: str, depth: int | None) -> None:
     """Show a directory on a server and its contents as a tree."""
-    with reported("tree"):
+    with report_failures("tree"):
         servers = Servers()
-        place = parse(path)
+        remote = parse(path)
         click.echo(printable(path))
-        folders, files, size = _branch(servers, place, "", depth)
-        directories = count_text(folders, "directory", "directories")
+        directory_count, files, size = _print_tree(servers, remote, "", depth)
+        directories = count_text(directory_count, "directory", "directories")
         click.echo(f"\n{directories}, {count_text(files, 'file')}, {size_text(size)}")
 
 
-def _branch(servers: Servers, place: Place, indent: str, depth: int | None) -> tuple[int, int, int]:
+def _print_tree(servers: Servers, remote: RemotePath, indent: str, depth: int | None) -> tuple[int, int, int]:
     """Print the contents of a directory. Return the number of directories, the number of files, and their size."""
-    entries = sorted(servers.client(place).list(place.path), key=lambda entry: entry.name)
-    folders = files = size = 0
+    entries = sorted(servers.client(remote).list(remote.path), key=lambda entry: entry.name)
+    directory_count = files = size = 0
     for entry in entries:
         last = entry is entries[-1]
         click.echo(
@@ -79,22 +79,24 @@ def _branch(servers: Servers, place: Place, indent: str, depth: int | None) -> t
         if not entry.is_directory:
             files, size = files + 1, size + entry.size
             continue
-        folders += 1
+        directory_count += 1
         if depth is None or depth > 1:
-            below = indent + (_SPACE if last else _LINE)
-            inside = _branch(servers, Place(place.server, entry.path), below, None if depth is None else depth - 1)
-            folders, files, size = folders + inside[0], files + inside[1], size + inside[2]
-    return folders, files, size
+            child_indent = indent + (_SPACE if last else _LINE)
+            totals = _print_tree(
+                servers, RemotePath(remote.server, entry.path), child_indent, None if depth is None else depth - 1
+            )
+            directory_count, files, size = directory_count + totals[0], files + totals[1], size + totals[2]
+    return directory_count, files, size
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 def cat(paths: tuple[str, ...]) -> None:
     """Concatenate files on a server and write them to standard output."""
-    with reported("cat"):
+    with report_failures("cat"):
         servers = Servers()
         for text in paths:
-            for place in servers.matching(parse(text)):
-                with servers.client(place).open(place.path) as file:
+            for remote in servers.glob(parse(text)):
+                with servers.client(remote).open(remote.path) as file:
                     shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
         sys.stdout.buffer.flush()

@@ -13,11 +13,11 @@ from typing import Self
 from callfs.cli.output import size_text
 
 REFRESH_SECONDS = 0.2
-SPEED_SECONDS = 5.0
-_BAR = 20
+SPEED_WINDOW_SECONDS = 5.0
+_BAR_WIDTH = 20
 
 
-class Meter:
+class ProgressMeter:
     """
     A counter of the bytes and files of concurrent transfers. It prints nothing without a terminal.
 
@@ -25,19 +25,19 @@ class Meter:
     :param seconds: a monotonic clock.
     """
 
-    def __init__(self, shown: bool | None = None, seconds: Callable[[], float] = time.monotonic) -> None:
-        self._shown = sys.stderr.isatty() if shown is None else shown
+    def __init__(self, visible: bool | None = None, seconds: Callable[[], float] = time.monotonic) -> None:
+        self._visible = sys.stderr.isatty() if visible is None else visible
         self._seconds = seconds
         self._lock = threading.Lock()
-        self._end = threading.Event()
+        self._stopped = threading.Event()
         self._thread: threading.Thread | None = None
-        self._marks = [(seconds(), 0)]
-        self.bytes_done = self.bytes_known = self.files_done = self.files_known = 0
+        self._samples = [(seconds(), 0)]
+        self.bytes_done = self.bytes_total = self.files_done = self.files_total = 0
         self.complete = False
         """Whether all files have been discovered, so that the totals are final."""
 
     def __enter__(self) -> Self:
-        if self._shown:
+        if self._visible:
             self._thread = threading.Thread(target=self._refresh, daemon=True)
             self._thread.start()
         return self
@@ -45,28 +45,28 @@ class Meter:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._end.set()
+        self._stopped.set()
         if self._thread is not None:
             self._thread.join()
             self._write("")
 
-    def expect(self, size: int) -> None:
+    def add_file(self, size: int) -> None:
         """Add a file of the given size to the totals."""
         with self._lock:
-            self.files_known += 1
-            self.bytes_known += size
+            self.files_total += 1
+            self.bytes_total += size
 
-    def moved(self, count: int) -> None:
+    def add_bytes(self, count: int) -> None:
         """Count bytes that have been sent or received."""
         with self._lock:
             self.bytes_done += count
 
-    def finished(self) -> None:
+    def finish_file(self) -> None:
         """Count a file that has completed or failed."""
         with self._lock:
             self.files_done += 1
 
-    def above(self, write: Callable[[], object]) -> None:
+    def print_above(self, write: Callable[[], object]) -> None:
         """Clear the progress line and call ``write``, so that its output does not mix with the line."""
         with self._lock:
             if self._thread is not None:
@@ -76,22 +76,24 @@ class Meter:
     def line(self) -> str:
         """Return the current progress line."""
         now = self._seconds()
-        self._marks = [mark for mark in self._marks if now - mark[0] <= SPEED_SECONDS] or self._marks[-1:]
-        since, before = self._marks[0]
-        self._marks.append((now, self.bytes_done))
+        self._samples = [
+            sample for sample in self._samples if now - sample[0] <= SPEED_WINDOW_SECONDS
+        ] or self._samples[-1:]
+        since, before = self._samples[0]
+        self._samples.append((now, self.bytes_done))
         speed = max(self.bytes_done - before, 0) / max(now - since, 0.001)
-        parts = [f"{size_text(self.bytes_done)} of {size_text(self.bytes_known)}", f"{size_text(int(speed))}/s"]
-        if self.complete and self.bytes_known:
-            share = min(self.bytes_done / self.bytes_known, 1.0)
-            parts.insert(0, f"[{'#' * int(share * _BAR):{_BAR}}] {share:4.0%}")
+        parts = [f"{size_text(self.bytes_done)} of {size_text(self.bytes_total)}", f"{size_text(int(speed))}/s"]
+        if self.complete and self.bytes_total:
+            fraction = min(self.bytes_done / self.bytes_total, 1.0)
+            parts.insert(0, f"[{'#' * int(fraction * _BAR_WIDTH):{_BAR_WIDTH}}] {fraction:4.0%}")
             if speed:
-                parts.append(_time_text((self.bytes_known - self.bytes_done) / speed))
-        if self.files_known > 1:
-            parts.append(f"{self.files_done} of {self.files_known} files")
+                parts.append(_time_text((self.bytes_total - self.bytes_done) / speed))
+        if self.files_total > 1:
+            parts.append(f"{self.files_done} of {self.files_total} files")
         return "  ".join(parts)
 
     def _refresh(self) -> None:
-        while not self._end.wait(REFRESH_SECONDS):
+        while not self._stopped.wait(REFRESH_SECONDS):
             with self._lock:
                 self._write(self.line())
 

@@ -23,8 +23,8 @@ from callfs.client import (
     Unavailable,
 )
 
-FAILURE = 1
-USAGE = 2
+FAILURE_STATUS = 1
+USAGE_STATUS = 2
 _STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (NotFound, 3),
     (FileNotFoundError, 3),
@@ -49,14 +49,14 @@ class UsageFailure(Exception):
     """The command cannot be run as given. The message says what to do."""
 
 
-def status_of(error: Exception) -> int:
+def exit_status_for(error: Exception) -> int:
     """Return the exit status for an error."""
     if isinstance(error, UsageFailure):
-        return USAGE
-    return next((status for kind, status in _STATUSES if isinstance(error, kind)), FAILURE)
+        return USAGE_STATUS
+    return next((status for kind, status in _STATUSES if isinstance(error, kind)), FAILURE_STATUS)
 
 
-def text_of(error: Exception) -> str:
+def format_error(error: Exception) -> str:
     """Format an error as one line."""
     if isinstance(error, AuthenticationFailed):
         return f"{error}; enter the key again with 'callfs login URL'"
@@ -82,10 +82,10 @@ class Failures:
         self._command = command
         self._statuses: set[int] = set()
 
-    def add(self, error: Exception, about: str = "") -> None:
+    def add(self, error: Exception, label: str = "") -> None:
         """Print an error and record its exit status."""
-        self.note(f"{about}: {text_of(error)}" if about else text_of(error))
-        self._statuses.add(status_of(error))
+        self.note(f"{label}: {format_error(error)}" if label else format_error(error))
+        self._statuses.add(exit_status_for(error))
 
     def note(self, text: str) -> None:
         """Print a one-line message, with control characters in file names replaced."""
@@ -98,12 +98,12 @@ class Failures:
     def status(self) -> int:
         """The exit status: that of the errors if they all have the same one, or else 1."""
         if len(self._statuses) > 1:
-            return FAILURE
+            return FAILURE_STATUS
         return next(iter(self._statuses), 0)
 
 
 @contextmanager
-def reported(command: str) -> Iterator[Failures]:
+def report_failures(command: str) -> Iterator[Failures]:
     """
     Run a command's work, report any error that aborts it, and exit with the matching status if anything failed.
 

@@ -14,7 +14,7 @@ from callfs.client import Client, Entry, FileNotFound, NotADirectory
 
 
 @dataclass(frozen=True)
-class Place:
+class RemotePath:
     """
     A path on a server.
 
@@ -30,26 +30,26 @@ class Place:
         """The last segment of the path."""
         return self.path.rstrip("/").rpartition("/")[2]
 
-    def below(self, relative: str) -> str:
+    def join(self, relative: str) -> str:
         """Return the path of a descendant."""
         return f"{self.path.rstrip('/')}/{relative}"
 
 
-def parse(text: str) -> Place:
+def parse(text: str) -> RemotePath:
     """Parse ``[NAME:]PATH``. Text that starts with a slash has no server name."""
     name, colon, path = text.partition(":")
     if not colon or (name and servers.NAME.fullmatch(name) is None):
         name, path = "", text
-    return Place(name, re.sub("/+", "/", f"/{path}"))
+    return RemotePath(name, re.sub("/+", "/", f"/{path}"))
 
 
-def says_server(text: str) -> bool:
+def is_remote(text: str) -> bool:
     """Return whether an argument is a remote path, that is, whether it starts with ``NAME:`` or ``:``."""
     name, colon, _ = text.partition(":")
     return bool(colon) and (not name or servers.NAME.fullmatch(name) is not None)
 
 
-def check_names(names: Iterable[str]) -> None:
+def check_unique_names(names: Iterable[str]) -> None:
     """
     Check that sources going into the same directory would not overwrite each other.
 
@@ -71,27 +71,27 @@ class Servers:
     def __init__(self) -> None:
         self._clients: dict[str, Client] = {}
 
-    def client(self, place: Place) -> Client:
+    def client(self, remote: RemotePath) -> Client:
         """
         Return the client for a remote path.
 
         :raises UsageFailure: the server is unknown.
         """
-        if place.server not in self._clients:
-            self._clients[place.server] = servers.chosen(place.server, os.environ).client()
-        return self._clients[place.server]
+        if remote.server not in self._clients:
+            self._clients[remote.server] = servers.find_server(remote.server, os.environ).client()
+        return self._clients[remote.server]
 
-    def the_client(self, *places: Place) -> Client:
+    def common_client(self, *remotes: RemotePath) -> Client:
         """
         Return the client for remote paths that must be on the same server.
 
         :raises UsageFailure: the paths are on different servers.
         """
-        if len({place.server for place in places}) > 1:
+        if len({remote.server for remote in remotes}) > 1:
             raise UsageFailure("source and target must be on the same server")
-        return self.client(places[0])
+        return self.client(remotes[0])
 
-    def matching(self, place: Place) -> Iterator[Place]:
+    def glob(self, remote: RemotePath) -> Iterator[RemotePath]:
         """
         Yield the paths that match a pattern with ``*`` and ``?``. A path without wildcards yields itself.
 
@@ -99,47 +99,47 @@ class Servers:
 
         :raises FileNotFound: nothing matches.
         """
-        if not _is_pattern(place.path):
-            yield place
+        if not _is_pattern(remote.path):
+            yield remote
             return
-        client = self.client(place)
+        client = self.client(remote)
         found = False
-        for path in _expanded(client, "/", [part for part in place.path.split("/") if part]):
+        for path in _expand(client, "/", [part for part in remote.path.split("/") if part]):
             found = True
-            yield Place(place.server, path + ("/" if place.path.endswith("/") else ""))
+            yield RemotePath(remote.server, path + ("/" if remote.path.endswith("/") else ""))
         if not found:
-            raise FileNotFound(f"no match for {place.path}", code=FileNotFound.code)
+            raise FileNotFound(f"no match for {remote.path}", code=FileNotFound.code)
 
 
 def _is_pattern(text: str) -> bool:
     return "*" in text or "?" in text
 
 
-def _expanded(client: Client, folder: str, parts: list[str]) -> Iterator[str]:
+def _expand(client: Client, directory: str, parts: list[str]) -> Iterator[str]:
     part, *rest = parts
     names = [part]
     if _is_pattern(part):
-        entries = list(_entries(client, folder))
+        entries = list(_entries(client, directory))
         pattern = re.compile(re.escape(part).replace(r"\*", ".*").replace(r"\?", "."), re.DOTALL)
         names = [entry.name for entry in entries if entry.name == part] or [
             entry.name for entry in entries if pattern.fullmatch(entry.name) and (entry.is_directory or not rest)
         ]
     for name in names:
-        path = f"{folder.rstrip('/')}/{name}"
+        path = f"{directory.rstrip('/')}/{name}"
         if rest:
-            yield from _expanded(client, path, rest)
-        elif _is_pattern(part) or _is_there(client, path):
+            yield from _expand(client, path, rest)
+        elif _is_pattern(part) or _exists(client, path):
             yield path
 
 
-def _entries(client: Client, folder: str) -> Iterator[Entry]:
+def _entries(client: Client, directory: str) -> Iterator[Entry]:
     try:
-        yield from client.list(folder)
+        yield from client.list(directory)
     except (FileNotFound, NotADirectory):
         return
 
 
-def _is_there(client: Client, path: str) -> bool:
+def _exists(client: Client, path: str) -> bool:
     try:
         client.stat(path)
     except (FileNotFound, NotADirectory):

@@ -17,7 +17,7 @@ from pathlib import Path
 from callfs.cli.files.outcome import UsageFailure
 from callfs.client import Client
 
-UNNAMED = "default"
+DEFAULT_NAME = "default"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 
 
@@ -55,7 +55,7 @@ def store_path(environ: Mapping[str, str]) -> Path:
     return Path(base) / "callfs" / "servers.json"
 
 
-def key_in(text: str) -> str:
+def clean_key(text: str) -> str:
     """Return a key without the surrounding whitespace and byte order mark that an editor may have added."""
     return text.strip().removeprefix("\ufeff")
 
@@ -78,17 +78,17 @@ def save(path: Path, servers: Mapping[str, Server]) -> None:
     """Write all servers, replacing the file atomically."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     text = json.dumps({name: asdict(server) for name, server in servers.items()}, indent=2)
-    beside = path.with_suffix(f".{os.getpid()}")
-    beside.unlink(missing_ok=True)
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    temporary = path.with_suffix(f".{os.getpid()}")
+    temporary.unlink(missing_ok=True)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(descriptor, "w") as file:
         file.write(text + "\n")
         file.flush()
         os.fsync(descriptor)
-    beside.replace(path)
+    temporary.replace(path)
 
 
-def chosen(name: str, environ: Mapping[str, str]) -> Server:
+def find_server(name: str, environ: Mapping[str, str]) -> Server:
     """
     Find a server by name.
 
@@ -98,12 +98,12 @@ def chosen(name: str, environ: Mapping[str, str]) -> Server:
     """
     url = environ.get("CALLFS_CLIENT_URL")
     if not name and url:
-        key = key_in(environ.get("CALLFS_CLIENT_KEY", ""))
+        key = clean_key(environ.get("CALLFS_CLIENT_KEY", ""))
         return Server(url, key, environ.get("CALLFS_CLIENT_CA_FILE") or None)
     servers = load(store_path(environ))
     if not servers:
         raise UsageFailure("no server is configured; add one with 'callfs login URL'")
-    found = servers.get(name or UNNAMED)
+    found = servers.get(name or DEFAULT_NAME)
     if found is None and not name and len(servers) == 1:
         found = next(iter(servers.values()))
     if found is None:

@@ -10,14 +10,14 @@ from datetime import datetime
 import click
 
 from callfs.cli.files.common import json_option, local_time, print_json, printable
-from callfs.cli.files.outcome import STATUS_HELP, reported
+from callfs.cli.files.outcome import STATUS_HELP, report_failures
 from callfs.cli.files.places import Servers, parse
 from callfs.client import LinkNotFound, OwnLink
 
 _UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
-def _seconds(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
+def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
     """Parse a duration such as ``90s``, ``10m``, ``2h`` or ``1d`` into seconds."""
     match = re.fullmatch(r"(\d+)([smhd]?)", text)
     if match is None:
@@ -28,7 +28,12 @@ def _seconds(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int
 @click.command(epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
 @click.option(
-    "--for", "seconds", callback=_seconds, default="1d", show_default=True, help="How long the link is valid."
+    "--for",
+    "seconds",
+    callback=_parse_duration,
+    default="1d",
+    show_default=True,
+    help="How long the link is valid.",
 )
 @click.option(
     "--uses",
@@ -62,30 +67,32 @@ def share(
 
     By default the link allows one download; --uses allows more. A directory is downloaded as a ZIP archive.
     """
-    with reported("share"):
-        place = parse(path)
-        client = Servers().client(place)
+    with report_failures("share"):
+        remote = parse(path)
+        client = Servers().client(remote)
         if listed or end:
-            top = place.path.rstrip("/")
+            prefix = remote.path.rstrip("/")
             for own in client.links():
-                if own.path == (top or "/") or own.path.startswith(f"{top}/"):
+                if own.path == (prefix or "/") or own.path.startswith(f"{prefix}/"):
                     if end:
                         # Continue with the rest if a link has been used up in the meantime.
                         with suppress(LinkNotFound):
                             client.unshare(own.id)
                     _show(own, as_json)
             return
-        password = _password() if has_password else None
-        link = client.share(place.path, seconds=seconds, max_uses=uses, password=password, upload=upload)
+        password = _read_password() if has_password else None
+        link = client.share(remote.path, seconds=seconds, max_uses=uses, password=password, upload=upload)
         if as_json:
             print_json(url=link.url, token=link.token, expires_at=_utc(link.expires_at))
         else:
             click.echo(link.url)
-            often = "" if upload and uses is None else "for one use " if uses in (None, 1) else f"for {uses} uses "
-            click.echo(f"The link is valid {often}until {local_time(link.expires_at)}.", err=True)
+            uses_text = (
+                "" if upload and uses is None else "for one use " if uses in (None, 1) else f"for {uses} uses "
+            )
+            click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
 
 
-def _password() -> str:
+def _read_password() -> str:
     if sys.stdin.isatty():
         return str(click.prompt("Password for the link", hide_input=True, confirmation_prompt=True, err=True))
     return sys.stdin.readline().rstrip("\r\n")

@@ -14,16 +14,16 @@ import click
 
 from callfs.cli.files.change import is_directory
 from callfs.cli.files.common import jobs_option, json_option, print_json, printable
-from callfs.cli.files.crew import Crew
-from callfs.cli.files.outcome import STATUS_HELP, Failures, UsageFailure, reported
-from callfs.cli.files.places import Place, Servers, check_names, parse, says_server
-from callfs.cli.files.sync import Downward, Synchronisation, Tally, Upward, Way
+from callfs.cli.files.crew import TransferPool
+from callfs.cli.files.outcome import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.places import RemotePath, Servers, check_unique_names, is_remote, parse
+from callfs.cli.files.sync import LocalToRemote, RemoteToLocal, SyncDirection, Synchronizer, SyncTotals
 from callfs.cli.files.trees import Item
-from callfs.cli.interrupt import end_on_signals
+from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.output import size_text
 from callfs.client import ApiError, Client
 
-PIPE = "-"
+STDIO = "-"
 
 
 @click.command(epilog=STATUS_HELP)
@@ -40,39 +40,43 @@ def get(sources: tuple[str, ...], jobs: int) -> None:
     If a directory of the same name already exists, the download continues into it. SOURCE can contain the wildcards
     '*' and '?'.
     """
-    end_on_signals("get")
-    with reported("get") as failures:
-        *froms, to = sources if len(sources) > 1 else (*sources, ".")
+    exit_on_signals("get")
+    with report_failures("get") as failures:
+        *patterns, destination = sources if len(sources) > 1 else (*sources, ".")
         servers = Servers()
-        places = list(dict.fromkeys(found for text in froms for found in servers.matching(parse(text))))
-        if to == PIPE:
-            for place in places:
-                with servers.client(place).open(place.path) as file:
+        remotes = list(dict.fromkeys(found for text in patterns for found in servers.glob(parse(text))))
+        if destination == STDIO:
+            for remote in remotes:
+                with servers.client(remote).open(remote.path) as file:
                     shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
             sys.stdout.buffer.flush()
             return
-        folder = to.endswith("/") or Path(to).is_dir()
-        if len(places) > 1 and not folder:
-            raise UsageFailure(f"{to} is not a directory; multiple sources require a directory as the target")
-        check_names(place.name for place in places)
-        if len(places) > 1:
-            to = _into(to)
-        with Crew(jobs, failures) as crew:
-            for place in places:
-                with _others_go_on(crew):
-                    _get(servers.client(place), place, to, folder, crew)
+        target_is_directory = destination.endswith("/") or Path(destination).is_dir()
+        if len(remotes) > 1 and not target_is_directory:
+            raise UsageFailure(
+                f"{destination} is not a directory; multiple sources require a directory as the target"
+            )
+        check_unique_names(remote.name for remote in remotes)
+        if len(remotes) > 1:
+            destination = _as_directory(destination)
+        with TransferPool(jobs, failures) as pool:
+            for remote in remotes:
+                with _report_and_continue(pool):
+                    _get(servers.client(remote), remote, destination, target_is_directory, pool)
 
 
-def _get(client: Client, place: Place, to: str, folder: bool, crew: Crew) -> None:
-    entry = client.stat(place.path)
-    into = folder and not (entry.is_directory and _is_itself(to, place.name))
-    target = Path(to, place.name) if into else Path(to)
+def _get(
+    client: Client, remote: RemotePath, destination: str, target_is_directory: bool, pool: TransferPool
+) -> None:
+    entry = client.stat(remote.path)
+    into = target_is_directory and not (entry.is_directory and _has_same_name(destination, remote.name))
+    target = Path(destination, remote.name) if into else Path(destination)
     if entry.is_directory:
         target.mkdir(parents=True, exist_ok=True)
-        _copy_tree(Downward(client, str(target), place.path.rstrip("/")), crew)
+        _copy_tree(RemoteToLocal(client, str(target), remote.path.rstrip("/")), pool)
     else:
         target.parent.mkdir(parents=True, exist_ok=True)
-        crew.do(place.path, entry.size, partial(_with_progress, client.download, place.path, target))
+        pool.submit(remote.path, entry.size, partial(_with_progress, client.download, remote.path, target))
 
 
 @click.command(epilog=STATUS_HELP)
@@ -92,68 +96,76 @@ def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: i
     If a directory of the same name already exists, the upload continues into it and skips unchanged files. Other
     existing files are overwritten.
     """
-    end_on_signals("put")
-    with reported("put") as failures:
-        place = parse(target)
-        client = Servers().client(place)
-        folder = place.path.endswith("/") or is_directory(client, place.path)
-        if len(sources) > 1 and not folder:
+    exit_on_signals("put")
+    with report_failures("put") as failures:
+        remote = parse(target)
+        client = Servers().client(remote)
+        target_is_directory = remote.path.endswith("/") or is_directory(client, remote.path)
+        if len(sources) > 1 and not target_is_directory:
             raise UsageFailure(
-                f"{place.path} is not a directory; multiple sources require a directory as the target"
+                f"{remote.path} is not a directory; multiple sources require a directory as the target"
             )
-        if PIPE in sources and folder:
+        if STDIO in sources and target_is_directory:
             raise UsageFailure("an upload from standard input needs a file name; specify the full target path")
-        names = {_located(Path(source)): source for source in sources}
-        check_names(path.name for path in names)
+        names = {_canonical_source(Path(source)): source for source in sources}
+        check_unique_names(path.name for path in names)
         if len(names) > 1:
-            place = Place(place.server, _into(place.path))
-        with Crew(jobs, failures) as crew:
+            remote = RemotePath(remote.server, _as_directory(remote.path))
+        with TransferPool(jobs, failures) as pool:
             for path, source in names.items():
-                if source == PIPE:
-                    client.write(place.path, sys.stdin.buffer, content_type=content_type, progress=crew.meter.moved)
+                if source == STDIO:
+                    client.write(
+                        remote.path, sys.stdin.buffer, content_type=content_type, progress=pool.meter.add_bytes
+                    )
                     continue
-                with _others_go_on(crew):
+                with _report_and_continue(pool):
                     upload = partial(client.upload, content_type=content_type)
-                    _put(client, upload, source, path.name, place, folder, crew)
+                    _put(client, upload, source, path.name, remote, target_is_directory, pool)
 
 
 def _put(
-    client: Client, upload: Callable[..., object], source: str, name: str, place: Place, folder: bool, crew: Crew
+    client: Client,
+    upload: Callable[..., object],
+    source: str,
+    name: str,
+    remote: RemotePath,
+    target_is_directory: bool,
+    pool: TransferPool,
 ) -> None:
     local = Path(source)
-    into = folder and not (local.is_dir() and _is_itself(place.path, name))
-    path = place.below(name) if into else place.path
+    into = target_is_directory and not (local.is_dir() and _has_same_name(remote.path, name))
+    path = remote.join(name) if into else remote.path
     if local.is_dir():
         client.mkdir(path)
-        _copy_tree(Upward(client, source, path), crew)
+        _copy_tree(LocalToRemote(client, source, path), pool)
     else:
-        crew.do(source, local.stat().st_size, partial(_with_progress, upload, local, path))
+        pool.submit(source, local.stat().st_size, partial(_with_progress, upload, local, path))
 
 
 @contextmanager
-def _others_go_on(crew: Crew) -> Iterator[None]:
+def _report_and_continue(pool: TransferPool) -> Iterator[None]:
     """Report an error on one source and continue with the others."""
     try:
         yield
     except (ApiError, OSError) as error:
-        crew.failed(error)
+        pool.report_error(error)
 
 
-def _is_itself(target: str, name: str) -> bool:
+def _has_same_name(target: str, name: str) -> bool:
     """
     Return whether the target has the source directory's name. If so, they are merged, so that a rerun resumes.
     """
     return not target.endswith("/") and target.rpartition("/")[2] == name
 
 
-def _into(folder: str) -> str:
+def _as_directory(directory: str) -> str:
     """
     Add a trailing slash so that each source goes into the target. Merging one with it could displace the others.
     """
-    return f"{folder.rstrip('/')}/"
+    return f"{directory.rstrip('/')}/"
 
 
-def _located(source: Path) -> Path:
+def _canonical_source(source: Path) -> Path:
     """Return the canonical path of a source. A symlink keeps its name; '.' and '..' resolve to the directory's."""
     if source.name in ("", ".."):
         return Path(os.path.realpath(source))
@@ -164,8 +176,8 @@ def _with_progress(transfer: Callable[..., object], source: object, target: obje
     transfer(source, target, progress=progress)
 
 
-def _copy_tree(way: Way, crew: Crew) -> None:
-    Synchronisation(way, crew).run()
+def _copy_tree(direction: SyncDirection, pool: TransferPool) -> None:
+    Synchronizer(direction, pool).run()
 
 
 @click.command(epilog=STATUS_HELP)
@@ -185,40 +197,40 @@ def sync(source: str, target: str, delete: bool, dry_run: bool, verbose: bool, a
     Files with the same size and modification time are assumed to be identical. If only the time differs, checksums
     are compared. Deletions happen last, and only if there were no errors.
     """
-    end_on_signals("sync")
-    with reported("sync") as failures:
-        way = _way(source, target)
+    exit_on_signals("sync")
+    with report_failures("sync") as failures:
+        direction = _direction(source, target)
         report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
-        with Crew(jobs, failures) as crew:
-            run = Synchronisation(way, crew, report, delete=delete, dry_run=dry_run)
-            run.run()
-        with Crew(jobs, failures) as crew:
-            run.delete(crew)
+        with TransferPool(jobs, failures) as pool:
+            synchronizer = Synchronizer(direction, pool, report, delete=delete, dry_run=dry_run)
+            synchronizer.run()
+        with TransferPool(jobs, failures) as pool:
+            synchronizer.delete(pool)
         if not as_json:
-            click.echo(_summary(run.tally, failures, dry_run))
+            click.echo(_summary(synchronizer.totals, failures, dry_run))
 
 
-def _way(source: str, target: str) -> Way:
-    if says_server(source) == says_server(target):
+def _direction(source: str, target: str) -> SyncDirection:
+    if is_remote(source) == is_remote(target):
         raise UsageFailure("exactly one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH")
-    place: Place = parse(source if says_server(source) else target)
-    client, root = Servers().client(place), place.path.rstrip("/")
-    return Downward(client, target, root) if says_server(source) else Upward(client, source, root)
+    remote: RemotePath = parse(source if is_remote(source) else target)
+    client, root = Servers().client(remote), remote.path.rstrip("/")
+    return RemoteToLocal(client, target, root) if is_remote(source) else LocalToRemote(client, source, root)
 
 
-def _report(what: str, item: Item) -> None:
-    click.echo(f"{what:6}  {printable(item.path)}{'/' if item.is_directory else ''}")
+def _report(action: str, item: Item) -> None:
+    click.echo(f"{action:6}  {printable(item.path)}{'/' if item.is_directory else ''}")
 
 
-def _report_json(what: str, item: Item) -> None:
-    print_json(action=what, path=item.path, type="directory" if item.is_directory else "file", size=item.size)
+def _report_json(action: str, item: Item) -> None:
+    print_json(action=action, path=item.path, type="directory" if item.is_directory else "file", size=item.size)
 
 
-def _summary(tally: Tally, failures: Failures, dry_run: bool) -> str:
-    counts = tally.counts
+def _summary(totals: SyncTotals, failures: Failures, dry_run: bool) -> str:
+    counts = totals.counts
     text = (
         f"{counts['copied']} {'file' if counts['copied'] == 1 else 'files'} copied "
-        f"({size_text(tally.bytes_copied)}), {counts['deleted']} deleted, {counts['same']} unchanged"
+        f"({size_text(totals.bytes_copied)}), {counts['deleted']} deleted, {counts['same']} unchanged"
     )
     if dry_run:
         return f"Dry run, nothing was changed. The result would be: {text}."

@@ -36,7 +36,7 @@ class Item:
     size: int = 0
     mtime: int = 0
     etag: str | None = None
-    left_out: bool = False
+    skipped: bool = False
 
     @property
     def key(self) -> bytes:
@@ -54,29 +54,29 @@ def local_items(root: str, warn: Warn) -> Iterator[Item]:
     :param warn: called with the error for each directory or file that cannot be examined.
     :raises OSError: the root itself cannot be read.
     """
-    waiting: list[tuple[str, os.DirEntry[str] | None]] = _sorted(os.scandir(root), "")
-    while waiting:
-        path, entry = waiting.pop()
+    stack: list[tuple[str, os.DirEntry[str] | None]] = _sorted(os.scandir(root), "")
+    while stack:
+        path, entry = stack.pop()
         try:
             if entry is None:
-                waiting += _sorted(os.scandir(os.path.join(root, path)), path)
+                stack += _sorted(os.scandir(os.path.join(root, path)), path)
                 continue
-            found = entry.stat()
+            status = entry.stat()
         except OSError as error:
             # Ignore an entry that vanished or became a file after it was listed, but report a dangling symlink.
             is_gone = isinstance(error, FileNotFoundError | NotADirectoryError)
             if not is_gone or (entry is not None and entry.is_symlink()):
                 warn(error)
             continue
-        if stat.S_ISDIR(found.st_mode) and not entry.is_symlink():
+        if stat.S_ISDIR(status.st_mode) and not entry.is_symlink():
             yield Item(path, True)
-        elif stat.S_ISREG(found.st_mode) and not path.endswith(ENDING):
-            yield Item(path, False, found.st_size, found.st_mtime_ns // 1000)
+        elif stat.S_ISREG(status.st_mode) and not path.endswith(ENDING):
+            yield Item(path, False, status.st_size, status.st_mtime_ns // 1000)
         else:
-            yield Item(path, False, left_out=True)
+            yield Item(path, False, skipped=True)
 
 
-def _sorted(entries: Iterable[os.DirEntry[str]], folder: str) -> list[tuple[str, os.DirEntry[str] | None]]:
+def _sorted(entries: Iterable[os.DirEntry[str]], directory: str) -> list[tuple[str, os.DirEntry[str] | None]]:
     """
     Return the entries to visit as a stack, in reverse order.
 
@@ -84,7 +84,7 @@ def _sorted(entries: Iterable[os.DirEntry[str]], folder: str) -> list[tuple[str,
     """
     found: list[tuple[str, os.DirEntry[str] | None]] = []
     for entry in entries:
-        path = f"{folder}{entry.name}"
+        path = f"{directory}{entry.name}"
         found.append((path, entry))
         if entry.is_dir(follow_symlinks=False):
             found.append((path + "/", None))
@@ -108,11 +108,11 @@ def server_items(client: Client, root: str, warn: Warn | None = None) -> Iterato
         if not entry.path.startswith(f"{root}/") or {"", ".", ".."} & set(path.split("/")):
             raise ValueError(f"the server listed {entry.path}, which is outside {root or '/'}")
         if warn is not None:
-            warn_of_closed(client, entry, warn)
+            warn_if_unreadable(client, entry, warn)
         yield Item(path, entry.is_directory, entry.size, microseconds(entry.mtime), entry.etag)
 
 
-def warn_of_closed(client: Client, entry: Entry, warn: Warn) -> None:
+def warn_if_unreadable(client: Client, entry: Entry, warn: Warn) -> None:
     """Warn if a directory appears empty in a recursive listing only because the user cannot read it."""
     if entry.is_directory and not entry.mode & _OTHERS_MAY_READ:
         try:
@@ -121,7 +121,7 @@ def warn_of_closed(client: Client, entry: Entry, warn: Warn) -> None:
             warn(error)
 
 
-def if_there(items: Iterator[Item]) -> Iterator[Item]:
+def empty_if_missing(items: Iterator[Item]) -> Iterator[Item]:
     """Yield the items, or nothing if the root does not exist."""
     try:
         yield from items
@@ -129,19 +129,19 @@ def if_there(items: Iterator[Item]) -> Iterator[Item]:
         return
 
 
-def side_by_side(
+def merge_trees(
     source: Iterator[Item], target: Iterator[Item]
 ) -> Iterator[tuple[Item, None] | tuple[None, Item] | tuple[Item, Item]]:
     """Merge two sorted trees, yielding a pair for each path with ``None`` on the side that lacks it."""
-    mine, theirs = next(source, None), next(target, None)
-    while mine is not None or theirs is not None:
-        if theirs is None or (mine is not None and mine.key < theirs.key):
-            assert mine is not None
-            yield mine, None
-            mine = next(source, None)
-        elif mine is None or theirs.key < mine.key:
-            yield None, theirs
-            theirs = next(target, None)
+    source_item, target_item = next(source, None), next(target, None)
+    while source_item is not None or target_item is not None:
+        if target_item is None or (source_item is not None and source_item.key < target_item.key):
+            assert source_item is not None
+            yield source_item, None
+            source_item = next(source, None)
+        elif source_item is None or target_item.key < source_item.key:
+            yield None, target_item
+            target_item = next(target, None)
         else:
-            yield mine, theirs
-            mine, theirs = next(source, None), next(target, None)
+            yield source_item, target_item
+            source_item, target_item = next(source, None), next(target, None)

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from callfs.backends.localfs.held import BackupInProgress
-from callfs.cli.backups.backup import Making, drop_old
+from callfs.cli.backups.backup import BackupBuilder, prune_backups
 from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.generation import ABOUT, BLOBS, NoBackup, about, chosen
+from callfs.cli.backups.generation import BLOBS, MANIFEST, NoBackup, read_manifest, select_backup
 from callfs.metadata.export_format import ExportWriter, Header, InodeRecord
 from callfs.model import FILE_MODE, ROOT_INODE, ROOT_INODE_ID, BlobRef, Inode, InodeType, LocalPlacement
 
@@ -39,23 +39,23 @@ class Node:
         self.blob(path).parent.mkdir(parents=True, exist_ok=True)
         self.blob(path).write_bytes(content)
 
-    def making(self) -> Making:
+    def making(self) -> BackupBuilder:
         """A backup that hasn't begun."""
-        return Making(self.backups, self.root, self.name)
+        return BackupBuilder(self.backups, self.root, self.name)
 
-    def finish(self, making: Making) -> Path:
+    def finish(self, making: BackupBuilder) -> Path:
         """Make the rest of a backup that has gathered the bytes."""
         writer = ExportWriter(Header(store_id=STORE, at=0))
         records = [InodeRecord(inode=ROOT_INODE), *(self._record(path) for path in self.contents)]
-        making.names.write_bytes(writer.begin() + writer.records(records) + writer.end())
+        making.metadata_file.write_bytes(writer.begin() + writer.records(records) + writer.end())
         making.collect(None)
         self.days += 1
         return making.finish(STORE, None, self.days * DAY)
 
-    def backup(self) -> tuple[Making, Path]:
+    def backup(self) -> tuple[BackupBuilder, Path]:
         """Make a backup."""
         making = self.making()
-        making.gather()
+        making.prefetch()
         return making, self.finish(making)
 
     def _record(self, path: str) -> InodeRecord:
@@ -99,9 +99,9 @@ def node(tmp_path: Path) -> Node:
 def test_two_at_once(node: Node) -> None:
     """A backup that begins while another one is being made is refused, and takes nothing away from it."""
     first = node.making()
-    first.gather()
+    first.prefetch()
     with pytest.raises(BackupInProgress):
-        node.making().gather()
+        node.making().prefetch()
     assert saved(node.finish(first), "/f") == b"content"
     assert saved(node.backup()[1], "/f") == b"content"
 
@@ -113,7 +113,7 @@ def test_lost_on_the_disk(node: Node) -> None:
     for _ in range(3):
         making, generation = node.backup()
         assert (making.lost, making.rescued) == (["/f"], 1)
-        drop_old(node.backups, 1, node.name)
+        prune_backups(node.backups, 1, node.name)
         assert saved(generation, "/f") == b"content"
 
 
@@ -124,22 +124,22 @@ def test_a_folder_for_several_nodes(node: Node, tmp_path: Path) -> None:
     other.days = 10
     other.write("/g", b"other")
     newest = other.backup()[1]
-    assert drop_old(node.backups, 1, "node-2") == 0
+    assert prune_backups(node.backups, 1, "node-2") == 0
     assert saved(own, "/f") == b"content"
-    assert chosen(node.backups, "node-1") == own
-    assert chosen(node.backups, "node-2") == newest
-    assert about(chosen(node.backups, "node-3")).instance_id == "node-2"
+    assert select_backup(node.backups, "node-1") == own
+    assert select_backup(node.backups, "node-2") == newest
+    assert read_manifest(select_backup(node.backups, "node-3")).instance_id == "node-2"
 
 
 def test_after_the_machine_went_down(node: Node) -> None:
     """What an unfinished backup had before the machine started anew doesn't count: it may not be whole."""
     first = node.making()
-    first.gather()
+    first.prefetch()
     first.close()
     shutil.rmtree(node.root)
     (node.backups / "unfinished" / "boot").write_text("before")
     making = node.making()
-    making.gather()
+    making.prefetch()
     node.finish(making)
     assert making.lost == ["/f"]
 
@@ -147,17 +147,17 @@ def test_after_the_machine_went_down(node: Node) -> None:
 def test_newest_is_unreadable(node: Node) -> None:
     """An older backup is restored only when it is named: with it the files of the days between would be lost."""
     older, newest = node.backup()[1], node.backup()[1]
-    (newest / ABOUT).write_text("{")
+    (newest / MANIFEST).write_text("{")
     with pytest.raises(NoBackup, match=f"{newest.name} is no backup.*name its folder"):
-        chosen(node.backups, node.name)
-    assert chosen(older, node.name) == older
+        select_backup(node.backups, node.name)
+    assert select_backup(older, node.name) == older
 
 
 def test_older_is_unreadable(node: Node) -> None:
     """Damage to an older backup isn't in the way of the newest."""
     older, newest = node.backup()[1], node.backup()[1]
-    (older / ABOUT).write_text("{")
-    assert chosen(node.backups, node.name) == newest
+    (older / MANIFEST).write_text("{")
+    assert select_backup(node.backups, node.name) == newest
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_link_in_what_was_left(node: Node, tmp_path: Path, name: str, target: st
     elsewhere.mkdir()
     (elsewhere / "file").write_text("precious")
     killed = node.making()
-    killed.gather()
+    killed.prefetch()
     killed.close()
     link = node.backups / name
     shutil.rmtree(link) if link.is_dir() else link.unlink(missing_ok=True)

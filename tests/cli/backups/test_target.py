@@ -9,7 +9,7 @@ import pytest
 
 from callfs.backends.localfs.identity import Identity
 from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.restore import Target
+from callfs.cli.backups.restore import RestoreTarget
 from callfs.model import BlobRef, LocalPlacement
 
 ID = "0" * 26
@@ -37,9 +37,9 @@ def test_take(tmp_path: Path, here: bytes | None, in_backup: bytes | None, deep:
         tree.path(ID).parent.mkdir(parents=True)
         if content is not None:
             tree.path(ID).write_bytes(content)
-    target = Target(tmp_path / "root", Identity(store_id="a" * 32, root_id="b" * 32, version=1))
+    target = RestoreTarget(tmp_path / "root", Identity(store_id="a" * 32, root_id="b" * 32, version=1))
     blob = BlobRef(ID, len(WHOLE), hashlib.sha256(WHOLE).digest(), LocalPlacement("node-1"))
-    target.take([blob], backup, deep)
+    target.restore_blobs([blob], backup, deep)
     assert root.path(ID).read_bytes() == after
 
 
@@ -50,5 +50,5 @@ def test_link_in_the_place_of_a_copy(tmp_path: Path) -> None:
     for path, content in ((root.path(ID), DAMAGED), (whole, WHOLE), (elsewhere, b"precious")):
         path.write_bytes(content)
     root.path(ID).with_suffix(".copy").symlink_to(elsewhere)
-    root.mend(ID, whole, hashlib.sha256(WHOLE).digest())
+    root.repair(ID, whole, hashlib.sha256(WHOLE).digest())
     assert (root.path(ID).read_bytes(), elsewhere.read_bytes()) == (WHOLE, b"precious")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.cli.files.trees import Item, local_items, side_by_side
+from callfs.cli.files.trees import Item, local_items, merge_trees
 from callfs.client import Client
 from tests.cli.files.conftest import Run
 from tests.cli.files.test_commands import a_tree, contents
@@ -156,4 +156,4 @@ def test_order_of_local_walks(tree: Path) -> None:
 def test_side_by_side() -> None:
     """Two ordered walks give each path once."""
     a, b, c, d = (Item(name, False) for name in "abcd")
-    assert list(side_by_side(iter([a, c, d]), iter([b, c]))) == [(a, None), (None, b), (c, c), (d, None)]
+    assert list(merge_trees(iter([a, c, d]), iter([b, c]))) == [(a, None), (None, b), (c, c), (d, None)]
