@@ -8,7 +8,7 @@ import mimetypes
 from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO
 
-PIECE_BYTES = 256 * 1024
+CHUNK_BYTES = 256 * 1024
 DEFAULT_CONTENT_TYPE = "application/octet-stream"
 
 Content = bytes | bytearray | memoryview | BinaryIO | Iterable[bytes]
@@ -29,18 +29,18 @@ class Body:
 
     def __init__(
         self,
-        pieces: Callable[[], Iterable[bytes]],
+        chunks: Callable[[], Iterable[bytes]],
         size: int | None,
         *,
         repeatable: bool = True,
         progress: Progress | None = None,
     ) -> None:
-        self._pieces = pieces
+        self._chunks = chunks
         self._progress = progress
-        self._sent = hashlib.sha256()
+        self._sent_hash = hashlib.sha256()
         self.size = size
         self.repeatable = repeatable
-        self.begun = False
+        self.started = False
         self._reported = 0
 
     def digest(self) -> bytes:
@@ -51,21 +51,21 @@ class Body:
         far.
         """
         if not self.repeatable:
-            return self._sent.digest()
-        found = hashlib.sha256()
-        for piece in self._pieces():
-            found.update(piece)
-        return found.digest()
+            return self._sent_hash.digest()
+        hasher = hashlib.sha256()
+        for chunk in self._chunks():
+            hasher.update(chunk)
+        return hasher.digest()
 
     def __iter__(self) -> Iterator[bytes]:
         """Yield the chunks to send."""
-        self.begun = True
+        self.started = True
         self._report(-self._reported)
-        for piece in self._pieces():
+        for chunk in self._chunks():
             if not self.repeatable:
-                self._sent.update(piece)
-            yield piece
-            self._report(len(piece))
+                self._sent_hash.update(chunk)
+            yield chunk
+            self._report(len(chunk))
 
     def _report(self, count: int) -> None:
         # Track the total so that resent bytes are counted only once.
@@ -86,15 +86,15 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
     """
     if isinstance(content, bytes | bytearray | memoryview):
         view = memoryview(content).cast("B")
-        return Body(lambda: _cut(view), len(view), progress=progress)
-    unsure: object = content
-    if isinstance(unsure, str | io.TextIOBase):
+        return Body(lambda: _split(view), len(view), progress=progress)
+    untyped: object = content
+    if isinstance(untyped, str | io.TextIOBase):
         raise TypeError("the content must be bytes: encode the text, or open the file in binary mode")
     if not hasattr(content, "read"):
         return Body(lambda: content, None, repeatable=False, progress=progress)
     file: BinaryIO = content  # type: ignore[assignment]
     if not (hasattr(file, "seekable") and file.seekable()):
-        return Body(lambda: iter(lambda: file.read(PIECE_BYTES), b""), None, repeatable=False, progress=progress)
+        return Body(lambda: iter(lambda: file.read(CHUNK_BYTES), b""), None, repeatable=False, progress=progress)
     start = file.tell()
     size = file.seek(0, io.SEEK_END) - start
     return part_of(file, start, size, progress)
@@ -102,27 +102,27 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
 
 def part_of(file: BinaryIO, start: int, size: int, progress: Progress | None = None) -> Body:
     """Create a body from a byte range of a seekable file."""
-    return Body(lambda: _part(file, start, size), size, progress=progress)
+    return Body(lambda: _read_range(file, start, size), size, progress=progress)
 
 
-def _cut(view: memoryview) -> Iterator[bytes]:
-    for start in range(0, len(view), PIECE_BYTES):
-        yield bytes(view[start : start + PIECE_BYTES])
+def _split(view: memoryview) -> Iterator[bytes]:
+    for start in range(0, len(view), CHUNK_BYTES):
+        yield bytes(view[start : start + CHUNK_BYTES])
 
 
-def _part(file: BinaryIO, start: int, size: int) -> Iterator[bytes]:
+def _read_range(file: BinaryIO, start: int, size: int) -> Iterator[bytes]:
     """Yield exactly ``size`` bytes from offset ``start``, even if the file grows in the meantime."""
     file.seek(start)
-    while size and (piece := file.read(min(size, PIECE_BYTES))):
-        size -= len(piece)
-        yield piece
+    while size and (chunk := file.read(min(size, CHUNK_BYTES))):
+        size -= len(chunk)
+        yield chunk
     if size:
         raise EOFError("the file was truncated while it was being uploaded")
 
 
 def content_type_of(path: str) -> str:
     """Guess the content type from the file extension."""
-    kind, encoding = mimetypes.guess_type(path.rpartition("/")[2])
+    content_type, encoding = mimetypes.guess_type(path.rpartition("/")[2])
     if encoding is not None:
         return "application/gzip" if encoding == "gzip" else DEFAULT_CONTENT_TYPE
-    return kind or DEFAULT_CONTENT_TYPE
+    return content_type or DEFAULT_CONTENT_TYPE

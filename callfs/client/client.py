@@ -20,7 +20,7 @@ from urllib.parse import quote, unquote, urlencode
 
 from callfs.client import local_files, piped_uploads, resumed_uploads
 from callfs.client.bodies import Body, Content, Progress, body_of, content_type_of
-from callfs.client.connections import Answer, Call, Connections
+from callfs.client.connections import ConnectionPool, Request, Response
 from callfs.client.downloads import Download
 from callfs.client.errors import (
     ApiError,
@@ -30,9 +30,9 @@ from callfs.client.errors import (
     NotCallFS,
     NotFound,
     PreconditionFailed,
-    refusal,
+    parse_error_response,
 )
-from callfs.client.retries import Retries, may_repeat
+from callfs.client.retries import Retries, may_retry
 from callfs.client.values import (
     NOT_CALLFS,
     Entry,
@@ -41,12 +41,12 @@ from callfs.client.values import (
     Stored,
     from_headers,
     from_listing,
-    moment,
-    own_link,
+    from_microseconds,
+    parse_own_link,
 )
 
 PAGE_ENTRIES = 1000
-DEEPEST = 1000
+MAX_DEPTH = 1000
 
 _KEY = re.compile(r"[\x21-\x7e]+")
 _FILES = "/v1/files"
@@ -85,7 +85,7 @@ class Client:
         # Validate here, because the error that http.client raises for an invalid header would reveal the key.
         if _KEY.fullmatch(key) is None:
             raise ValueError("an API key must consist of visible ASCII characters without spaces")
-        self._connections = Connections(url, {"Authorization": f"Bearer {key}"}, timeout_seconds, tls)
+        self._connections = ConnectionPool(url, {"Authorization": f"Bearer {key}"}, timeout_seconds, tls)
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
 
@@ -107,16 +107,18 @@ class Client:
         """Return the metadata of a file or directory, including the SHA-256 of a file."""
         target = _target(path)
         try:
-            answer = self._ask(Call(method="HEAD", target=target, repeatable=True))
+            response = self._send(Request(method="HEAD", target=target, repeatable=True))
         except ApiError as error:
             if error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 raise
             # A HEAD response has no body to carry the error code, so repeat the request as a GET.
-            answer = self._ask(Call(method="GET", target=target, headers={"Range": "bytes=0-0"}, repeatable=True))
-        answer.close()
-        return from_headers(path, answer.headers)
+            response = self._send(
+                Request(method="GET", target=target, headers={"Range": "bytes=0-0"}, repeatable=True)
+            )
+        response.close()
+        return from_headers(path, response.headers)
 
-    def list(self, path: str = "/", *, recursive: bool = False, max_depth: int = DEEPEST) -> Iterator[Entry]:
+    def list(self, path: str = "/", *, recursive: bool = False, max_depth: int = MAX_DEPTH) -> Iterator[Entry]:
         """
         Yield the entries of a directory in bytewise path order, using constant memory.
 
@@ -127,7 +129,9 @@ class Client:
         if recursive:
             query |= {"recursive": "true", "max_depth": str(max_depth)}
         while True:
-            page = self._json(Call(method="GET", target=_target(path, query, "/v1/directories"), repeatable=True))
+            page = self._json(
+                Request(method="GET", target=_target(path, query, "/v1/directories"), repeatable=True)
+            )
             yield from map(from_listing, page["items"])
             if "next_cursor" not in page:
                 return
@@ -162,10 +166,10 @@ class Client:
         return local_files.save(Path(target), lambda start, etag: self._open(path, start, None, etag), progress)
 
     def _open(self, path: str, start: int, end: int | None, etag: str | None) -> Download:
-        def ask(headers: Mapping[str, str]) -> Answer:
-            return self._ask(Call(method="GET", target=_target(path), headers=headers, repeatable=True))
+        def request(headers: Mapping[str, str]) -> Response:
+            return self._send(Request(method="GET", target=_target(path), headers=headers, repeatable=True))
 
-        return Download(path, ask, start, end, {} if etag is None else {"If-Match": etag})
+        return Download(path, request, start, end, {} if etag is None else {"If-Match": etag})
 
     # Writing
 
@@ -193,22 +197,22 @@ class Client:
         :param progress: called with the number of bytes just sent.
         """
         body = body_of(content, progress)
-        kind = content_type or content_type_of(path)
+        media_type = content_type or content_type_of(path)
         headers = _if_match(if_match) if overwrite else {"If-None-Match": "*", **_if_match(if_match)}
         if not body.repeatable:
-            said = {"path": path, "filetype": kind, "overwrite": "true"}
-            sent = piped_uploads.send(self._ask_once, self._retries, body, _target(path), said, headers)
+            metadata = {"path": path, "filetype": media_type, "overwrite": "true"}
+            sent = piped_uploads.send(self._send_once, self._retries, body, _target(path), metadata, headers)
             if isinstance(sent, Stored):
-                return self._verified(path, sent, body)
+                return self._verify(path, sent, body)
             body = sent
-        headers["Content-Type"] = kind
+        headers["Content-Type"] = media_type
         if body.repeatable:
             headers["Content-Digest"] = f"sha-256=:{b64encode(body.digest()).decode()}:"
-        harmless = overwrite and if_match is None
-        stored = self._stored(
-            Call(method="PUT", target=_target(path), headers=headers, body=body, repeatable=harmless)
+        idempotent = overwrite and if_match is None
+        stored = self._store(
+            Request(method="PUT", target=_target(path), headers=headers, body=body, repeatable=idempotent)
         )
-        return stored if body.repeatable else self._verified(path, stored, body)
+        return stored if body.repeatable else self._verify(path, stored, body)
 
     def upload(
         self,
@@ -230,13 +234,13 @@ class Client:
             # Read the mtime before the content. Otherwise old content could get the mtime of a later change and
             # appear up to date.
             status = os.fstat(file.fileno())
-            mtime = moment(status.st_mtime_ns // 1000)
-            if stat.S_ISREG(status.st_mode) and status.st_size >= resumed_uploads.LEAST_BYTES:
-                said = {"filetype": content_type or content_type_of(path), "mtime": mtime.isoformat()}
-                large = resumed_uploads.Sender(self.url, self._ask_once, self._retries, progress)
+            mtime = from_microseconds(status.st_mtime_ns // 1000)
+            if stat.S_ISREG(status.st_mode) and status.st_size >= resumed_uploads.MIN_RESUMABLE_BYTES:
+                metadata = {"filetype": content_type or content_type_of(path), "mtime": mtime.isoformat()}
+                uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries, progress)
                 # Fall back to a single request if the server does not support resumable uploads.
                 with suppress(NotFound):
-                    return large.send(file, path, _target(path), said, overwrite)
+                    return uploader.send(file, path, _target(path), metadata, overwrite)
                 file.seek(0)
             stored = self.write(path, file, content_type=content_type, overwrite=overwrite, progress=progress)
         # If another client has already replaced the file, leave the mtime of its content alone.
@@ -246,13 +250,13 @@ class Client:
 
     def mkdir(self, path: str) -> bool:
         """Create a directory and any missing parents. Return whether the directory was created."""
-        call = Call(method="POST", target=_target(path).rstrip("/") + "/", repeatable=True)
-        return self._done(call).status == HTTPStatus.CREATED
+        request = Request(method="POST", target=_target(path).rstrip("/") + "/", repeatable=True)
+        return self._execute(request).status == HTTPStatus.CREATED
 
     def copy(self, source: str, path: str, *, overwrite: bool = False) -> Stored:
         """Copy a file on the server."""
         target = _target(path, {"copy_from": source})
-        return self._stored(Call(method="PUT" if overwrite else "POST", target=target, repeatable=overwrite))
+        return self._store(Request(method="PUT" if overwrite else "POST", target=target, repeatable=overwrite))
 
     # Other operations
 
@@ -281,7 +285,7 @@ class Client:
         :param owner: the new owner. Only administrators can change it.
         :param if_match: the entity tag that the file must still have.
         """
-        wanted = {
+        fields = {
             "mode": None if mode is None else f"{mode:04o}",
             "mtime": None if mtime is None else mtime.isoformat(),
             "content_type": content_type,
@@ -289,8 +293,8 @@ class Client:
             "owner": owner,
         }
         # These fields do not change the entity tag, so the precondition still holds on a retry.
-        asked = {name: value for name, value in wanted.items() if value is not None}
-        self._patch(path, asked, _if_match(if_match), True)
+        changes = {name: value for name, value in fields.items() if value is not None}
+        self._patch(path, changes, _if_match(if_match), True)
 
     def remove(self, path: str, *, recursive: bool = False, if_match: str | None = None) -> None:
         """
@@ -300,7 +304,7 @@ class Client:
         :param if_match: the entity tag that the file must still have.
         """
         target = _target(path, {"recursive": "true"} if recursive else {})
-        self._done(Call(method="DELETE", target=target, headers=_if_match(if_match)))
+        self._execute(Request(method="DELETE", target=target, headers=_if_match(if_match)))
 
     def share(
         self,
@@ -322,31 +326,31 @@ class Client:
         :param upload: whether to create an upload link. It lets others upload any number of files to the directory
             without seeing its contents.
         """
-        order = {"path": path, "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
+        payload = {"path": path, "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
         if upload:
-            order["kind"] = "upload"
-        order = {name: value for name, value in order.items() if value is not None}
+            payload["kind"] = "upload"
+        payload = {name: value for name, value in payload.items() if value is not None}
         try:
-            answer = self._json(_json_call("POST", f"{_LINKS}/generate", order))
+            response = self._json(_json_request("POST", f"{_LINKS}/generate", payload))
         except NotAFile:
-            answer = self._json(_json_call("POST", f"{_LINKS}/generate", order | {"kind": "download"}))
-        return Link(answer["url"], answer["token"], datetime.fromisoformat(answer["expires_at"]))
+            response = self._json(_json_request("POST", f"{_LINKS}/generate", payload | {"kind": "download"}))
+        return Link(response["url"], response["token"], datetime.fromisoformat(response["expires_at"]))
 
     def links(self) -> Sequence[OwnLink]:
         """Return the caller's links that are still usable, ordered by expiry time."""
-        answer = self._json(Call(method="GET", target=_LINKS, repeatable=True))
-        return [own_link(item) for item in answer["links"]]
+        response = self._json(Request(method="GET", target=_LINKS, repeatable=True))
+        return [parse_own_link(item) for item in response["links"]]
 
     def unshare(self, link_id: str) -> None:
         """Revoke a link."""
-        self._done(Call(method="DELETE", target=f"{_LINKS}/{quote(link_id)}"))
+        self._execute(Request(method="DELETE", target=f"{_LINKS}/{quote(link_id)}"))
 
     # Requests
 
-    def _patch(self, path: str, wanted: Mapping[str, Any], headers: Mapping[str, str], repeatable: bool) -> None:
-        self._done(replace(_json_call("PATCH", _target(path), wanted, headers), repeatable=repeatable))
+    def _patch(self, path: str, fields: Mapping[str, Any], headers: Mapping[str, str], repeatable: bool) -> None:
+        self._execute(replace(_json_request("PATCH", _target(path), fields, headers), repeatable=repeatable))
 
-    def _verified(self, path: str, stored: Stored, body: Body) -> Stored:
+    def _verify(self, path: str, stored: Stored, body: Body) -> Stored:
         entry = self.stat(path)
         if entry.etag == stored.etag and entry.sha256 not in (None, body.digest()):
             raise ContentDamaged(
@@ -354,39 +358,39 @@ class Client:
             )
         return stored
 
-    def _stored(self, call: Call) -> Stored:
-        answer = self._done(call)
-        path = unquote(answer.headers["Location"]).partition(_FILES)[2]
-        return Stored(path, answer.headers["ETag"], answer.status == HTTPStatus.CREATED)
+    def _store(self, request: Request) -> Stored:
+        response = self._execute(request)
+        path = unquote(response.headers["Location"]).partition(_FILES)[2]
+        return Stored(path, response.headers["ETag"], response.status == HTTPStatus.CREATED)
 
-    def _json(self, call: Call) -> Any:
-        body = self._retries.run(lambda: self._ask_once(call).read(), self._may_repeat(call))
+    def _json(self, request: Request) -> Any:
+        body = self._retries.run(lambda: self._send_once(request).read(), self._retry_predicate(request))
         try:
             return json.loads(body)
         except ValueError as error:
             raise NotCallFS(NOT_CALLFS) from error
 
-    def _done(self, call: Call) -> Answer:
+    def _execute(self, request: Request) -> Response:
         """Send a request, discard the response body, and return the response for its status and headers."""
-        answer = self._ask(call)
-        answer.read()
-        return answer
+        response = self._send(request)
+        response.read()
+        return response
 
-    def _ask(self, call: Call) -> Answer:
-        return self._retries.run(lambda: self._ask_once(call), self._may_repeat(call))
+    def _send(self, request: Request) -> Response:
+        return self._retries.run(lambda: self._send_once(request), self._retry_predicate(request))
 
-    def _ask_once(self, call: Call) -> Answer:
-        answer = self._connections.ask(call)
-        if answer.status < HTTPStatus.MULTIPLE_CHOICES:
-            return answer
-        raise refusal(answer.status, answer.reason, answer.headers, answer.read())
+    def _send_once(self, request: Request) -> Response:
+        response = self._connections.send(request)
+        if response.status < HTTPStatus.MULTIPLE_CHOICES:
+            return response
+        raise parse_error_response(response.status, response.reason, response.headers, response.read())
 
-    def _may_repeat(self, call: Call) -> Any:
-        def decide(error: CallFSError) -> bool:
-            again = self._connections.answered and (call.body.repeatable or not call.body.begun)
-            return again and may_repeat(error, harmless=call.repeatable)
+    def _retry_predicate(self, request: Request) -> Any:
+        def should_retry(error: CallFSError) -> bool:
+            can_resend = self._connections.has_responded and (request.body.repeatable or not request.body.started)
+            return can_resend and may_retry(error, idempotent=request.repeatable)
 
-        return decide
+        return should_retry
 
 
 def _target(path: str, query: Mapping[str, str] | None = None, route: str = _FILES) -> str:
@@ -399,9 +403,9 @@ def _if_match(etag: str | None) -> dict[str, str]:
     return {} if etag is None else {"If-Match": etag}
 
 
-def _json_call(
+def _json_request(
     method: str, target: str, value: Mapping[str, Any], headers: Mapping[str, str] | None = None
-) -> Call:
+) -> Request:
     content = json.dumps(value).encode()
-    told = {"Content-Type": "application/json", **(headers or {})}
-    return Call(method=method, target=target, headers=told, body=Body(lambda: (content,), len(content)))
+    all_headers = {"Content-Type": "application/json", **(headers or {})}
+    return Request(method=method, target=target, headers=all_headers, body=Body(lambda: (content,), len(content)))

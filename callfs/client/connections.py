@@ -21,16 +21,16 @@ from urllib.parse import urlsplit
 from callfs.client.bodies import EMPTY, Body
 from callfs.client.errors import ConnectionFailed
 
-IDLE_SECONDS = 10.0
+MAX_IDLE_SECONDS = 10.0
 """The maximum idle time of a connection that is reused. Servers and proxies close idle connections."""
-ANSWER_SECONDS = 3600.0
+MUTATION_TIMEOUT_SECONDS = 3600.0
 """The response timeout for requests that change data. A large server-side copy can take a long time."""
 
 _KEEPALIVE = (("TCP_KEEPIDLE", 20), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 4))
 
 
 @dataclass(frozen=True, kw_only=True)
-class Call:
+class Request:
     """
     An HTTP request.
 
@@ -62,16 +62,16 @@ class _Headers(dict[str, str]):
         return super().get(name.lower(), default)
 
 
-class Answer:
+class Response:
     """An HTTP response whose body is read on demand. The caller must :meth:`close` it."""
 
     def __init__(
-        self, connections: Connections, connection: http.client.HTTPConnection, response: http.client.HTTPResponse
+        self, pool: ConnectionPool, connection: http.client.HTTPConnection, response: http.client.HTTPResponse
     ) -> None:
-        self._connections = connections
+        self._pool = pool
         self._connection: http.client.HTTPConnection | None = connection
         self._response = response
-        self._left = response.length
+        self._remaining = response.length
         self.status = response.status
         self.reason = response.reason
         self.headers: Mapping[str, str] = _Headers(response.getheaders())
@@ -86,10 +86,10 @@ class Answer:
             count = self._response.readinto(buffer)
         except (OSError, http.client.HTTPException) as error:
             self.close()
-            raise _broken(error) from error
-        if self._left is not None:
-            self._left -= count
-            if not count and self._left and len(buffer):
+            raise _connection_lost(error) from error
+        if self._remaining is not None:
+            self._remaining -= count
+            if not count and self._remaining and len(buffer):
                 self.close()
                 raise ConnectionFailed("the connection was lost in the middle of the response", sent=True)
         return count
@@ -104,7 +104,7 @@ class Answer:
             body = self._response.read()
         except (OSError, http.client.HTTPException) as error:
             self.close()
-            raise _broken(error) from error
+            raise _connection_lost(error) from error
         self.close()
         return body
 
@@ -117,13 +117,13 @@ class Answer:
             # http.client marks an empty response as complete only after a non-zero-length read.
             self._response.read()
         if self._response.isclosed() and not self._response.will_close:
-            self._connections.keep(connection)
+            self._pool.release(connection)
         else:
             self._response.close()
             connection.close()
 
 
-class Connections:
+class ConnectionPool:
     """
     A thread-safe pool of connections to one server.
 
@@ -149,30 +149,30 @@ class Connections:
         self._headers = dict(headers)
         self._timeout_seconds = timeout_seconds
         self._idle: list[tuple[float, http.client.HTTPConnection]] = []
-        self.answered = False
+        self.has_responded = False
         """Whether the server has responded at least once."""
 
-    def ask(self, call: Call) -> Answer:
+    def send(self, request: Request) -> Response:
         """
         Send a request and wait for the response headers.
 
         :raises ConnectionFailed: no response was received.
         """
         # A body that can be sent only once gets a new connection, because the server may have closed an idle one.
-        connection = (self._kept() if call.body.repeatable else None) or self._opened()
+        connection = (self._take_idle() if request.body.repeatable else None) or self._connect()
         try:
-            whole = self._send(connection, call)
-            response = self._head(connection, call)
-            if not whole:
+            sent_all = self._write_request(connection, request)
+            response = self._read_response_head(connection, request)
+            if not sent_all:
                 # A proxy may still be waiting for the rest of the body and would mistake the next request for it.
                 response.will_close = True
         except BaseException:
             connection.close()
             raise
-        self.answered = True
-        return Answer(self, connection, response)
+        self.has_responded = True
+        return Response(self, connection, response)
 
-    def keep(self, connection: http.client.HTTPConnection) -> None:
+    def release(self, connection: http.client.HTTPConnection) -> None:
         """Return a connection to the pool after its response has been read completely."""
         self._idle.append((time.monotonic(), connection))
 
@@ -181,18 +181,18 @@ class Connections:
         while self._idle:
             self._idle.pop()[1].close()
 
-    def _kept(self) -> http.client.HTTPConnection | None:
+    def _take_idle(self) -> http.client.HTTPConnection | None:
         while True:
             try:
                 since, connection = self._idle.pop()
             except IndexError:
                 return None
             # If an idle connection is readable, the server has closed it.
-            if time.monotonic() - since < IDLE_SECONDS and not _readable(connection.sock):
+            if time.monotonic() - since < MAX_IDLE_SECONDS and not _readable(connection.sock):
                 return connection
             connection.close()
 
-    def _opened(self) -> http.client.HTTPConnection:
+    def _connect(self) -> http.client.HTTPConnection:
         if self._tls is None:
             connection = http.client.HTTPConnection(self._host, self._port, timeout=self._timeout_seconds)
         else:
@@ -210,63 +210,67 @@ class Connections:
                 connection.sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
         return connection
 
-    def _send(self, connection: http.client.HTTPConnection, call: Call) -> bool:
+    def _write_request(self, connection: http.client.HTTPConnection, request: Request) -> bool:
         """Send the request. Return whether the whole body was sent, or false if the server stopped it early."""
-        connection.putrequest(call.method, self._prefix + call.target, skip_accept_encoding=True)
-        for name, value in {**self._headers, **call.headers}.items():
+        connection.putrequest(request.method, self._prefix + request.target, skip_accept_encoding=True)
+        for name, value in {**self._headers, **request.headers}.items():
             connection.putheader(name, value)
-        size = call.body.size
+        size = request.body.size
         if size is None:
             connection.putheader("Transfer-Encoding", "chunked")
-        elif size or call.method not in ("GET", "HEAD"):
+        elif size or request.method not in ("GET", "HEAD"):
             connection.putheader("Content-Length", str(size))
-        pieces = iter(call.body)
-        first = next(pieces, b"")
+        chunks = iter(request.body)
+        first = next(chunks, b"")
         try:
-            _hold(connection.sock, True)
-            connection.endheaders(_framed(first, size))
-            _hold(connection.sock, False)
+            _set_cork(connection.sock, True)
+            connection.endheaders(_frame(first, size))
+            _set_cork(connection.sock, False)
         except OSError as error:
-            raise _broken(error) from error
-        for piece in pieces:
-            if not self._send_piece(connection, _framed(piece, size)):
+            raise _connection_lost(error) from error
+        for chunk in chunks:
+            if not self._send_chunk(connection, _frame(chunk, size)):
                 return False
-        return size is not None or self._send_piece(connection, b"0\r\n\r\n")
+        return size is not None or self._send_chunk(connection, b"0\r\n\r\n")
 
-    def _send_piece(self, connection: http.client.HTTPConnection, piece: bytes) -> bool:
+    def _send_chunk(self, connection: http.client.HTTPConnection, chunk: bytes) -> bool:
         """Send one chunk. Return whether to continue, since the server may already have rejected the request."""
         # With TLS, a readable socket does not imply a response, so a rejection is detected when the connection
         # closes.
         if self._tls is None and _readable(connection.sock):
             return False
         try:
-            connection.send(piece)
+            connection.send(chunk)
         except OSError:
             return False
         return True
 
-    def _head(self, connection: http.client.HTTPConnection, call: Call) -> http.client.HTTPResponse:
+    def _read_response_head(
+        self, connection: http.client.HTTPConnection, request: Request
+    ) -> http.client.HTTPResponse:
         sock = connection.sock
         try:
-            sock.settimeout(self._timeout_seconds if call.method in ("GET", "HEAD") else ANSWER_SECONDS)
+            sock.settimeout(
+                self._timeout_seconds if request.method in ("GET", "HEAD") else MUTATION_TIMEOUT_SECONDS
+            )
             response = connection.getresponse()
             sock.settimeout(self._timeout_seconds)
         except (OSError, http.client.HTTPException) as error:
-            raise _broken(error) from error
+            raise _connection_lost(error) from error
         return response
 
 
-def _hold(sock: socket.socket, held: bool) -> None:
+def _set_cork(sock: socket.socket, enabled: bool) -> None:
     """Set ``TCP_CORK``, if available, so that the headers and the first chunk reach the server in one packet."""
     if hasattr(socket, "TCP_CORK"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, held)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, enabled)
 
 
-def _framed(piece: bytes, size: int | None) -> bytes:
+def _frame(chunk: bytes, size: int | None) -> bytes:
     """Apply chunked transfer encoding to a chunk if the size of the body is unknown."""
-    if size is not None or not piece:
-        return piece
-    return b"%x\r\n%b\r\n" % (len(piece), piece)
+    if size is not None or not chunk:
+        return chunk
+    return b"%x\r\n%b\r\n" % (len(chunk), chunk)
 
 
 def _readable(sock: socket.socket) -> bool:
@@ -275,7 +279,7 @@ def _readable(sock: socket.socket) -> bool:
     return bool(poll.poll(0))
 
 
-def _broken(error: Exception) -> ConnectionFailed:
+def _connection_lost(error: Exception) -> ConnectionFailed:
     reason = str(error) or type(error).__name__
     return ConnectionFailed(f"the connection was lost before the response was complete: {reason}", sent=True)
 

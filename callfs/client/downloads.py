@@ -7,7 +7,7 @@ import io
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from callfs.client.connections import Answer
+from callfs.client.connections import Response
 from callfs.client.errors import (
     ConnectionFailed,
     ContentChanged,
@@ -21,11 +21,11 @@ from callfs.client.values import Entry, from_headers
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-Ask = Callable[[Mapping[str, str]], Answer]
+Fetch = Callable[[Mapping[str, str]], Response]
 """A function that requests the file with extra headers, retrying transient failures."""
 
 
-MOST_BREAKS = 10
+MAX_RECONNECTS = 10
 """The maximum number of consecutive connections that may fail without delivering a byte."""
 
 
@@ -42,21 +42,26 @@ class Download(io.RawIOBase):
     entry: Entry
 
     def __init__(
-        self, path: str, ask: Ask, start: int = 0, end: int | None = None, headers: Mapping[str, str] | None = None
+        self,
+        path: str,
+        ask: Fetch,
+        start: int = 0,
+        end: int | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> None:
         super().__init__()
-        self._ask = ask
+        self._fetch = ask
         self._hash = hashlib.sha256()
-        wanted = {} if start == 0 and end is None else {"Range": _range(start, end)}
-        self._answer = ask({**wanted, **(headers or {})})
-        self.entry = from_headers(path, self._answer.headers)
+        range_header = {} if start == 0 and end is None else {"Range": _range(start, end)}
+        self._response = ask({**range_header, **(headers or {})})
+        self.entry = from_headers(path, self._response.headers)
         if self.entry.is_directory:
-            self._answer.close()
+            self._response.close()
             raise NotAFile(f"{self.entry.path} is a directory", code=NotAFile.code)
         # The server sends the whole file if it is empty or no longer matches If-Range.
-        self._position = start if self._answer.status == 206 else 0
-        self._end = self.entry.size if end is None or self._answer.status != 206 else min(end, self.entry.size)
-        self._whole = self._position == 0 and self._end == self.entry.size
+        self._position = start if self._response.status == 206 else 0
+        self._end = self.entry.size if end is None or self._response.status != 206 else min(end, self.entry.size)
+        self._covers_whole_file = self._position == 0 and self._end == self.entry.size
 
     @property
     def position(self) -> int:
@@ -70,7 +75,7 @@ class Download(io.RawIOBase):
         :param digest: a SHA-256 object that has been fed exactly those bytes.
         """
         self._hash = digest
-        self._whole = self._end == self.entry.size
+        self._covers_whole_file = self._end == self.entry.size
 
     def readable(self) -> bool:
         """Return ``True``."""
@@ -79,9 +84,9 @@ class Download(io.RawIOBase):
     def readall(self) -> bytes:
         """Read all remaining bytes."""
         buffer = bytearray(max(self._end - self._position, 0))
-        view, place = memoryview(buffer), 0
-        while count := self.readinto(view[place:]):
-            place += count
+        view, offset = memoryview(buffer), 0
+        while count := self.readinto(view[offset:]):
+            offset += count
         return bytes(buffer)
 
     def readinto(self, buffer: WriteableBuffer) -> int:
@@ -97,10 +102,10 @@ class Download(io.RawIOBase):
         if self._position >= self._end or not len(view):
             return 0
         view = view[: self._end - self._position]
-        for _ in range(MOST_BREAKS):
+        for _ in range(MAX_RECONNECTS):
             if count := self._read(view):
                 break
-            self._go_on()
+            self._resume()
         else:
             raise ConnectionFailed(f"cannot download {self.entry.path}: the connection keeps dropping", sent=True)
         self._position += count
@@ -112,35 +117,35 @@ class Download(io.RawIOBase):
     def close(self) -> None:
         """Release the connection."""
         if not self.closed:
-            self._answer.close()
+            self._response.close()
         super().close()
 
     def _read(self, view: memoryview) -> int:
         try:
-            return self._answer.readinto(view)
+            return self._response.readinto(view)
         except ConnectionFailed:
             return 0
 
-    def _go_on(self) -> None:
-        self._answer.close()
+    def _resume(self) -> None:
+        self._response.close()
         etag = self.entry.etag or ""
         try:
-            answer = self._ask({"Range": _range(self._position, self._end), "If-Match": etag})
+            response = self._fetch({"Range": _range(self._position, self._end), "If-Match": etag})
         except (PreconditionFailed, FileNotFound) as error:
             raise ContentChanged(f"{self.entry.path} was modified while it was being read") from error
-        if answer.status != 206:
-            answer.close()
+        if response.status != 206:
+            response.close()
             raise ContentChanged(
                 f"cannot resume {self.entry.path}: the server sent the whole file instead of the requested range"
             )
-        self._answer = answer
+        self._response = response
 
     def _finish(self) -> None:
         # Read the end of the body so that the connection can be reused.
-        self._answer.readinto(memoryview(bytearray(1)))
-        self._answer.close()
+        self._response.readinto(memoryview(bytearray(1)))
+        self._response.close()
         expected = self.entry.sha256
-        if self._whole and expected is not None and self._hash.digest() != expected:
+        if self._covers_whole_file and expected is not None and self._hash.digest() != expected:
             raise ContentDamaged(f"{self.entry.path} was corrupted in transit: its SHA-256 does not match")
 
 

@@ -296,16 +296,16 @@ class ServiceUnavailable(Unavailable):
     code = "SERVICE_UNAVAILABLE"
 
 
-def _below(kind: type[ApiError]) -> Iterator[type[ApiError]]:
+def _subclasses(kind: type[ApiError]) -> Iterator[type[ApiError]]:
     yield kind
     for each in kind.__subclasses__():
-        yield from _below(each)
+        yield from _subclasses(each)
 
 
-_BY_CODE = {kind.code: kind for kind in _below(ApiError) if kind.code}
+_BY_CODE = {kind.code: kind for kind in _subclasses(ApiError) if kind.code}
 
 
-def refusal(status: int, reason: str, headers: Mapping[str, str], body: bytes) -> ApiError:
+def parse_error_response(status: int, reason: str, headers: Mapping[str, str], body: bytes) -> ApiError:
     """
     Convert an error response to the matching exception.
 
@@ -318,13 +318,13 @@ def refusal(status: int, reason: str, headers: Mapping[str, str], body: bytes) -
         code, message, details = "", f"the server responded with {status} {reason}", {}
         if "Location" in headers:
             message += f"; it may have moved to {headers['Location']}"
-    wait = headers.get("Retry-After") or ""
+    retry_after = headers.get("Retry-After") or ""
     kind = _BY_CODE.get(code) or (Unavailable if status == HTTPStatus.SERVICE_UNAVAILABLE else ApiError)
     return kind(
         message,
         code=code,
         status=status,
         request_id=headers.get("X-Request-ID") or "",
-        retry_after_seconds=float(wait) if wait.isdecimal() else None,
+        retry_after_seconds=float(retry_after) if retry_after.isdecimal() else None,
         details=details,
     )

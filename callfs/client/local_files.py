@@ -19,21 +19,21 @@ from pathlib import Path
 from callfs.client.bodies import Progress
 from callfs.client.downloads import Download
 from callfs.client.errors import ContentDamaged
-from callfs.client.values import Entry, microseconds
+from callfs.client.values import Entry, to_microseconds
 
-ENDING = ".callfs-part"
-LEAST_KEPT_BYTES = 8 * 1024 * 1024
+PARTIAL_SUFFIX = ".callfs-part"
+MIN_RESUMABLE_BYTES = 8 * 1024 * 1024
 """The minimum file size for which the partial file of an interrupted download is kept."""
 
 _BUFFER_BYTES = 512 * 1024
-_MOST_NAME_BYTES = 200
-_NEW = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
+_MAX_NAME_BYTES = 200
+_OPEN_FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
 
-Begin = Callable[[int, str | None], Download]
+Opener = Callable[[int, str | None], Download]
 """A function that opens the file at an offset. If an entity tag is given, the file must still have it."""
 
 
-def save(target: Path, begin: Begin, progress: Progress | None = None) -> Entry:
+def save(target: Path, opener: Opener, progress: Progress | None = None) -> Entry:
     """
     Write a file's content to ``target`` and set its modification time.
 
@@ -41,21 +41,21 @@ def save(target: Path, begin: Begin, progress: Progress | None = None) -> Entry:
     :raises callfs.client.errors.CallFSError: the content cannot be downloaded.
     """
     report = progress or (lambda _: None)
-    download = begin(0, None)
+    download = opener(0, None)
     try:
         if _is_special(target):
             with target.open("wb", buffering=0) as file:
                 _copy(download, file.fileno(), report)
             return download.entry
-        with _part(target, download.entry) as (path, descriptor):
+        with _open_partial(target, download.entry) as (path, descriptor):
             if size := os.fstat(descriptor).st_size:
                 # The first request was needed to learn that the partial file belongs to the same content.
                 download.close()
-                download = _rest(begin, download.entry, descriptor, size)
+                download = _resume(opener, download.entry, descriptor, size)
                 report(download.position)
             _copy(download, descriptor, report)
-            when = microseconds(download.entry.mtime) * 1000
-            os.utime(descriptor, ns=(when, when))
+            mtime_ns = to_microseconds(download.entry.mtime) * 1000
+            os.utime(descriptor, ns=(mtime_ns, mtime_ns))
             if (mode := _mode(target)) is not None:
                 os.fchmod(descriptor, mode)
             path.replace(target)
@@ -82,23 +82,23 @@ def _mode(target: Path) -> int | None:
 
 
 @contextmanager
-def _part(target: Path, entry: Entry) -> Iterator[tuple[Path, int]]:
+def _open_partial(target: Path, entry: Entry) -> Iterator[tuple[Path, int]]:
     """
     Open the partial file next to the target, including any data from an earlier attempt.
 
     On failure the partial file is kept only if the download can be resumed from it.
     """
-    stem = "." + os.fsdecode(os.fsencode(target.name)[:_MOST_NAME_BYTES])
-    large = entry.size >= LEAST_KEPT_BYTES
-    path = target.parent / f"{stem}.{hashlib.sha256((entry.etag or '').encode()).hexdigest()[:16]}{ENDING}"
+    stem = "." + os.fsdecode(os.fsencode(target.name)[:_MAX_NAME_BYTES])
+    large = entry.size >= MIN_RESUMABLE_BYTES
+    path = target.parent / f"{stem}.{hashlib.sha256((entry.etag or '').encode()).hexdigest()[:16]}{PARTIAL_SUFFIX}"
     if large:
-        _forget_others(path, stem)
-    descriptor = os.open(path, _NEW, 0o666)
+        _delete_stale_partials(path, stem)
+    descriptor = os.open(path, _OPEN_FLAGS, 0o666)
     try:
-        if not _is_ours(path, descriptor):
+        if not _try_lock(path, descriptor):
             os.close(descriptor)
-            large, path = False, target.parent / f"{stem}.{os.urandom(8).hex()}{ENDING}"
-            descriptor = os.open(path, _NEW, 0o666)
+            large, path = False, target.parent / f"{stem}.{os.urandom(8).hex()}{PARTIAL_SUFFIX}"
+            descriptor = os.open(path, _OPEN_FLAGS, 0o666)
         if (mode := _mode(target)) is not None:
             os.fchmod(descriptor, mode | stat.S_IRUSR | stat.S_IWUSR)
         try:
@@ -111,7 +111,7 @@ def _part(target: Path, entry: Entry) -> Iterator[tuple[Path, int]]:
         os.close(descriptor)
 
 
-def _is_ours(path: Path, descriptor: int) -> bool:
+def _try_lock(path: Path, descriptor: int) -> bool:
     """Lock the partial file. Return false if another download is using it or has just completed it."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -120,31 +120,31 @@ def _is_ours(path: Path, descriptor: int) -> bool:
         return False
 
 
-def _forget_others(path: Path, stem: str) -> None:
+def _delete_stale_partials(path: Path, stem: str) -> None:
     """Delete the partial files of older versions of the content, which can no longer be resumed."""
-    a_part = re.compile(re.escape(f"{stem}.") + r"[0-9a-f]{16}" + re.escape(ENDING))
+    pattern = re.compile(re.escape(f"{stem}.") + r"[0-9a-f]{16}" + re.escape(PARTIAL_SUFFIX))
     # This runs for every large file, so it must be fast in a directory that contains many of them.
-    for name in [name for name in os.listdir(path.parent) if name.endswith(ENDING)]:
-        if name != path.name and a_part.fullmatch(name):
+    for name in [name for name in os.listdir(path.parent) if name.endswith(PARTIAL_SUFFIX)]:
+        if name != path.name and pattern.fullmatch(name):
             other = path.parent / name
             with suppress(OSError), other.open("rb") as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 other.unlink()
 
 
-def _rest(begin: Begin, entry: Entry, descriptor: int, size: int) -> Download:
+def _resume(opener: Opener, entry: Entry, descriptor: int, size: int) -> Download:
     """Resume the download at the end of the partial file."""
     # Request at least one byte, because a range that starts at the end of the file is unsatisfiable.
     start = min(size, entry.size - 1)
-    found = hashlib.sha256()
-    place = 0
-    while place < start and (piece := os.pread(descriptor, min(_BUFFER_BYTES, start - place), place)):
-        found.update(piece)
-        place += len(piece)
+    hasher = hashlib.sha256()
+    offset = 0
+    while offset < start and (chunk := os.pread(descriptor, min(_BUFFER_BYTES, start - offset), offset)):
+        hasher.update(chunk)
+        offset += len(chunk)
     os.ftruncate(descriptor, start)
     os.lseek(descriptor, start, os.SEEK_SET)
-    download = begin(start, entry.etag)
-    download.begun_with(found)
+    download = opener(start, entry.etag)
+    download.begun_with(hasher)
     return download
 
 

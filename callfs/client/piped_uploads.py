@@ -14,9 +14,9 @@ from itertools import chain
 from urllib.parse import unquote
 
 from callfs.client.bodies import Body, body_of
-from callfs.client.connections import Answer, Call
+from callfs.client.connections import Request, Response
 from callfs.client.errors import CallFSError, ContentDamaged, NotFound
-from callfs.client.resumed_uploads import UPLOADS, Ask, encoded_metadata, etag_of, passes
+from callfs.client.resumed_uploads import UPLOADS, SendOnce, encode_metadata, etag_of, is_transient
 from callfs.client.retries import Retries
 from callfs.client.values import Stored
 
@@ -24,7 +24,12 @@ PART_BYTES = 16 * 1024 * 1024
 
 
 def send(
-    ask: Ask, retries: Retries, body: Body, target: str, metadata: Mapping[str, str], conditions: Mapping[str, str]
+    send_once: SendOnce,
+    retries: Retries,
+    body: Body,
+    target: str,
+    metadata: Mapping[str, str],
+    conditions: Mapping[str, str],
 ) -> Stored | Body:
     """
     Upload a body that can be read only once.
@@ -40,23 +45,23 @@ def send(
     first = next(parts, b"")
     if len(first) < PART_BYTES:
         return body_of(first)
-    replaces = retries.run(lambda: etag_of(ask, target), passes) is not None
-    headers = {**conditions, "Upload-Defer-Length": "1", "Upload-Metadata": encoded_metadata(metadata)}
-    begin = Call(method="POST", target=UPLOADS, headers=headers)
+    replaces = retries.run(lambda: etag_of(send_once, target), is_transient) is not None
+    headers = {**conditions, "Upload-Defer-Length": "1", "Upload-Metadata": encode_metadata(metadata)}
+    create = Request(method="POST", target=UPLOADS, headers=headers)
     try:
         # If a retry creates a second upload, the first one stays empty and eventually expires.
-        url = f"{UPLOADS}/{retries.run(lambda: _done(ask, begin), passes).headers['Location'].rpartition('/')[2]}"
+        url = f"{UPLOADS}/{retries.run(lambda: _execute(send_once, create), is_transient).headers['Location'].rpartition('/')[2]}"
     except NotFound:
         return Body(lambda: chain((first,), parts), None, repeatable=False)
-    answer = _Upload(ask, retries, url).run(chain((first,), parts))
-    return Stored(unquote(answer.headers["X-CallFS-Path"]), answer.headers["ETag"], not replaces)
+    response = _Upload(send_once, retries, url).run(chain((first,), parts))
+    return Stored(unquote(response.headers["X-CallFS-Path"]), response.headers["ETag"], not replaces)
 
 
-def _parts(pieces: Iterator[bytes]) -> Iterator[bytes]:
+def _parts(chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Regroup chunks into parts of ``PART_BYTES`` bytes. The last part may be shorter."""
     part = bytearray()
-    for piece in pieces:
-        rest = memoryview(piece)
+    for chunk in chunks:
+        rest = memoryview(chunk)
         while rest:
             taken = rest[: PART_BYTES - len(part)]
             part += taken
@@ -71,58 +76,58 @@ def _parts(pieces: Iterator[bytes]) -> Iterator[bytes]:
 class _Upload:
     """An upload that has been created on the server."""
 
-    def __init__(self, ask: Ask, retries: Retries, url: str) -> None:
-        self._ask = ask
+    def __init__(self, send_once: SendOnce, retries: Retries, url: str) -> None:
+        self._send_once = send_once
         self._retries = retries
         self._url = url
-        self._is_unsure = False
+        self._offset_unknown = False
 
-    def run(self, parts: Iterator[bytes]) -> Answer:
+    def run(self, parts: Iterator[bytes]) -> Response:
         """Send all parts. On a permanent failure, including a read error on the stream, delete the upload."""
-        offset, sending = 0, None
+        offset, pending = 0, None
         try:
             with ThreadPoolExecutor(1, thread_name_prefix="callfs-pipe") as sender:
                 for part in parts:
-                    if sending is not None:
-                        sending.result()
-                    sending = sender.submit(self._send, part, offset)
+                    if pending is not None:
+                        pending.result()
+                    pending = sender.submit(self._send, part, offset)
                     offset += len(part)
-                if sending is not None:
-                    sending.result()
+                if pending is not None:
+                    pending.result()
             return self._send(b"", offset, {"Upload-Length": str(offset)})
         except BaseException:
             with suppress(CallFSError):
-                _done(self._ask, Call(method="DELETE", target=self._url))
+                _execute(self._send_once, Request(method="DELETE", target=self._url))
             raise
 
-    def _send(self, part: bytes, offset: int, more: Mapping[str, str] | None = None) -> Answer:
+    def _send(self, part: bytes, offset: int, extra_headers: Mapping[str, str] | None = None) -> Response:
         """Send a part, retrying until the server has all of it."""
-        begin, end = offset, offset + len(part)
+        start, end = offset, offset + len(part)
 
-        def attempt() -> Answer:
-            nonlocal begin
-            if self._is_unsure:
-                answer = _done(self._ask, Call(method="HEAD", target=self._url))
-                begin = int(answer.headers["Upload-Offset"])
-                if "ETag" in answer.headers or (part and begin == end):
-                    return answer
-                if not offset <= begin <= end:
+        def attempt() -> Response:
+            nonlocal start
+            if self._offset_unknown:
+                response = _execute(self._send_once, Request(method="HEAD", target=self._url))
+                start = int(response.headers["Upload-Offset"])
+                if "ETag" in response.headers or (part and start == end):
+                    return response
+                if not offset <= start <= end:
                     raise ContentDamaged("the server lost part of the uploaded data")
-            self._is_unsure = True
+            self._offset_unknown = True
             headers = {
                 "Content-Type": "application/offset+octet-stream",
-                "Upload-Offset": str(begin),
-                **(more or {}),
+                "Upload-Offset": str(start),
+                **(extra_headers or {}),
             }
-            body = body_of(memoryview(part)[begin - offset :])
-            return _done(self._ask, Call(method="PATCH", target=self._url, headers=headers, body=body))
+            body = body_of(memoryview(part)[start - offset :])
+            return _execute(self._send_once, Request(method="PATCH", target=self._url, headers=headers, body=body))
 
-        answer = self._retries.run(attempt, passes, lambda: begin)
-        self._is_unsure = False
-        return answer
+        response = self._retries.run(attempt, is_transient, lambda: start)
+        self._offset_unknown = False
+        return response
 
 
-def _done(ask: Ask, call: Call) -> Answer:
-    answer = ask(call)
-    answer.read()
-    return answer
+def _execute(send_once: SendOnce, request: Request) -> Response:
+    response = send_once(request)
+    response.read()
+    return response

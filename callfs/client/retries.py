@@ -10,24 +10,24 @@ from callfs.client.errors import ApiError, CallFSError, ConnectionFailed
 
 T = TypeVar("T")
 
-FIRST_DELAY_SECONDS = 0.2
-LONGEST_DELAY_SECONDS = 10.0
-FRONT_STATUSES = (502, 503, 504)
+INITIAL_DELAY_SECONDS = 0.2
+MAX_DELAY_SECONDS = 10.0
+GATEWAY_STATUSES = (502, 503, 504)
 """The statuses that a proxy returns when its upstream server is unavailable."""
 
 
-def may_repeat(error: CallFSError, *, harmless: bool) -> bool:
+def may_retry(error: CallFSError, *, idempotent: bool) -> bool:
     """
     Return whether a failed request may be retried.
 
     :param idempotent: whether executing the request twice has the same effect as executing it once.
     """
     if isinstance(error, ConnectionFailed):
-        return harmless or not error.sent
+        return idempotent or not error.sent
     if isinstance(error, ApiError):
         # Retry-After indicates that the server did not execute the request.
         return error.retry_after_seconds is not None or (
-            harmless and not error.code and error.status in FRONT_STATUSES
+            idempotent and not error.code and error.status in GATEWAY_STATUSES
         )
     return False
 
@@ -41,18 +41,18 @@ class Retries:
 
     def __init__(
         self,
-        patience_seconds: float,
+        timeout_seconds: float,
         seconds: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], object] = time.sleep,
     ) -> None:
-        self._patience_seconds = patience_seconds
+        self._timeout_seconds = timeout_seconds
         self._seconds = seconds
         self._sleep = sleep
 
     def run(
         self,
         attempt: Callable[[], T],
-        repeatable: Callable[[CallFSError], bool],
+        retryable: Callable[[CallFSError], bool],
         offset: Callable[[], int] = lambda: 0,
     ) -> T:
         """
@@ -62,18 +62,18 @@ class Retries:
         :param offset: returns the progress of a transfer. The timeout restarts whenever the value changes.
         :raises CallFSError: the last error, if it is not retryable or the timeout has expired.
         """
-        delay = FIRST_DELAY_SECONDS
-        end: float | None = None
-        reached = offset()
+        delay = INITIAL_DELAY_SECONDS
+        deadline: float | None = None
+        last_offset = offset()
         while True:
             try:
                 return attempt()
             except CallFSError as error:
-                if offset() != reached:
-                    reached, delay, end = offset(), FIRST_DELAY_SECONDS, None
+                if offset() != last_offset:
+                    last_offset, delay, deadline = offset(), INITIAL_DELAY_SECONDS, None
                 wait = max(delay, getattr(error, "retry_after_seconds", None) or 0.0)
-                end = self._seconds() + self._patience_seconds if end is None else end
-                if not repeatable(error) or self._seconds() + wait > end:
+                deadline = self._seconds() + self._timeout_seconds if deadline is None else deadline
+                if not retryable(error) or self._seconds() + wait > deadline:
                     raise
             self._sleep(wait)
-            delay = min(2 * delay, LONGEST_DELAY_SECONDS)
+            delay = min(2 * delay, MAX_DELAY_SECONDS)

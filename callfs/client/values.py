@@ -18,12 +18,12 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
 
-def moment(microseconds: int) -> datetime:
+def from_microseconds(microseconds: int) -> datetime:
     """Convert microseconds since the Unix epoch, the server's time resolution, to a UTC datetime."""
     return _EPOCH + timedelta(microseconds=microseconds)
 
 
-def microseconds(when: datetime) -> int:
+def to_microseconds(when: datetime) -> int:
     """Convert a datetime to microseconds since the Unix epoch."""
     return (when - _EPOCH) // _MICROSECOND
 
@@ -105,7 +105,7 @@ class OwnLink:
     expires_at: datetime
 
 
-def own_link(item: Mapping[str, Any]) -> OwnLink:
+def parse_own_link(item: Mapping[str, Any]) -> OwnLink:
     """Parse an item of the link list."""
     return OwnLink(
         id=item["id"],

@@ -15,7 +15,7 @@ import pytest
 
 from callfs import client as package
 from callfs.client import Client
-from callfs.client.errors import refusal
+from callfs.client.errors import parse_error_response
 from callfs.web.errors import STATUS
 from tests.cli.servers import Asked, Reply, played
 from tests.support.daemon import Daemon
@@ -246,7 +246,9 @@ def test_reading_a_directory(files: Client, home: str) -> None:
 @pytest.mark.parametrize("code", [code for code in STATUS if code != "CONTENT_MOVED"])
 def test_each_code_has_a_class(code: str) -> None:
     """Every code that a client can meet has a public class of its own; CONTENT_MOVED stays between nodes."""
-    error = refusal(STATUS[code], "", {}, b'{"code": "%b", "message": "why", "more": 1}' % code.encode())
+    error = parse_error_response(
+        STATUS[code], "", {}, b'{"code": "%b", "message": "why", "more": 1}' % code.encode()
+    )
     assert type(error).code == code
     assert type(error).__name__ in package.__all__
     assert (str(error), error.details) == ("why", {"more": 1})

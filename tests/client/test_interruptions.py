@@ -24,9 +24,9 @@ from callfs.client import (
     piped_uploads,
 )
 from callfs.client.bodies import body_of
-from callfs.client.connections import Answer, Call, Connections
-from callfs.client.errors import CallFSError, refusal
-from callfs.client.retries import Retries, may_repeat
+from callfs.client.connections import ConnectionPool, Request, Response
+from callfs.client.errors import CallFSError, parse_error_response
+from callfs.client.retries import Retries, may_retry
 from tests.support.daemon import Daemon
 from tests.support.tcpswitch import TcpSwitch
 
@@ -95,7 +95,7 @@ def test_pipe_on_a_slow_line(files: Client, home: str, daemon: Daemon, arrives: 
     now = [0.0]
     with closing(daemon.client()) as alice:
 
-        def ask(call: Call) -> Answer:
+        def ask(call: Request) -> Response:
             content = b"".join(call.body)
             reply = alice.request(call.method, call.target, content[:arrives], dict(call.headers))
             if len(content) > arrives:
@@ -226,16 +226,16 @@ def test_change_whose_answer_is_lost(shaky: Client, line: TcpSwitch, home: str) 
 
 def test_answer_that_got_lost(files: Client, home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A change of attributes is made again, so that an upload goes on; a move, which may have happened, isn't."""
-    ask, lost = Connections.ask, []
+    ask, lost = ConnectionPool.send, []
 
-    def losing(self: Connections, call: Call) -> Answer:
+    def losing(self: ConnectionPool, call: Request) -> Response:
         answer = ask(self, call)
         if call.method == "PATCH" and not lost:
             lost.append(answer.read())
             raise ConnectionFailed("the line is down", sent=True)
         return answer
 
-    monkeypatch.setattr(Connections, "ask", losing)
+    monkeypatch.setattr(ConnectionPool, "send", losing)
     source = tmp_path / "f"
     source.write_bytes(b"x")
     os.utime(source, (1_000_000_000, 1_000_000_000))
@@ -257,14 +257,14 @@ def test_server_that_never_answered(line: TcpSwitch) -> None:
 def test_what_may_be_repeated() -> None:
     """What can't have happened is repeated always; what may have, only where it does no harm."""
     lost, unreached = ConnectionFailed("", sent=True), ConnectionFailed("", sent=False)
-    busy = refusal(503, "", {"Retry-After": "1"}, b'{"code": "SERVICE_UNAVAILABLE", "message": ""}')
-    unknown = refusal(504, "", {}, b'{"code": "OUTCOME_UNKNOWN", "message": ""}')
-    proxy = refusal(502, "Bad Gateway", {}, b"<html>")
-    missing = refusal(404, "", {}, b'{"code": "FILE_NOT_FOUND", "message": ""}')
+    busy = parse_error_response(503, "", {"Retry-After": "1"}, b'{"code": "SERVICE_UNAVAILABLE", "message": ""}')
+    unknown = parse_error_response(504, "", {}, b'{"code": "OUTCOME_UNKNOWN", "message": ""}')
+    proxy = parse_error_response(502, "Bad Gateway", {}, b"<html>")
+    missing = parse_error_response(404, "", {}, b'{"code": "FILE_NOT_FOUND", "message": ""}')
     assert isinstance(busy, ServiceUnavailable)
     errors = (lost, unreached, busy, unknown, proxy, missing)
-    assert [may_repeat(error, harmless=True) for error in errors] == [True, True, True, False, True, False]
-    assert [may_repeat(error, harmless=False) for error in errors] == [False, True, True, False, False, False]
+    assert [may_retry(error, idempotent=True) for error in errors] == [True, True, True, False, True, False]
+    assert [may_retry(error, idempotent=False) for error in errors] == [False, True, True, False, False, False]
 
 
 def test_patience() -> None:

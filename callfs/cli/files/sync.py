@@ -18,8 +18,8 @@ from callfs.cli.files.outcome import UsageFailure
 from callfs.cli.files.trees import Item, Warn, empty_if_missing, local_items, merge_trees, server_items
 from callfs.client import ApiError, Client, FileNotFound
 from callfs.client.bodies import Progress
-from callfs.client.local_files import ENDING
-from callfs.client.values import moment
+from callfs.client.local_files import PARTIAL_SUFFIX
+from callfs.client.values import from_microseconds
 
 Report = Callable[[str, Item], object]
 """A callback for the start of each change. It receives the action (``copy`` or ``delete``) and the item."""
@@ -98,7 +98,7 @@ class LocalToRemote(SyncDirection):
         self.client.mkdir(self._remote(item))
 
     def copy_mtime(self, item: Item, target_item: Item) -> None:
-        self.client.change(self._remote(item), mtime=moment(item.mtime), if_match=target_item.etag)
+        self.client.change(self._remote(item), mtime=from_microseconds(item.mtime), if_match=target_item.etag)
 
     def remove(self, item: Item) -> None:
         self.client.remove(self._remote(item), recursive=item.is_directory, if_match=item.etag)
@@ -257,7 +257,7 @@ class Synchronizer:
             self._pool.meter.print_above(lambda: report(action, item))
 
     def _skip(self, item: Item) -> None:
-        if not item.path.endswith(ENDING):
+        if not item.path.endswith(PARTIAL_SUFFIX):
             self._pool.report_skipped(item.path)
 
     def _is_handled(self, item: Item | None) -> bool:

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from callfs.client import Client, Entry, FileNotFound, PermissionDenied
-from callfs.client.local_files import ENDING
-from callfs.client.values import microseconds
+from callfs.client.local_files import PARTIAL_SUFFIX
+from callfs.client.values import to_microseconds
 
 Warn = Callable[[Exception], object]
 
@@ -70,7 +70,7 @@ def local_items(root: str, warn: Warn) -> Iterator[Item]:
             continue
         if stat.S_ISDIR(status.st_mode) and not entry.is_symlink():
             yield Item(path, True)
-        elif stat.S_ISREG(status.st_mode) and not path.endswith(ENDING):
+        elif stat.S_ISREG(status.st_mode) and not path.endswith(PARTIAL_SUFFIX):
             yield Item(path, False, status.st_size, status.st_mtime_ns // 1000)
         else:
             yield Item(path, False, skipped=True)
@@ -109,7 +109,7 @@ def server_items(client: Client, root: str, warn: Warn | None = None) -> Iterato
             raise ValueError(f"the server listed {entry.path}, which is outside {root or '/'}")
         if warn is not None:
             warn_if_unreadable(client, entry, warn)
-        yield Item(path, entry.is_directory, entry.size, microseconds(entry.mtime), entry.etag)
+        yield Item(path, entry.is_directory, entry.size, to_microseconds(entry.mtime), entry.etag)
 
 
 def warn_if_unreadable(client: Client, entry: Entry, warn: Warn) -> None:
