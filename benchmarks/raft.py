@@ -98,7 +98,7 @@ def fastest_period(directory: Path, seconds: float) -> int:
 
 def write_rate(cluster: ProcessCluster, seconds: float) -> float:
     """Return the entries committed per second when they are proposed on the leader."""
-    return float(cluster.leader().ask("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
+    return float(cluster.leader().request("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
 
 
 def time_fsyncs(directory: Path, count: int) -> list[float]:
@@ -145,7 +145,7 @@ class Comparison:
             start_pysyncobj(DEFAULT_PERIOD_MILLISECONDS, self._directory) as plain,
             start_pysyncobj(self._period, self._directory) as tuned,
         ):
-            entry_bytes = cluster.leader().ask("entry_bytes")
+            entry_bytes = cluster.leader().request("entry_bytes")
             for _ in range(self._scale.rounds):
                 self._round(cluster, plain, tuned)
         return [self._throughput(entry_bytes), self._latency(), self._read_throughput()]
@@ -158,13 +158,15 @@ class Comparison:
             rates.append(write_rate(nodes, seconds))
             self._cpu[number] += (nodes.cpu_seconds() - before) / (rates[-1] * seconds) / self._scale.rounds
         self._fsyncs += time_fsyncs(self._directory, self._scale.sequential_requests)
-        self._latencies += cluster.leader().ask("alone", what="write", count=self._scale.sequential_requests)
+        self._latencies += cluster.leader().request("alone", what="write", count=self._scale.sequential_requests)
         follower = cluster.follower()
         before = cluster.cpu_seconds()
-        self._reads.append(follower.ask("load", what="read", in_flight=IN_FLIGHT, seconds=seconds))
+        self._reads.append(follower.request("load", what="read", in_flight=IN_FLIGHT, seconds=seconds))
         self._cpu[3] += (cluster.cpu_seconds() - before) / (self._reads[-1] * seconds) / self._scale.rounds
         # PySyncObj's only linearizable read goes through its log, like a write.
-        self._their_reads.append(tuned.follower().ask("load", what="write", in_flight=IN_FLIGHT, seconds=seconds))
+        self._their_reads.append(
+            tuned.follower().request("load", what="write", in_flight=IN_FLIGHT, seconds=seconds)
+        )
 
     def _throughput(self, entry_bytes: int) -> Figure:
         ratios = [one / other for one, other in zip(self._ours, self._default, strict=True)]

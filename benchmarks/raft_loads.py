@@ -106,7 +106,7 @@ class NodeProcess:
             )
         self._log = log
 
-    def ask(self, command: str, **details: Any) -> Any:
+    def request(self, command: str, **details: Any) -> Any:
         """Send a command to the node and wait for the response."""
         process = self._process
         assert process.stdin is not None
@@ -155,13 +155,13 @@ class ProcessCluster:
 
     def cpu_seconds(self) -> float:
         """Return the total CPU time used by the three nodes."""
-        return sum(float(node.ask("cpu")) for node in self._nodes)
+        return sum(float(node.request("cpu")) for node in self._nodes)
 
     def _wait_for_node(self, is_leader: bool) -> NodeProcess:
         deadline = time.monotonic() + ELECTION_WAIT_SECONDS
         while time.monotonic() < deadline:
             for node in self._nodes:
-                if node.ask("leads") is is_leader:
+                if node.request("leads") is is_leader:
                     return node
             time.sleep(0.05)
         raise SystemExit("timed out waiting for the three nodes to elect a leader")

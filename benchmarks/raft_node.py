@@ -201,7 +201,9 @@ async def run(kind: str, directory: Path, node_id: str, peers: dict[str, str]) -
         ClusterSettings(node_id=node_id, raft_address=peers[node_id], bootstrap=node_id == min(peers), peers=peers),
         reactor=reactor,
         pool=pool,
-        log=DiskLog(directory, node_id, reactor=reactor, token_bytes=secrets.token_bytes, seconds=reactor.seconds),
+        log=DiskLog(
+            directory, node_id, reactor=reactor, token_bytes=secrets.token_bytes, monotonic=reactor.seconds
+        ),
         state=state,
         transport=PeerTransport(
             peers[node_id],
@@ -211,11 +213,11 @@ async def run(kind: str, directory: Path, node_id: str, peers: dict[str, str]) -
             random=random.random,
             observer=observer,
         ),
-        instant=lambda: time.time_ns() // 1000,
+        wall_clock=lambda: time.time_ns() // 1000,
         random=random.SystemRandom(),
         token_bytes=secrets.token_bytes,
         observer=observer,
-        failed=lambda reason: print("failed:", reason, file=sys.stderr, flush=True),
+        on_failed=lambda reason: print("failed:", reason, file=sys.stderr, flush=True),
     )
     await node.start()
     store = None

@@ -71,7 +71,7 @@ def _recover(config: Config, confirmed: bool) -> bool:
         if not confirmed:
             click.echo("Nothing was changed. To perform the recovery, pass --yes-data-may-be-lost.", err=True)
             return False
-        membership = recovery.carry_out(
+        membership = recovery.execute(
             raft_address=config.raft_advertise_addr, api_endpoint=config.advertise_url, version=COMMAND_VERSION
         )
     click.echo(
@@ -107,7 +107,7 @@ def describe_survivor(survivor: Survivor) -> list[str]:
         lines.append("! This node's log is missing. Only its state remains, which is older than the log was.")
     if survivor.outdated:
         lines.append("! This node's log does not match its state. The state will be kept and the log discarded.")
-    if not survivor.belongs:
+    if not survivor.is_voter:
         lines.append(
             "! This node is not a voter of that cluster, or was a voter with a different disk. It may be missing "
             "far more than a voter would. Prefer any remaining voter."

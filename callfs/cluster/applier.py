@@ -19,7 +19,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.cluster.command_envelope import NotARequest, decode_request
+from callfs.cluster.command_envelope import MalformedRequest, decode_request
 from callfs.cluster.interfaces import ISpeculativeStateMachine, IStateMachine, Outcome, StateUnusable, Step
 from callfs.errors import InsufficientStorage
 from callfs.raft.membership import decoded
@@ -31,7 +31,7 @@ MAX_SPECULATED = 8
 The maximum number of entries to execute speculatively. A larger batch is efficient and keeps the node busy anyway.
 """
 
-Read = Callable[[Sequence[Entry]], "list[Step] | None"]
+StepDecoder = Callable[[Sequence[Entry]], "list[Step] | None"]
 """A function that decodes entries into steps, or returns ``None`` if any entry is unsupported."""
 
 
@@ -65,9 +65,9 @@ class SpeculativeExecutor:
     :param decode: the function that decodes entries into steps.
     """
 
-    def __init__(self, state: ISpeculativeStateMachine | None, read: Read) -> None:
+    def __init__(self, state: ISpeculativeStateMachine | None, decode: StepDecoder) -> None:
         self._state = state
-        self._read = read
+        self._decode = decode
         self._expected: list[Entry] = []
         self._speculation: Speculation | None = None
 
@@ -100,7 +100,7 @@ class SpeculativeExecutor:
         if state is None or self._speculation is not None or not expected:
             return
         self._expected = []
-        steps = self._read(expected) if expected[0].index == after + 1 else None
+        steps = self._decode(expected) if expected[0].index == after + 1 else None
         if steps is not None:
             self._speculation = Speculation(steps, state.execute_speculatively(steps))
 
@@ -120,13 +120,13 @@ The maximum number of delayed entries. They must be quick to apply within the ro
 T = TypeVar("T")
 
 
-class CannotApply(Exception):
+class UnsupportedEntry(Exception):
     """
     An entry is not supported by this version, so the node must stop. The message is intended for the operator.
     """
 
 
-def steps_of(entries: Sequence[Entry], known_version: int) -> list[Step]:
+def decode_steps(entries: Sequence[Entry], supported_version: int) -> list[Step]:
     """
     Decode entries into state machine steps.
 
@@ -139,18 +139,18 @@ def steps_of(entries: Sequence[Entry], known_version: int) -> list[Step]:
         for entry in entries:
             if entry.kind is command:
                 request = decode_request(entry.data)
-                if request.version > known_version:
-                    raise CannotApply(
+                if request.version > supported_version:
+                    raise UnsupportedEntry(
                         f"entry {entry.index} of the raft log is a command of version {request.version}, but this "
-                        f"program supports only version {known_version}: reinstall the newer version of CallFS"
+                        f"program supports only version {supported_version}: reinstall the newer version of CallFS"
                     )
                 steps.append(Step(entry.index, entry.term, request))
             elif entry.kind is EntryKind.MEMBERSHIP:
                 steps.append(Step(entry.index, entry.term, membership=decoded(entry.data)))
             else:
                 steps.append(Step(entry.index, entry.term))
-    except (NotARequest, msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise CannotApply(
+    except (MalformedRequest, msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise UnsupportedEntry(
             f"entry {entry.index} of the raft log isn't understood by this version of CallFS"
         ) from error
     return steps
@@ -180,21 +180,21 @@ class Applier:
         state: IStateMachine,
         clock: IReactorTime,
         *,
-        decided: Callable[[Sequence[Step], Sequence[Outcome]], None],
-        applied: Callable[[Sequence[Step]], None],
-        failed: Callable[[str], None],
-        blocked: Callable[[str | None], None],
+        on_outcomes: Callable[[Sequence[Step], Sequence[Outcome]], None],
+        on_applied: Callable[[Sequence[Step]], None],
+        on_failed: Callable[[str], None],
+        on_blocked: Callable[[str | None], None],
     ) -> None:
         self._state = state
         self._clock = clock
-        self._decided = decided
-        self._applied = applied
-        self._failed = failed
-        self._blocked = blocked
+        self._on_outcomes = on_outcomes
+        self._on_applied = on_applied
+        self._on_failed = on_failed
+        self._on_blocked = on_blocked
         self._speculative_state: ISpeculativeStateMachine | None = (
             state if ISpeculativeStateMachine.providedBy(state) else None
         )
-        self._speculative_executor = SpeculativeExecutor(self._speculative_state, self._understood)
+        self._speculative_executor = SpeculativeExecutor(self._speculative_state, self._try_decode)
         self._queue: list[Entry] = []
         self._last = 0
         self._busy = False
@@ -245,12 +245,12 @@ class Applier:
         """Return a Deferred that fires once all queued entries are applied, or the applier has stopped."""
         waiting = self._idle.wait()
         self.apply_now()
-        self._tell_idle()
+        self._notify_idle()
         return waiting
 
-    def exclusively(self, ask: Callable[[], Deferred[T]]) -> Deferred[T]:
+    def run_exclusive(self, function: Callable[[], Deferred[T]]) -> Deferred[T]:
         """Call the state machine while no entries are being applied."""
-        return self._exclusive.run(ask)
+        return self._exclusive.run(function)
 
     def stop(self) -> Deferred[None]:
         """Stop applying entries. Return a Deferred that fires when the current batch has finished."""
@@ -267,13 +267,13 @@ class Applier:
         state = self._speculative_state
         if state is None or len(self._queue) > MAX_DELAYED:
             return False
-        steps = self._understood(entries)
+        steps = self._try_decode(entries)
         return steps is not None and bool(state.can_be_delayed(steps))
 
-    def _understood(self, entries: Sequence[Entry]) -> list[Step] | None:
+    def _try_decode(self, entries: Sequence[Entry]) -> list[Step] | None:
         try:
-            return steps_of(entries, self._state.command_version)
-        except CannotApply:
+            return decode_steps(entries, self._state.command_version)
+        except UnsupportedEntry:
             return None
 
     def _start(self) -> None:
@@ -282,9 +282,9 @@ class Applier:
         self._begin()
 
     def _cancel_delay(self) -> None:
-        put_off, self._delayed = self._delayed, None
-        if put_off is not None and put_off.active():
-            put_off.cancel()
+        delayed_call, self._delayed = self._delayed, None
+        if delayed_call is not None and delayed_call.active():
+            delayed_call.cancel()
 
     def _speculate(self) -> None:
         self._speculating = None
@@ -292,75 +292,75 @@ class Applier:
             self._speculative_executor.begin(self._last)
 
     def _begin(self) -> None:
-        self._work().addErrback(self._broken)
+        self._apply_queued().addErrback(self._handle_failure)
 
     @returns_deferred
-    async def _work(self) -> None:
+    async def _apply_queued(self) -> None:
         while self._queue and not self._stopped:
             speculated = self._speculative_executor.take(self._queue)
             if speculated is not None:
                 del self._queue[: len(speculated.steps)]
-                if not await self._carry_out(speculated.steps, await speculated.outcomes()):
+                if not await self._apply_batch(speculated.steps, await speculated.outcomes()):
                     break
                 continue
             entries, self._queue = self._queue, []
             try:
-                steps = steps_of(entries, self._state.command_version)
-            except CannotApply as error:
+                steps = decode_steps(entries, self._state.command_version)
+            except UnsupportedEntry as error:
                 self._stopped = True
-                self._failed(str(error))
+                self._on_failed(str(error))
                 break
-            if not await self._carry_out(steps, None):
+            if not await self._apply_batch(steps, None):
                 break
         self._busy = False
-        self._tell_idle()
+        self._notify_idle()
         self._speculate()
 
-    async def _carry_out(self, steps: list[Step], speculated: Sequence[Outcome] | None) -> bool:
+    async def _apply_batch(self, steps: list[Step], speculated: Sequence[Outcome] | None) -> bool:
         """Apply a batch. Return ``False`` if the applier was stopped."""
         if self._is_stopped():
             return False
         if speculated is not None:
-            self._decided(steps, speculated)
-        outcomes = await self._outcomes(steps)
+            self._on_outcomes(steps, speculated)
+        outcomes = await self._apply_with_retry(steps)
         if outcomes is None:
             return False
-        self._applied(steps)
+        self._on_applied(steps)
         if speculated is None:
-            self._decided(steps, outcomes)
+            self._on_outcomes(steps, outcomes)
         elif list(speculated) != list(outcomes):
             # A caller received a wrong result, and anything derived from this state may be wrong too.
             raise StateUnusable(f"the result of entry {steps[0].index} differs from its speculative result")
         return True
 
-    async def _outcomes(self, steps: Sequence[Step]) -> Sequence[Outcome] | None:
+    async def _apply_with_retry(self, steps: Sequence[Step]) -> Sequence[Outcome] | None:
         is_blocked = False
         while True:
             try:
-                outcomes = await self.exclusively(lambda: self._state.apply(steps))
+                outcomes = await self.run_exclusive(lambda: self._state.apply(steps))
             except InsufficientStorage as error:
                 if not is_blocked:
                     is_blocked = True
-                    self._blocked(error.message)
+                    self._on_blocked(error.message)
                 await deferLater(self._clock, BLOCKED_RETRY_SECONDS)
                 if self._is_stopped():
                     return None
             else:
                 if is_blocked:
-                    self._blocked(None)
+                    self._on_blocked(None)
                 return outcomes
 
     def _is_stopped(self) -> bool:
         return self._stopped
 
-    def _broken(self, failure: Failure) -> None:
+    def _handle_failure(self, failure: Failure) -> None:
         self._stopped = True
         self._busy = False
         if not failure.check(StateUnusable):
             self._log.failure("the state machine failed", failure, event="raft_state_failed")
-        self._failed(f"cannot update the raft state machine: {failure.value}")
-        self._tell_idle()
+        self._on_failed(f"cannot update the raft state machine: {failure.value}")
+        self._notify_idle()
 
-    def _tell_idle(self) -> None:
+    def _notify_idle(self) -> None:
         if not self._busy:
             self._idle.fire()

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from callfs.cluster.interfaces import ITransport, PeerIdentity
 from callfs.cluster.settings import ClusterSettings
 from callfs.cluster.transport.handshake import HandshakeRefused
-from callfs.cluster.transport.link import Unsent
+from callfs.cluster.transport.link import RequestNotSent
 from callfs.errors import CannotTakePart
 from callfs.raft.core import Core
 from callfs.raft.membership import Member, Membership
@@ -20,12 +20,12 @@ from callfs.raft.types import Role
 from callfs.runtime.deferreds import returns_deferred
 
 PROBE_SECONDS = 3.0
-_PAUSE_SECONDS = 0.5
+_RETRY_SECONDS = 0.5
 LISTEN_SECONDS = 2.5
 """How long to wait for existing members to connect. They redial an unavailable peer at least once per second."""
 
 
-class CannotForm(CannotTakePart):
+class BootstrapFailed(CannotTakePart):
     """A cluster cannot be formed from the configured nodes. The message is intended for the operator."""
 
 
@@ -48,12 +48,12 @@ class ClusterFormation:
         self._identity = identity
         self._transport = transport
         self._clock = clock
-        self._member: PeerIdentity | None = None
+        self._existing_member: PeerIdentity | None = None
 
-    def heard(self, peer: PeerIdentity) -> None:
+    def record_peer(self, peer: PeerIdentity) -> None:
         """Record a peer that connected to this node. Cluster members connect only to nodes they already know."""
         if peer.cluster_id:
-            self._member = self._member or peer
+            self._existing_member = self._existing_member or peer
 
     @returns_deferred
     async def membership(self, cluster_id: str) -> Membership:
@@ -71,46 +71,48 @@ class ClusterFormation:
         """
         settings = self._settings
         others = {name: address for name, address in settings.peers.items() if name != settings.node_id}
-        finding = [self._found(name, address) for name, address in others.items()]
+        discoveries = [self._start_discovery(name, address) for name, address in others.items()]
         try:
-            found = await gatherResults(finding, consumeErrors=True)
+            found = await gatherResults(discoveries, consumeErrors=True)
         except FirstError as error:
             error.subFailure.raiseException()
         finally:
-            for each in finding:
+            for each in discoveries:
                 each.cancel()
         if not others:
             await deferLater(self._clock, LISTEN_SECONDS)
-        self._check_unknown()
+        self._check_not_former_member()
         own = _member(self._identity, settings.raft_address, settings.api_peer_endpoints)
         members = [own, *(_member(each, others[each.node_id], settings.api_peer_endpoints) for each in found)]
         return Membership(cluster_id, tuple(sorted(members, key=lambda member: member.node_id)))
 
-    def _check_unknown(self) -> None:
-        if self._member is not None:
-            raise CannotForm(
+    def _check_not_former_member(self) -> None:
+        if self._existing_member is not None:
+            raise BootstrapFailed(
                 "this node is configured to bootstrap a new cluster (raft.bootstrap), but node "
-                f"{self._member.node_id} at {self._member.raft_address} already belongs to a cluster and is "
+                f"{self._existing_member.node_id} at {self._existing_member.raft_address} already belongs to a cluster and is "
                 "trying to reach it. This node seems to be a member that has lost its log. Set raft.bootstrap to "
                 f"false, remove the node from that cluster ('callfs cluster remove {self._settings.node_id}'), "
                 "and join it again ('callfs cluster join')"
             )
 
-    def _found(self, node_id: str, address: str) -> Deferred[PeerIdentity]:
-        return Deferred.fromCoroutine(self._find(node_id, address))
+    def _start_discovery(self, node_id: str, address: str) -> Deferred[PeerIdentity]:
+        return Deferred.fromCoroutine(self._discover(node_id, address))
 
-    async def _find(self, node_id: str, address: str) -> PeerIdentity:
-        told = False
+    async def _discover(self, node_id: str, address: str) -> PeerIdentity:
+        logged = False
         while True:
             try:
                 peer = await self._transport.probe(address, node_id, PROBE_SECONDS)
-            except (HandshakeRefused, Unsent) as error:
-                why = why_refused(error) if isinstance(error, HandshakeRefused) else None
-                if why is not None:
-                    raise CannotForm(f"can't form a cluster with node {node_id} at {address}: {why}") from error
+            except (HandshakeRefused, RequestNotSent) as error:
+                explanation = explain_refusal(error) if isinstance(error, HandshakeRefused) else None
+                if explanation is not None:
+                    raise BootstrapFailed(
+                        f"can't form a cluster with node {node_id} at {address}: {explanation}"
+                    ) from error
                 # Any other failure is transient. For example, the peer may be shutting down.
-                if not told:
-                    told = True
+                if not logged:
+                    logged = True
                     self._log.info(
                         "waiting for node {node} at {address} to form a cluster: {error}",
                         event="raft_waiting_for_peer",
@@ -118,17 +120,17 @@ class ClusterFormation:
                         address=address,
                         error=str(error),
                     )
-                await deferLater(self._clock, _PAUSE_SECONDS)
+                await deferLater(self._clock, _RETRY_SECONDS)
                 continue
             if peer.cluster_id:
-                raise CannotForm(
+                raise BootstrapFailed(
                     f"node {node_id} at {address} already belongs to a cluster: set raft.bootstrap to false and "
                     "join this node to it ('callfs cluster join')"
                 )
             return peer
 
 
-_WHY_REFUSED: Mapping[str, str] = {
+_REFUSAL_EXPLANATIONS: Mapping[str, str] = {
     "certificate": (
         "its certificate (raft.tls_cert_file on that node) matches neither its ID nor the host of this address; "
         "the log of the connecting node lists the names in the certificate"
@@ -141,16 +143,16 @@ _WHY_REFUSED: Mapping[str, str] = {
     "twin": "a node with the same name is already connected from another address",
     "version": "its version of CallFS is too old or too new",
 }
-_ITS_CERTIFICATE_REFUSED = (
+_CERTIFICATE_REJECTED_BY_PEER = (
     "it rejects the certificate of the connecting node (raft.tls_cert_file on that node); its log gives the reason"
 )
 
 
-def why_refused(error: HandshakeRefused) -> str | None:
+def explain_refusal(error: HandshakeRefused) -> str | None:
     """Explain a refused handshake to the operator, or return ``None`` if the cause is transient."""
-    if error.told and error.reason == "certificate":
-        return _ITS_CERTIFICATE_REFUSED
-    return _WHY_REFUSED.get(error.reason)
+    if error.by_peer and error.reason == "certificate":
+        return _CERTIFICATE_REJECTED_BY_PEER
+    return _REFUSAL_EXPLANATIONS.get(error.reason)
 
 
 def _member(peer: PeerIdentity, address: str, endpoints: Mapping[str, str]) -> Member:
@@ -213,39 +215,39 @@ class LeaderlessShutdown:
     """
 
     def __init__(
-        self, core: Core, seconds: Callable[[], float], election_seconds: float, give_up: Callable[[], None]
+        self, core: Core, monotonic: Callable[[], float], election_seconds: float, fail_pending: Callable[[], None]
     ) -> None:
         self._core = core
-        self._seconds = seconds
+        self._monotonic = monotonic
         self._max_leaderless_seconds = LEADERLESS_ELECTIONS * election_seconds
-        self._give_up = give_up
-        self._begun = False
-        self._led_at = seconds()
+        self._fail_pending = fail_pending
+        self._started = False
+        self._leader_seen_at = monotonic()
 
     def begin(self) -> None:
         """Start watching for a missing leader. The node stops once its pending requests have finished."""
-        self._begun = True
+        self._started = True
 
     def check(self) -> None:
         """Fail pending requests if there has been no leader for longer than an election takes."""
         if self._core.leader is not None:
-            self._led_at = self._seconds()
-        elif self._begun and self._seconds() - self._led_at > self._max_leaderless_seconds:
-            self._give_up()
+            self._leader_seen_at = self._monotonic()
+        elif self._started and self._monotonic() - self._leader_seen_at > self._max_leaderless_seconds:
+            self._fail_pending()
 
 
 _REMOVED = "this node was removed from the metadata cluster: use a current member instead"
-_NOT_LET_IN = (
+_NOT_JOINED = (
     "this node doesn't belong to a metadata cluster yet: add it to one with 'callfs cluster join', or set "
     "raft.bootstrap: true on the first node of a new cluster"
 )
-_NOTHING_YET = (
+_NO_LOG_YET = (
     "this node hasn't received the metadata cluster's log yet: it arrives automatically if the node joined with "
     "its current disk; check that with 'callfs cluster status'"
 )
 
 
-def why_outside(core: Core, cluster_id: str) -> str | None:
+def explain_non_membership(core: Core, cluster_id: str) -> str | None:
     """
     Explain why a node is not a member of its cluster.
 
@@ -253,23 +255,23 @@ def why_outside(core: Core, cluster_id: str) -> str | None:
     :return: the explanation, or ``None`` if the node is a member.
     """
     if not cluster_id:
-        return _NOT_LET_IN
+        return _NOT_JOINED
     if core.status().removed:
         return _REMOVED
-    return None if core.membership.members else _NOTHING_YET
+    return None if core.membership.members else _NO_LOG_YET
 
 
-def why_no_cluster(settings: ClusterSettings, *, is_forming: bool) -> str:
+def explain_no_cluster(settings: ClusterSettings, *, is_forming: bool) -> str:
     """Explain to the operator why a node without a cluster cannot perform a membership change."""
     name = settings.node_id
     if is_forming and settings.bootstrap:
-        awaited = (
+        detail = (
             "and is waiting for all nodes in its raft.peers: check that they are running, and retry once it is "
             "the leader"
             if set(settings.peers) - {name}
             else "which takes a few seconds because it first checks for an earlier membership: retry shortly"
         )
-        return f"node {name} is forming a cluster, {awaited}"
+        return f"node {name} is forming a cluster, {detail}"
     return (
         f"node {name} doesn't belong to a cluster: use a node that does, or first bootstrap a cluster by setting "
         "raft.bootstrap: true on one node"

@@ -31,7 +31,7 @@ from typing import Annotated
 
 import msgspec
 
-SILENT_CLIENT_MICROSECONDS = 3_600_000_000
+SESSION_TIMEOUT_MICROSECONDS = 3_600_000_000
 """The idle time after which a client's session expires. Its later requests are rejected."""
 
 UNVERSIONED = 0
@@ -66,7 +66,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     command: bytes
 
 
-class NotARequest(Exception):
+class MalformedRequest(Exception):
     """The data is not a valid request."""
 
 
@@ -83,4 +83,4 @@ def decode_request(data: bytes) -> Request:
     try:
         return _DECODER.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise NotARequest("the data is not a valid request") from None
+        raise MalformedRequest("the data is not a valid request") from None

@@ -21,12 +21,12 @@ from callfs.runtime.sqlite_space import write_obstacle
 T = TypeVar("T")
 
 CHECK_SECONDS = 1.0
-COMPLETION_SECONDS = 60.0
+REFILL_SECONDS = 60.0
 """The interval between attempts to refill an incomplete reserve while the disk is otherwise writable."""
 RELEASE_SECONDS = 3.0
 """The time allowed for pending writes to complete after part of the reserve is released."""
 
-_ROOM_BYTES = 1 << 20
+_MIN_FREE_BYTES = 1 << 20
 """The free space above which the disk no longer counts as full, even if the reserve is incomplete."""
 
 
@@ -46,7 +46,7 @@ class SpaceObserver(Protocol):
         """Report an error that the operator should know about."""
 
 
-class FreeSpace:
+class FreeSpaceMonitor:
     """
     The monitor that decides which commands this node accepts when its disk is full.
 
@@ -69,14 +69,14 @@ class FreeSpace:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         reserve: SpaceReserve | None,
         *,
         clock: IReactorTime,
         in_thread: InThread,
         observer: SpaceObserver,
     ) -> None:
-        self._folder = folder
+        self._directory = directory
         self._reserve = reserve
         self._clock = clock
         self._in_thread = in_thread
@@ -85,7 +85,7 @@ class FreeSpace:
         self._checked_at = clock.seconds()
         self._released_until = 0.0
         self._checking = DeferredLock()
-        self._is_short = False
+        self._reserve_incomplete = False
         self._has_failed = False
         self.writable_changed: Callable[[bool], None] = lambda _writable: None
         self.obstacle = ""
@@ -96,20 +96,20 @@ class FreeSpace:
         """Whether the log and the state machine can be written."""
         return not self._obstacles
 
-    def accepts(self, needs_room: bool) -> bool:
+    def accepts(self, needs_space: bool) -> bool:
         """Return whether a local command can be accepted now."""
         if not self.obstacle:
             return True
-        return not needs_room and (self.is_writable or self._clock.seconds() < self._released_until)
+        return not needs_space and (self.is_writable or self._clock.seconds() < self._released_until)
 
     def prepare(self) -> Deferred[None]:
         """Release as much of the reserve as is needed to open the log and the state machine."""
         if self._reserve is None:
             return succeed(None)
-        return self._in_thread(self._make_writable).addErrback(self._failed)
+        return self._in_thread(self._make_writable).addErrback(self._on_reserve_failed)
 
     @returns_deferred
-    async def opened(self, attempt: Callable[[], Deferred[T]], wait_for_room: bool) -> T:
+    async def open_with_retry(self, attempt: Callable[[], Deferred[T]], wait_for_space: bool) -> T:
         """
         Open the log or the state machine, retrying as long as the only problem is a full or read-only disk.
 
@@ -120,13 +120,13 @@ class FreeSpace:
             try:
                 return await attempt()
             except (CannotTakePart, InsufficientStorage) as error:
-                obstacle = await self._in_thread(write_obstacle, self._folder)
+                obstacle = await self._in_thread(write_obstacle, self._directory)
                 if obstacle is None and isinstance(error, CannotTakePart):
                     raise
                 obstacle = obstacle or str(error)
-                if not wait_for_room:
+                if not wait_for_space:
                     raise StateUnusable(f"the metadata of this node can't be opened: {obstacle}") from error
-            self._lacks_room(obstacle)
+            self._report_disk_full(obstacle)
             await deferLater(self._clock, CHECK_SECONDS)
 
     def begin(self) -> Deferred[None]:
@@ -142,7 +142,7 @@ class FreeSpace:
             self._obstacles.pop(part, None)
         else:
             self._obstacles[part] = obstacle
-            self._lacks_room(obstacle)
+            self._report_disk_full(obstacle)
         if self.is_writable != was_writable:
             # Until a check shows otherwise, assume that the reserve has space for the pending writes.
             self._released_until = 0.0 if self._reserve is None else self._clock.seconds() + RELEASE_SECONDS
@@ -151,32 +151,32 @@ class FreeSpace:
 
     def check(self) -> None:
         """Release more of the reserve, or refill it, if a check is due. This is called frequently."""
-        seconds = CHECK_SECONDS if self.obstacle else COMPLETION_SECONDS
+        seconds = CHECK_SECONDS if self.obstacle else REFILL_SECONDS
         is_due = self._clock.seconds() - self._checked_at >= seconds
-        if is_due and (self.obstacle or self._is_short) and not self._checking.locked:
+        if is_due and (self.obstacle or self._reserve_incomplete) and not self._checking.locked:
             self._check()
 
     def _check(self) -> Deferred[None]:
         # Serialize the checks: releasing in one thread while another allocates would leave a hole in the reserve.
-        return self._checking.run(self._check_alone)
+        return self._checking.run(self._check_locked)
 
-    def _check_alone(self) -> Deferred[None]:
-        work = self._shortage if self.is_writable else self._release
-        return self._in_thread(work).addCallbacks(self._checked, self._failed)
+    def _check_locked(self) -> Deferred[None]:
+        work = self._refill_reserve if self.is_writable else self._release
+        return self._in_thread(work).addCallbacks(self._on_checked, self._on_reserve_failed)
 
-    def _checked(self, found: str | bool | None) -> None:
+    def _on_checked(self, result: str | bool | None) -> None:
         self._has_failed = False
         self._checked_at = self._clock.seconds()
-        if isinstance(found, bool):
-            self._released_until = self._checked_at + RELEASE_SECONDS if found else 0.0
-        elif isinstance(found, str):
-            self._lacks_room(found)
-        elif found is None and self.obstacle and self.is_writable:
+        if isinstance(result, bool):
+            self._released_until = self._checked_at + RELEASE_SECONDS if result else 0.0
+        elif isinstance(result, str):
+            self._report_disk_full(result)
+        elif result is None and self.obstacle and self.is_writable:
             self.obstacle = ""
             self._observer.raft_disk_full(False)
             self._log.info("the metadata disk of this node has free space again", event="raft_disk_has_room")
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_reserve_failed(self, failure: Failure) -> None:
         """Continue without the reserve. A faulty disk is detected when the log is written."""
         self._checked_at = self._clock.seconds()
         if not self._has_failed:
@@ -185,7 +185,7 @@ class FreeSpace:
                 "can't use the reserved space on the metadata disk", failure, event="raft_reserve_failed"
             )
 
-    def _lacks_room(self, obstacle: str) -> None:
+    def _report_disk_full(self, obstacle: str) -> None:
         is_new, self.obstacle = not self.obstacle, obstacle
         if is_new:
             self._observer.error("raft", "disk_full")
@@ -200,18 +200,18 @@ class FreeSpace:
     # The methods below run in a thread.
 
     def _make_writable(self) -> None:
-        while write_obstacle(self._folder) is not None and self._release():
+        while write_obstacle(self._directory) is not None and self._release():
             pass
 
     def _release(self) -> bool:
         return self._reserve is not None and self._reserve.release()
 
-    def _shortage(self) -> str | None:
+    def _refill_reserve(self) -> str | None:
         """Allocate the reserve. Return the reason if the disk is too full, otherwise ``None``."""
-        self._is_short = self._reserve is not None and not self._reserve.hold(leave_bytes=_ROOM_BYTES)
-        if not self._is_short:
+        self._reserve_incomplete = self._reserve is not None and not self._reserve.hold(leave_bytes=_MIN_FREE_BYTES)
+        if not self._reserve_incomplete:
             return None
-        obstacle = write_obstacle(self._folder)
-        if obstacle is None and free_bytes(self._folder) <= _ROOM_BYTES:
-            return f"the disk of {self._folder} is nearly full ({free_space(self._folder)})"
+        obstacle = write_obstacle(self._directory)
+        if obstacle is None and free_bytes(self._directory) <= _MIN_FREE_BYTES:
+            return f"the disk of {self._directory} is nearly full ({free_space(self._directory)})"
         return obstacle

@@ -15,7 +15,7 @@ from callfs.errors import CannotTakePart
 from callfs.raft.membership import Member, Membership
 from callfs.raft.types import SnapshotMeta, Status
 
-ID_BYTES = 128
+MAX_ID_BYTES = 128
 """The maximum length of a node, cluster or disk ID."""
 
 MAX_VERSION = 2**31
@@ -46,7 +46,7 @@ class PeerIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
         """Return whether all fields are within their limits, and the node ID and disk ID are not empty."""
         ids = (self.node_id, self.disk_id)
         texts = (*ids, self.cluster_id, self.raft_address, self.api_endpoint)
-        are_short = all(len(text) <= ID_BYTES * 4 for text in texts)
+        are_short = all(len(text) <= MAX_ID_BYTES * 4 for text in texts)
         return all(ids) and are_short and 0 <= self.command_version <= MAX_VERSION
 
 
@@ -112,7 +112,7 @@ class IReplicator(Interface):
     :class:`callfs.errors.MetadataUnavailable` if it is certain that nothing has changed.
     """
 
-    def propose(command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
+    def propose(command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
         """
         Replicate a command and apply it on all nodes.
 
@@ -197,7 +197,7 @@ class Step(msgspec.Struct, frozen=True, gc=False):
     membership: Membership | None = None
 
 
-class ClientForgotten(msgspec.Struct, frozen=True):
+class SessionExpired(msgspec.Struct, frozen=True):
     """
     The outcome of a command that was not executed because its session no longer covers it.
 
@@ -206,7 +206,7 @@ class ClientForgotten(msgspec.Struct, frozen=True):
     """
 
 
-Outcome = bytes | ClientForgotten | None
+Outcome = bytes | SessionExpired | None
 """The outcome of a step: the result of its command, or ``None`` if it has no command."""
 
 
@@ -331,16 +331,16 @@ class Receiver(Protocol):
     def admit(self, peer: PeerIdentity) -> str | None:
         """Return a reason code to reject an authenticated peer, or ``None`` to admit it."""
 
-    def opened(self, peer: PeerIdentity) -> None:
+    def on_outgoing_connection(self, peer: PeerIdentity) -> None:
         """Handle a new outgoing connection to a peer."""
 
-    def reached_by(self, peer: PeerIdentity) -> None:
+    def on_incoming_connection(self, peer: PeerIdentity) -> None:
         """Handle a new incoming connection from a peer."""
 
-    def message(self, peer: PeerIdentity, payload: bytes) -> None:
+    def handle_message(self, peer: PeerIdentity, payload: bytes) -> None:
         """Handle a message from a peer."""
 
-    def asked(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
+    def handle_request(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
         """
         Respond to a peer's request.
 
@@ -377,7 +377,7 @@ class ITransport(Interface):
     def send(node_id: str, payload: bytes) -> None:
         """Send a message; it may be lost."""
 
-    def ask(node_id: str, payload: bytes, seconds: float) -> Deferred[bytes]:
+    def request(node_id: str, payload: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """
         Send a request to a peer, and return its response.
 
@@ -386,7 +386,7 @@ class ITransport(Interface):
         :raises callfs.cluster.transport.link.DeclinedByPeer: the peer received the request and declined it.
         """
 
-    def probe(address: str, node_id: str, seconds: float) -> Deferred[PeerIdentity]:
+    def probe(address: str, node_id: str, timeout_seconds: float) -> Deferred[PeerIdentity]:
         """
         Return the identity of the node at an address.
 
@@ -400,7 +400,6 @@ class ITransport(Interface):
 __all__ = [
     "Applied",
     "ChangeRefused",
-    "ClientForgotten",
     "ClusterStatus",
     "IReplicator",
     "ISnapshot",
@@ -411,6 +410,7 @@ __all__ = [
     "Membership",
     "Outcome",
     "Receiver",
+    "SessionExpired",
     "SnapshotMeta",
     "StateUnusable",
     "Status",

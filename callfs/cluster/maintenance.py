@@ -44,7 +44,7 @@ class Maintenance:
         clock: IReactorTime,
         *,
         identity: Callable[[], PeerIdentity],
-        cut: Callable[[], Deferred[None]],
+        compact: Callable[[], Deferred[None]],
         moved_peers: Callable[[], Mapping[str, str]],
         announce: Callable[[Announce | PeerMoved], Deferred[Any]],
         observer: ClusterObserver,
@@ -54,14 +54,14 @@ class Maintenance:
         self._max_log_bytes = settings.core_settings().max_log_bytes
         self._clock = clock
         self._identity = identity
-        self._cut = cut
+        self._compact = compact
         self._moved_peers = moved_peers
         self._announce = announce
         self._observer = observer
-        self._cut_at = clock.seconds()
-        self._cut_index = core.status().first_index - 1
-        self._is_cutting = False
-        self._cut_ended = Signal()
+        self._compacted_at = clock.seconds()
+        self._compacted_index = core.status().first_index - 1
+        self._is_compacting = False
+        self._compaction_finished = Signal()
         self._announcing = False
         self._reporting_moved = False
         self._refusal = ""
@@ -73,8 +73,8 @@ class Maintenance:
         """Run the tasks that are due. This is called frequently."""
         status = self._core.status()
         now = self._clock.seconds()
-        if self._is_cut_due(status, now):
-            self._begin_cut(status, now, halt)
+        if self._is_compaction_due(status, now):
+            self._start_compaction(status, now, halt)
         if now - self._reported_at >= _STATUS_SECONDS:
             self._reported_at = now
             self._observer.raft_status(status, status.leader_silent_ticks * self._settings.tick_seconds)
@@ -85,9 +85,9 @@ class Maintenance:
             self._announce_if_due(status)
             self._report_moved_peers(status)
 
-    def settled(self) -> Deferred[None]:
+    def wait_idle(self) -> Deferred[None]:
         """Return a Deferred that fires when no compaction is in progress."""
-        return self._cut_ended.wait() if self._is_cutting else succeed(None)
+        return self._compaction_finished.wait() if self._is_compacting else succeed(None)
 
     def _report_wrong_disks(self, status: Status) -> None:
         wrong_disks = {peer.node_id for peer in status.peers if peer.other_disk}
@@ -108,8 +108,8 @@ class Maintenance:
 
         A node that is still receiving its first snapshot triggers the same warning.
         """
-        own, known = self._identity(), status.membership.get(self._settings.node_id)
-        if status.leader is None or (known is not None and known.disk_id == own.disk_id):
+        own, member = self._identity(), status.membership.get(self._settings.node_id)
+        if status.leader is None or (member is not None and member.disk_id == own.disk_id):
             self._not_a_member_seconds = 0.0
             return
         self._not_a_member_seconds += _STATUS_SECONDS
@@ -125,20 +125,20 @@ class Maintenance:
                 node=self._settings.node_id,
             )
 
-    def _is_cut_due(self, status: Status, now: float) -> bool:
-        fresh = status.applied - self._cut_index
-        if self._is_cutting or fresh <= 0:
+    def _is_compaction_due(self, status: Status, now: float) -> bool:
+        new_entries = status.applied - self._compacted_index
+        if self._is_compacting or new_entries <= 0:
             return False
         settings = self._settings
         return (
-            fresh >= settings.snapshot_threshold
-            or now - self._cut_at >= settings.snapshot_interval_seconds
+            new_entries >= settings.snapshot_threshold
+            or now - self._compacted_at >= settings.snapshot_interval_seconds
             or status.log_bytes > self._max_log_bytes
         )
 
-    def _begin_cut(self, status: Status, now: float, halt: Callable[[str], None]) -> None:
-        self._cut_at = now
-        self._cut_index = status.applied
+    def _start_compaction(self, status: Status, now: float, halt: Callable[[str], None]) -> None:
+        self._compacted_at = now
+        self._compacted_index = status.applied
 
         def failed(failure: Failure) -> None:
             if failure.check(InsufficientStorage):
@@ -151,33 +151,33 @@ class Maintenance:
                 self._log.failure("checkpointing the state machine failed", failure, event="raft_cut_failed")
                 halt("can't checkpoint the raft state machine: see the log")
 
-        def ended(_: None) -> None:
-            self._is_cutting = False
-            self._cut_ended.fire()
+        def finished(_: None) -> None:
+            self._is_compacting = False
+            self._compaction_finished.fire()
 
-        self._is_cutting = True
-        self._cut().addErrback(failed).addCallback(ended)
+        self._is_compacting = True
+        self._compact().addErrback(failed).addCallback(finished)
 
     def _announce_if_due(self, status: Status) -> None:
         """Announce this node's addresses and version if they differ from those in the membership."""
-        own, known = self._identity(), status.membership.get(self._settings.node_id)
-        if known is None or known.disk_id != own.disk_id or status.leader is None:
+        own, member = self._identity(), status.membership.get(self._settings.node_id)
+        if member is None or member.disk_id != own.disk_id or status.leader is None:
             return
-        if (known.raft_address, known.api_endpoint, known.version) == (
+        if (member.raft_address, member.api_endpoint, member.version) == (
             own.raft_address,
-            own.api_endpoint or known.api_endpoint,
+            own.api_endpoint or member.api_endpoint,
             own.command_version,
         ):
             return
         self._announcing = True
 
-        def ended(result: object) -> None:
+        def finished(result: object) -> None:
             self._announcing = False
             if isinstance(result, Failure):
                 self._announcement_refused(result)
 
-        endpoint = own.api_endpoint or known.api_endpoint
-        self._announce(Announce(own.raft_address, endpoint, own.command_version)).addBoth(ended)
+        endpoint = own.api_endpoint or member.api_endpoint
+        self._announce(Announce(own.raft_address, endpoint, own.command_version)).addBoth(finished)
 
     def _announcement_refused(self, failure: Failure) -> None:
         error = failure.value
@@ -197,12 +197,12 @@ class Maintenance:
         """
         if self._reporting_moved or status.leader in (None, self._settings.node_id):
             return
-        asking = [self._announce(PeerMoved(*moved)) for moved in self._moved_peers().items()]
-        if not asking:
+        requests = [self._announce(PeerMoved(*moved)) for moved in self._moved_peers().items()]
+        if not requests:
             return
         self._reporting_moved = True
 
-        def ended(_: object) -> None:
+        def finished(_: object) -> None:
             self._reporting_moved = False
 
-        DeferredList(asking, consumeErrors=True).addBoth(ended)
+        DeferredList(requests, consumeErrors=True).addBoth(finished)

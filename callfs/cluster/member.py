@@ -14,8 +14,8 @@ from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cluster.applier import Applier
-from callfs.cluster.bootstrap import InitialElection, LeaderlessShutdown, why_outside
-from callfs.cluster.free_space import FreeSpace
+from callfs.cluster.bootstrap import InitialElection, LeaderlessShutdown, explain_non_membership
+from callfs.cluster.free_space import FreeSpaceMonitor
 from callfs.cluster.interfaces import ISnapshot, IStateMachine, ITransport, PeerIdentity, StateUnusable, Step
 from callfs.cluster.log.writer import DiskLog
 from callfs.cluster.maintenance import Maintenance
@@ -23,14 +23,14 @@ from callfs.cluster.membership_changes import MembershipChanges
 from callfs.cluster.metrics import ClusterObserver, EventLogger
 from callfs.cluster.peer_addresses import PeerAddressBook
 from callfs.cluster.proposals import Proposals
-from callfs.cluster.reads import WaitingReads
+from callfs.cluster.reads import PendingReads
 from callfs.cluster.ready_loop import ReadyLoop
 from callfs.cluster.rpc_handlers import LeaderClient, RpcHandlers
 from callfs.cluster.settings import ClusterSettings
 from callfs.cluster.snapshots.receiver import SnapshotReceiver
 from callfs.cluster.snapshots.sender import SnapshotSender
-from callfs.cluster.transport.connection import DeclinedQuestion
-from callfs.cluster.transport.frames import Malformed
+from callfs.cluster.transport.connection import RequestDeclined
+from callfs.cluster.transport.frames import MalformedFrame
 from callfs.ids import TokenBytes
 from callfs.raft.core import Core
 from callfs.raft.messages import Message, Sender
@@ -38,7 +38,7 @@ from callfs.raft.types import Role, SnapshotMeta
 from callfs.runtime.deferreds import returns_deferred
 
 _STOPPED = "this node no longer participates in the metadata cluster"
-_FULL = (
+_DISK_FULL = (
     "the metadata disk of this node is full, so it can't replicate changes from the other nodes: free up space "
     "in its raft.data_dir, or use another node"
 )
@@ -70,16 +70,16 @@ class ClusterMember:
         log: DiskLog,
         state: IStateMachine,
         transport: ITransport,
-        space: FreeSpace,
-        instant: Callable[[], int],
+        space: FreeSpaceMonitor,
+        wall_clock: Callable[[], int],
         token_bytes: TokenBytes,
         observer: ClusterObserver,
-        halted: Callable[[str], None],
+        on_halt: Callable[[str], None],
     ) -> None:
         self.core = core
         self._initial_election = InitialElection(core)
         self._leaderless_shutdown = LeaderlessShutdown(
-            core, reactor.seconds, settings.election_timeout_seconds, self._refuse_what_waits
+            core, reactor.seconds, settings.election_timeout_seconds, self._fail_pending
         )
         self._settings = settings
         self._reactor = reactor
@@ -88,44 +88,46 @@ class ClusterMember:
         space.writable_changed = self._set_writable
         self._state = state
         self._observer = observer
-        self._halted = halted
+        self._on_halt = on_halt
         self._stopping = False
         node_id = settings.node_id
         self._peer_addresses = PeerAddressBook(node_id, transport, reactor.seconds, settings.peers)
         self._applier = Applier(
             state,
             reactor,
-            decided=lambda steps, outcomes: self.proposals.applied(steps, outcomes),
-            applied=self._applied,
-            failed=self._halt,
-            blocked=lambda obstacle: space.set_obstacle("state", obstacle),
+            on_outcomes=lambda steps, outcomes: self.proposals.applied(steps, outcomes),
+            on_applied=self._on_applied,
+            on_failed=self._halt,
+            on_blocked=lambda obstacle: space.set_obstacle("state", obstacle),
         )
         self.proposals = Proposals(
-            seconds=reactor.seconds,
-            instant=instant,
+            monotonic=reactor.seconds,
+            wall_clock=wall_clock,
             token_bytes=token_bytes,
             timeout_seconds=settings.apply_timeout_seconds,
             version=lambda: core.committed_version,
             observer=observer,
             wake=self.wake,
         )
-        self.reads = WaitingReads(
-            seconds=reactor.seconds,
+        self.reads = PendingReads(
+            monotonic=reactor.seconds,
             timeout_seconds=settings.apply_timeout_seconds,
             wake=self.wake,
-            held_up=lambda: why_outside(core, identity().cluster_id) if space.is_writable else _FULL,
+            stall_reason=lambda: (
+                explain_non_membership(core, identity().cluster_id) if space.is_writable else _DISK_FULL
+            ),
         )
         self._snapshot_sender = SnapshotSender(
             transport,
             reactor,
             take=self._take_snapshot,
             is_current=lambda index: index >= core.status().first_index - 1,
-            sent=self._snapshot_sent,
-            failed=self._snapshot_failed,
+            on_sent=self._snapshot_sent,
+            on_failed=self._snapshot_failed,
             observer=observer,
         )
         self._snapshot_receiver = SnapshotReceiver(
-            log.folder,
+            log.directory,
             in_thread=lambda function, *args: deferToThreadPool(reactor, pool, function, *args),
             wants=self._wants_snapshot,
             install=self._install,
@@ -136,12 +138,15 @@ class ClusterMember:
             node_id,
             transport,
             reactor,
-            seconds_limit=settings.apply_timeout_seconds,
+            timeout_seconds=settings.apply_timeout_seconds,
             election_seconds=settings.election_timeout_seconds,
             wake=self.wake,
         )
         self.rpc_handlers = RpcHandlers(
-            core, self._membership_changes, self._snapshot_receiver, heard_of=self._peer_addresses.heard_of
+            core,
+            self._membership_changes,
+            self._snapshot_receiver,
+            on_address_reported=self._peer_addresses.on_address_reported,
         )
         self.leader_client = LeaderClient(
             core, node_id, transport, reactor, timeout_seconds=settings.apply_timeout_seconds
@@ -159,22 +164,22 @@ class ClusterMember:
             peer_addresses=self._peer_addresses,
             event_logger=EventLogger(node_id, observer),
             forward_seconds=settings.forward_timeout_seconds,
-            failed=self._halt,
+            on_failed=self._halt,
         )
         self._maintenance = Maintenance(
             core,
             settings,
             reactor,
             identity=identity,
-            cut=self._checkpoint,
+            compact=self._checkpoint,
             moved_peers=self._peer_addresses.moved_peers,
-            announce=lambda asking: self.leader_client.ask(asking, self.rpc_handlers, identity()),
+            announce=lambda request: self.leader_client.send(request, self.rpc_handlers, identity()),
             observer=observer,
         )
         self._tick_loop = LoopingCall(self._ready_loop.tick)
         self._tick_loop.clock = reactor
-        self._watch_loop = LoopingCall(self._ready_loop.guarded, self._watch)
-        self._watch_loop.clock = reactor
+        self._check_loop = LoopingCall(self._ready_loop.guarded, self._run_periodic_checks)
+        self._check_loop.clock = reactor
 
     def start(self, campaign: bool) -> None:
         """
@@ -188,14 +193,14 @@ class ClusterMember:
         if not self.core.membership.members:
             self._peer_addresses.begin()
         self._tick_loop.start(self._settings.tick_seconds, now=False)
-        self._watch_loop.start(self._settings.heartbeat_interval_seconds, now=False)
+        self._check_loop.start(self._settings.heartbeat_interval_seconds, now=False)
         self.wake()
 
     def wake(self) -> None:
         """Schedule the ready loop, because there is work to do."""
         self._ready_loop.wake()
 
-    def wind_down(self) -> None:
+    def begin_shutdown(self) -> None:
         """Prepare to stop. From now on, requests do not wait for a leader that cannot be elected."""
         self._leaderless_shutdown.begin()
 
@@ -205,8 +210,8 @@ class ClusterMember:
         if self.core.role is not Role.LEADER or self.core.transfer_leadership(None) is not None:
             return
         self.wake()
-        given_up_at = self._reactor.seconds() + self._settings.election_timeout_seconds
-        while self.core.leader == self._settings.node_id and self._reactor.seconds() < given_up_at:
+        deadline = self._reactor.seconds() + self._settings.election_timeout_seconds
+        while self.core.leader == self._settings.node_id and self._reactor.seconds() < deadline:
             if self.core.status().transferring_to is None:
                 return
             await deferLater(self._reactor, _POLL_SECONDS)
@@ -215,23 +220,23 @@ class ClusterMember:
     async def stop(self) -> None:
         """Stop participating and fail pending requests. The log and the state machine stay open."""
         self._stopping = True
-        for each in (self._tick_loop, self._watch_loop):
+        for each in (self._tick_loop, self._check_loop):
             if each.running:
                 each.stop()
         self._ready_loop.stop()
-        self._refuse_what_waits()
+        self._fail_pending()
         self._membership_changes.stop()
         self.rpc_handlers.stop()
         # Stop the applier first. A received snapshot waits for it, and a full disk could block it forever.
         applied = self._applier.stop()
         await self._snapshot_sender.stop()
-        await self._snapshot_receiver.settled()
-        await self._maintenance.settled()
+        await self._snapshot_receiver.wait_idle()
+        await self._maintenance.wait_idle()
         await applied
 
     # Calls from the transport
 
-    def message(self, peer: PeerIdentity, payload: bytes) -> None:
+    def handle_message(self, peer: PeerIdentity, payload: bytes) -> None:
         """
         Process a message from a peer in this cluster.
 
@@ -240,20 +245,20 @@ class ClusterMember:
         try:
             message = _MESSAGES.decode(payload)
         except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-            raise Malformed("malformed raft message") from None
-        self._peer_addresses.heard_from(peer)
+            raise MalformedFrame("malformed raft message") from None
+        self._peer_addresses.on_message(peer)
         self._ready_loop.guarded(self.core.step, Sender(peer.node_id, peer.disk_id), message)
         self.wake()
 
-    def reached_by(self, peer: PeerIdentity) -> None:
+    def on_incoming_connection(self, peer: PeerIdentity) -> None:
         """Record that a peer in this cluster has connected to this node."""
-        self._peer_addresses.reached_by(peer)
+        self._peer_addresses.on_incoming_connection(peer)
 
-    def asked(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
+    def handle_request(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
         """Respond to a request from a peer in this cluster."""
-        answering = self.rpc_handlers.answer(peer, payload)
+        response = self.rpc_handlers.handle_encoded(peer, payload)
         self.wake()
-        return answering
+        return response
 
     # Calls from the log (LogEvents)
 
@@ -278,27 +283,27 @@ class ClusterMember:
 
     # Calls from the applier
 
-    def _applied(self, steps: Sequence[Step]) -> None:
+    def _on_applied(self, steps: Sequence[Step]) -> None:
         self.core.applied(steps[-1].index)
         self._membership_changes.applied(steps)
-        if self.reads.are_asked or self.core.applied_index < self.core.commit_index:
+        if self.reads.has_in_flight or self.core.applied_index < self.core.commit_index:
             self.wake()
 
     def _halt(self, reason: str) -> None:
         if not self._stopping:
             self._stopping = True
-            self._halted(reason)
+            self._on_halt(reason)
 
     @returns_deferred
     async def _checkpoint(self) -> None:
         """Make the state durable, and compact the log up to its index."""
-        index = await self._applier.exclusively(self._state.checkpoint)
+        index = await self._applier.run_exclusive(self._state.checkpoint)
         if not self._stopping:
             self.core.compact(index)
             self.wake()
 
     def _take_snapshot(self) -> Deferred[ISnapshot]:
-        return self._applier.exclusively(self._state.snapshot)
+        return self._applier.run_exclusive(self._state.snapshot)
 
     def _snapshot_sent(self, node_id: str, index: int) -> None:
         self.core.snapshot_sent(node_id, index)
@@ -330,14 +335,14 @@ class ClusterMember:
         """
         if not self.core.begin_installation(meta):
             if self.core.wants_snapshot(meta):
-                raise DeclinedQuestion("busy")
+                raise RequestDeclined("busy")
             return False
         try:
             await self._applier.drained()
             if self._is_stopping():
-                raise DeclinedQuestion("stopping")
-            await self._applier.exclusively(lambda: self._state.install(file, meta))
-        except DeclinedQuestion:
+                raise RequestDeclined("stopping")
+            await self._applier.run_exclusive(lambda: self._state.install(file, meta))
+        except RequestDeclined:
             self.core.installation_failed()
             raise
         except Exception as error:
@@ -350,25 +355,25 @@ class ClusterMember:
                     "couldn't install a snapshot: {error}", event="raft_snapshot_failed", error=str(error)
                 )
             self.wake()
-            raise DeclinedQuestion("install") from error
+            raise RequestDeclined("install") from error
         if not self._stopping:
             self.core.snapshot_installed(meta)
-            self.proposals.jumped(meta.index)
+            self.proposals.snapshot_installed(meta.index)
             self.wake()
         return True
 
     def _is_stopping(self) -> bool:
         return self._stopping
 
-    def _refuse_what_waits(self) -> None:
+    def _fail_pending(self) -> None:
         self.proposals.close(_STOPPED)
         self.reads.close(_STOPPED)
         self.leader_client.stop()
 
-    def _watch(self) -> None:
+    def _run_periodic_checks(self) -> None:
         if self._initial_election.check():
             self.wake()
         self._leaderless_shutdown.check()
-        self._peer_addresses.look()
+        self._peer_addresses.refresh()
         self._maintenance.run_due(self._halt)
         self._space.check()

@@ -9,19 +9,19 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from callfs.cluster.bootstrap import PROBE_SECONDS, why_refused
+from callfs.cluster.bootstrap import PROBE_SECONDS, explain_refusal
 from callfs.cluster.interfaces import ITransport, PeerIdentity, Step
 from callfs.cluster.rpc_messages import Announce, Changed, Join, NotChanged, Remove, Transfer
-from callfs.cluster.transport.connection import UNSURE, DeclinedQuestion
+from callfs.cluster.transport.connection import OUTCOME_UNKNOWN, RequestDeclined
 from callfs.cluster.transport.handshake import HandshakeRefused
-from callfs.cluster.transport.link import Unsent
+from callfs.cluster.transport.link import RequestNotSent
 from callfs.raft.core import Core
 from callfs.raft.errors import Refusal
 from callfs.raft.membership import AddLearner, Member, MembershipChange, RemoveMember, UpdateMember
 from callfs.raft.types import Position
 from callfs.runtime.deferreds import with_timeout
 
-_PAUSE_SECONDS = 0.05
+_POLL_SECONDS = 0.05
 _TEMPORARY = frozenset((Refusal.NOT_YET, Refusal.CHANGE_PENDING, Refusal.TRANSFERRING, Refusal.BUSY))
 
 _MESSAGES: Mapping[Refusal, str] = MappingProxyType(
@@ -70,7 +70,7 @@ class MembershipChanges:
         transport: ITransport,
         clock: IReactorTime,
         *,
-        seconds_limit: float,
+        timeout_seconds: float,
         election_seconds: float,
         wake: Callable[[], None],
     ) -> None:
@@ -78,7 +78,7 @@ class MembershipChanges:
         self._node_id = node_id
         self._transport = transport
         self._clock = clock
-        self._seconds_limit = seconds_limit
+        self._timeout_seconds = timeout_seconds
         self._election_seconds = election_seconds
         self._wake = wake
         self._waiting: list[tuple[Position, Deferred[bool]]] = []
@@ -88,22 +88,22 @@ class MembershipChanges:
         if not self._waiting:
             return
         last, terms = steps[-1], {step.index: step.term for step in steps}
-        for place, waiting in list(self._waiting):
-            if place.index <= last.index or place.term < last.term:
-                self._waiting.remove((place, waiting))
-                waiting.callback(terms.get(place.index) == place.term)
+        for position, waiting in list(self._waiting):
+            if position.index <= last.index or position.term < last.term:
+                self._waiting.remove((position, waiting))
+                waiting.callback(terms.get(position.index) == position.term)
 
     def stop(self) -> None:
         """Notify all callers that the outcome of their change is unknown."""
-        places, self._waiting = self._waiting, []
-        for _, waiting in places:
-            waiting.errback(DeclinedQuestion(UNSURE))
+        pending, self._waiting = self._waiting, []
+        for _, waiting in pending:
+            waiting.errback(RequestDeclined(OUTCOME_UNKNOWN))
 
     async def join(self, request: Join) -> Changed | NotChanged:
         """Verify the node at the given address, and add it as a learner."""
-        self._must_lead()
+        self._require_leader()
         if request.node_id == self._node_id:
-            return self._joined_itself(request)
+            return self._join_self(request)
         peer = await self._probe(request.node_id, request.raft_address)
         if isinstance(peer, NotChanged):
             return peer
@@ -118,12 +118,12 @@ class MembershipChanges:
         try:
             return await self._transport.probe(address, node_id, PROBE_SECONDS)
         except HandshakeRefused as error:
-            why = why_refused(error) or str(error)
-            return NotChanged(error.reason, f"node {node_id} was not found at {address}: {why}")
-        except Unsent as error:
+            explanation = explain_refusal(error) or str(error)
+            return NotChanged(error.reason, f"node {node_id} was not found at {address}: {explanation}")
+        except RequestNotSent as error:
             return NotChanged("unreachable", f"the leader can't reach {address}: {error}")
 
-    def _joined_itself(self, request: Join) -> Changed | NotChanged:
+    def _join_self(self, request: Join) -> Changed | NotChanged:
         own = self._core.membership.get(request.node_id)
         if own is not None and own.raft_address == request.raft_address:
             return Changed(self._core.membership)
@@ -140,9 +140,9 @@ class MembershipChanges:
 
     async def announce(self, request: Announce, peer: PeerIdentity) -> Changed | NotChanged:
         """Update a member's addresses or version, after verifying that it is reachable at a new Raft address."""
-        self._must_lead()
-        known = self._core.membership.get(peer.node_id)
-        if known is not None and known.raft_address != request.raft_address and peer.node_id != self._node_id:
+        self._require_leader()
+        member = self._core.membership.get(peer.node_id)
+        if member is not None and member.raft_address != request.raft_address and peer.node_id != self._node_id:
             found = await self._probe(peer.node_id, request.raft_address)
             if isinstance(found, NotChanged):
                 return found
@@ -152,47 +152,49 @@ class MembershipChanges:
 
     async def transfer(self, request: Transfer) -> Changed | NotChanged:
         """Transfer leadership, and wait until the target is the leader."""
-        self._must_lead()
+        self._require_leader()
         refusal = self._core.transfer_leadership(request.node_id)
         if refusal is not None:
             return _not_changed(refusal)
         self._wake()
-        given_up_at = self._clock.seconds() + 2 * self._election_seconds
-        while self._clock.seconds() < given_up_at:
+        deadline = self._clock.seconds() + 2 * self._election_seconds
+        while self._clock.seconds() < deadline:
             if self._core.leader == request.node_id:
                 return Changed(self._core.membership)
-            await deferLater(self._clock, _PAUSE_SECONDS)
+            await deferLater(self._clock, _POLL_SECONDS)
         return NotChanged("timeout", f"node {request.node_id} didn't take over leadership in time")
 
-    def _must_lead(self) -> None:
+    def _require_leader(self) -> None:
         if self._core.leader != self._node_id:
-            raise DeclinedQuestion("not_leader")
+            raise RequestDeclined("not_leader")
 
     async def _change(self, change: MembershipChange) -> Changed | NotChanged:
-        given_up_at = self._clock.seconds() + self._seconds_limit
+        deadline = self._clock.seconds() + self._timeout_seconds
         while True:
-            taken = self._core.propose_membership(change)
-            if taken is Refusal.NOT_LEADER:
-                raise DeclinedQuestion("not_leader")
-            if taken is Refusal.UNCHANGED:
+            result = self._core.propose_membership(change)
+            if result is Refusal.NOT_LEADER:
+                raise RequestDeclined("not_leader")
+            if result is Refusal.UNCHANGED:
                 return Changed(self._core.membership)
-            if isinstance(taken, Position):
-                return await self._committed(taken, max(given_up_at - self._clock.seconds(), _PAUSE_SECONDS))
-            if taken not in _TEMPORARY or self._clock.seconds() > given_up_at:
-                return _not_changed(taken)
-            await deferLater(self._clock, _PAUSE_SECONDS)
+            if isinstance(result, Position):
+                return await self._wait_for_commit(result, max(deadline - self._clock.seconds(), _POLL_SECONDS))
+            if result not in _TEMPORARY or self._clock.seconds() > deadline:
+                return _not_changed(result)
+            await deferLater(self._clock, _POLL_SECONDS)
 
-    async def _committed(self, place: Position, seconds: float) -> Changed:
+    async def _wait_for_commit(self, position: Position, seconds: float) -> Changed:
         """Wait until a change is committed and applied locally. Without a quorum, this times out."""
         waiting: Deferred[bool] = Deferred()
-        self._waiting.append((place, waiting))
+        self._waiting.append((position, waiting))
         self._wake()
         try:
-            is_committed = await with_timeout(waiting, seconds, self._clock, lambda: DeclinedQuestion(UNSURE))
+            is_committed = await with_timeout(
+                waiting, seconds, self._clock, lambda: RequestDeclined(OUTCOME_UNKNOWN)
+            )
         finally:
             self._waiting = [each for each in self._waiting if each[1] is not waiting]
         if not is_committed:
-            raise DeclinedQuestion("not_leader")
+            raise RequestDeclined("not_leader")
         return Changed(self._core.membership)
 
 

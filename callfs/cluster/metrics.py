@@ -48,22 +48,25 @@ class EventLogger:
         self._observer = observer
         self._last: SoftState | None = None
 
-    def soft_state_changed(self, now: SoftState) -> None:
+    def soft_state_changed(self, current: SoftState) -> None:
         """Log changes of role, term or leader."""
-        before, self._last = self._last, now
-        if now.role is Role.CANDIDATE and (
-            before is None or before.term != now.term or before.role is not now.role
+        previous, self._last = self._last, current
+        if current.role is Role.CANDIDATE and (
+            previous is None or previous.term != current.term or previous.role is not current.role
         ):
             self._observer.raft_election()
-            self._log.info("starting an election in term {term}", event="raft_election", term=now.term)
-        if now.leader is not None and (before is None or before.leader != now.leader):
+            self._log.info("starting an election in term {term}", event="raft_election", term=current.term)
+        if current.leader is not None and (previous is None or previous.leader != current.leader):
             self._observer.raft_leader_changed()
             self._log.info(
-                "{leader} is the leader in term {term}", event="raft_leader", leader=now.leader, term=now.term
+                "{leader} is the leader in term {term}",
+                event="raft_leader",
+                leader=current.leader,
+                term=current.term,
             )
-        elif now.leader is None and before is not None and before.leader is not None:
-            self._log.warn("the metadata cluster has no leader", event="raft_no_leader", term=now.term)
-        if now.removed and (before is None or not before.removed):
+        elif current.leader is None and previous is not None and previous.leader is not None:
+            self._log.warn("the metadata cluster has no leader", event="raft_no_leader", term=current.term)
+        if current.removed and (previous is None or not previous.removed):
             self._observer.error("raft", "removed")
             self._log.error(
                 "this node was removed from the cluster and no longer participates", event="raft_removed"
@@ -82,7 +85,7 @@ class EventLogger:
             )
 
 
-class Durations(Collector):
+class BatchHistogram(Collector):
     """
     A single-threaded histogram of durations that records values in batches.
 
@@ -170,7 +173,7 @@ class ClusterMetrics:
             ["peer"],
             registry=registry,
         )
-        self._ways: dict[str, bool] = {}
+        self._connection_states: dict[str, bool] = {}
         self._lost = Counter(
             "callfs_raft_messages_lost_total",
             "Messages dropped because a peer was slow or unreachable.",
@@ -186,7 +189,7 @@ class ClusterMetrics:
         self._proposals = Counter(
             "callfs_raft_proposals_total", "Finished proposals, by outcome.", ["outcome"], registry=registry
         )
-        self._proposal_seconds = Durations(
+        self._proposal_seconds = BatchHistogram(
             "callfs_raft_proposal_duration_seconds",
             "Time from a proposal to its result.",
             buckets=PROPOSAL_BUCKETS,
@@ -220,7 +223,7 @@ class ClusterMetrics:
     def peer_connected(self, node_id: str, connected: bool) -> None:
         """Record whether a peer is connected."""
         if node_id:
-            self._ways[node_id] = connected
+            self._connection_states[node_id] = connected
             self._connected.labels(node_id).set(int(connected))
 
     def peer_message_lost(self, node_id: str) -> None:
@@ -279,28 +282,28 @@ class ClusterMetrics:
             self._positions.labels(position).set(index)
         self._log_bytes.set(status.log_bytes)
         self._contact.set(heartbeat_seconds)
-        self._show_peers(status)
-        self._show_ways(status)
+        self._export_lag(status)
+        self._export_connections(status)
 
     def error(self, component: str, error_type: str) -> None:
         """Count an error."""
         self._error(component, error_type)
 
-    def _show_peers(self, status: Status) -> None:
+    def _export_lag(self, status: Status) -> None:
         """Export each follower's lag, which only the leader knows."""
         for peer in status.peers:
             self._lag.labels(peer.node_id).set(max(0, status.last_index - peer.match))
-        now = {peer.node_id for peer in status.peers}
-        for gone in self._peers - now:
-            self._lag.remove(gone)
-        self._peers = now
+        current = {peer.node_id for peer in status.peers}
+        for removed in self._peers - current:
+            self._lag.remove(removed)
+        self._peers = current
 
-    def _show_ways(self, status: Status) -> None:
+    def _export_connections(self, status: Status) -> None:
         """Export the connection state of every member, even if never reached. Drop disconnected former members."""
         members = {member.node_id for member in status.membership.members} - {status.node_id}
         for node_id in members:
-            self._connected.labels(node_id).set(int(self._ways.setdefault(node_id, False)))
-        for node_id in [each for each, connected in self._ways.items() if members and not connected]:
+            self._connected.labels(node_id).set(int(self._connection_states.setdefault(node_id, False)))
+        for node_id in [each for each, connected in self._connection_states.items() if members and not connected]:
             if node_id not in members:
-                del self._ways[node_id]
+                del self._connection_states[node_id]
                 self._connected.remove(node_id)

@@ -12,8 +12,8 @@ from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from callfs.cluster.bootstrap import ClusterFormation, why_no_cluster
-from callfs.cluster.free_space import FreeSpace
+from callfs.cluster.bootstrap import ClusterFormation, explain_no_cluster
+from callfs.cluster.free_space import FreeSpaceMonitor
 from callfs.cluster.interfaces import (
     Applied,
     ChangeRefused,
@@ -29,7 +29,7 @@ from callfs.cluster.member import ClusterMember
 from callfs.cluster.metrics import ClusterObserver
 from callfs.cluster.rpc_messages import Changed, Join, Remove, RpcRequest, Transfer
 from callfs.cluster.settings import ClusterSettings
-from callfs.cluster.transport.connection import DeclinedQuestion
+from callfs.cluster.transport.connection import RequestDeclined
 from callfs.errors import InsufficientStorage, MetadataUnavailable, PayloadTooLarge
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.core import Core
@@ -45,7 +45,7 @@ T = TypeVar("T")
 
 _NOT_FORMED = "this node isn't part of a metadata cluster yet; nothing was changed"
 _STOPPED = "this node no longer participates in the metadata cluster; nothing was changed"
-_FULL = "the metadata disk of this node is full; nothing was changed"
+_DISK_FULL = "the metadata disk of this node is full; nothing was changed"
 
 
 @implementer(IReplicator)
@@ -81,11 +81,11 @@ class RaftNode:
         log: DiskLog,
         state: IStateMachine,
         transport: ITransport,
-        instant: Callable[[], int],
+        wall_clock: Callable[[], int],
         random: RandomSource,
         token_bytes: TokenBytes,
         observer: ClusterObserver,
-        failed: Callable[[str], None],
+        on_failed: Callable[[str], None],
         reserve: SpaceReserve | None = None,
     ) -> None:
         self._settings = settings
@@ -94,13 +94,13 @@ class RaftNode:
         self._disk_log = log
         self._state = state
         self._transport = transport
-        self._instant = instant
+        self._wall_clock = wall_clock
         self._random = random
         self._token_bytes = token_bytes
         self._observer = observer
-        self._failed = failed
-        self._space = FreeSpace(
-            log.folder,
+        self._on_failed = on_failed
+        self._space = FreeSpaceMonitor(
+            log.directory,
             reserve,
             clock=reactor,
             in_thread=lambda function, *args: deferToThreadPool(reactor, pool, function, *args),
@@ -118,7 +118,7 @@ class RaftNode:
 
     # Lifecycle
 
-    def start(self, wait_for_room: bool = True) -> Deferred[None]:
+    def start(self, wait_for_space: bool = True) -> Deferred[None]:
         """
         Open the log and the state machine, and start participating. A bootstrap first waits for all initial nodes.
 
@@ -129,46 +129,46 @@ class RaftNode:
         :raises callfs.cluster.bootstrap.BootstrapFailed: a cluster cannot be formed from the configured nodes.
         :raises twisted.internet.error.CannotListenError: the address is in use.
         """
-        self._starting = Deferred.fromCoroutine(self._start(wait_for_room))
+        self._starting = Deferred.fromCoroutine(self._start(wait_for_space))
         return self._starting
 
-    async def _start(self, wait_for_room: bool) -> None:
-        await self._uninterrupted(self._space.prepare())
-        stored = self._stored = await self._space.opened(self._open_log, wait_for_room)
+    async def _start(self, wait_for_space: bool) -> None:
+        await self._shielded(self._space.prepare())
+        stored = self._stored = await self._space.open_with_retry(self._open_log, wait_for_space)
         self._cluster_id = stored.cluster_id
-        meta = await self._space.opened(self._open_state, wait_for_room)
-        await self._uninterrupted(self._space.begin())
+        meta = await self._space.open_with_retry(self._open_state, wait_for_space)
+        await self._shielded(self._space.begin())
         try:
             saved = with_state(stored.saved, meta)
         except ValueError as error:
             raise self._inconsistent(f"the state of this raft node is older than its log ({error})") from error
         self._transport_started = True
         await self._transport.start(self._identity, self)
-        forms = self._settings.bootstrap and not self._cluster_id and saved == PersistedState()
-        if forms:
-            saved = await self._form()
-        self._run(saved, campaign=forms)
+        bootstrapping = self._settings.bootstrap and not self._cluster_id and saved == PersistedState()
+        if bootstrapping:
+            saved = await self._bootstrap()
+        self._run(saved, campaign=bootstrapping)
 
     def _open_log(self) -> Deferred[StoredLog]:
-        return self._uninterrupted(deferToThreadPool(self._reactor, self._pool, self._disk_log.open))
+        return self._shielded(deferToThreadPool(self._reactor, self._pool, self._disk_log.open))
 
     def _open_state(self) -> Deferred[SnapshotMeta]:
-        return self._uninterrupted(self._state.open())
+        return self._shielded(self._state.open())
 
-    def _inconsistent(self, finding: str) -> LogUnusable:
+    def _inconsistent(self, problem: str) -> LogUnusable:
         return LogUnusable(
-            f"{finding}. Remove the node from the cluster ('callfs cluster remove {self._settings.node_id}'), "
-            f"move {self._disk_log.folder} aside, and join the node again ('callfs cluster join')"
+            f"{problem}. Remove the node from the cluster ('callfs cluster remove {self._settings.node_id}'), "
+            f"move {self._disk_log.directory} aside, and join the node again ('callfs cluster join')"
         )
 
-    async def _form(self) -> PersistedState:
+    async def _bootstrap(self) -> PersistedState:
         """Discover the other nodes, and write the initial membership."""
         cluster_id = new_store_id(self._token_bytes)
         self._formation = ClusterFormation(self._settings, self._identity(), self._transport, self._reactor)
         write = first_write(await self._formation.membership(cluster_id))
         self._formation = None
-        await self._uninterrupted(
-            deferToThreadPool(self._reactor, self._pool, self._disk_log.begin, cluster_id, write)
+        await self._shielded(
+            deferToThreadPool(self._reactor, self._pool, self._disk_log.bootstrap, cluster_id, write)
         )
         self._cluster_id = cluster_id
         self._transport.identity_changed()
@@ -176,17 +176,17 @@ class RaftNode:
         self._log.info("formed a metadata cluster", event="raft_formed", cluster_id=cluster_id)
         return PersistedState(hard_state=write.hard_state, entries=write.entries)
 
-    def _uninterrupted(self, work: Deferred[T]) -> Deferred[T]:
+    def _shielded(self, work: Deferred[T]) -> Deferred[T]:
         """
         Shield threaded work from cancellation. Stopping the node waits for it, and then closes what it opened.
         """
         opened = self._opened = Deferred[None]()
 
-        def ended(result: T | Failure) -> T | Failure:
+        def finished(result: T | Failure) -> T | Failure:
             opened.callback(None)
             return result
 
-        return shielded(cast("Deferred[T]", work.addBoth(ended)))
+        return shielded(cast("Deferred[T]", work.addBoth(finished)))
 
     def _run(self, saved: PersistedState, campaign: bool) -> None:
         assert self._stored is not None
@@ -210,17 +210,17 @@ class RaftNode:
             state=self._state,
             transport=self._transport,
             space=self._space,
-            instant=self._instant,
+            wall_clock=self._wall_clock,
             token_bytes=self._token_bytes,
             observer=self._observer,
-            halted=self._halt,
+            on_halt=self._halt,
         )
         self._member.start(campaign)
 
-    def wind_down(self) -> None:
+    def begin_shutdown(self) -> None:
         """Prepare to stop. From now on, requests do not wait for a leader that cannot be elected."""
         if self._member is not None:
-            self._member.wind_down()
+            self._member.begin_shutdown()
 
     def stop(self) -> Deferred[None]:
         """Transfer leadership, fail pending requests, and close everything. A second call waits for the first."""
@@ -236,12 +236,12 @@ class RaftNode:
             await self._opened
         if self._member is not None and not self._stopped_because:
             await self._member.transfer_leadership()
-        await self._end("it was stopped")
+        await self._stop_participating("it was stopped")
         await self._state.close()
         await self._disk_log.close()
 
     @returns_deferred
-    async def _end(self, reason: str) -> None:
+    async def _stop_participating(self, reason: str) -> None:
         """Stop participating in the cluster."""
         self._stopped_because = self._stopped_because or reason
         if self._member is not None:
@@ -254,8 +254,10 @@ class RaftNode:
         self._log.critical("the raft node is stopping: {reason}", event="raft_halted", reason=reason)
         self._observer.error("raft", "halted")
         self._stopped_because = reason
-        self._failed(reason)
-        self._end(reason).addErrback(lambda failure: self._log.failure("stopping the raft node failed", failure))
+        self._on_failed(reason)
+        self._stop_participating(reason).addErrback(
+            lambda failure: self._log.failure("stopping the raft node failed", failure)
+        )
 
     def _identity(self) -> PeerIdentity:
         assert self._stored is not None
@@ -270,20 +272,20 @@ class RaftNode:
 
     # IReplicator, called by the metadata store
 
-    def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
         """Replicate a command, and return its result."""
-        member = self._participating()
+        member = self._active_member()
         if isinstance(member, Exception):
             return fail(member)
-        if not self._space.accepts(needs_room):
-            return fail(InsufficientStorage(_FULL))
+        if not self._space.accepts(needs_space):
+            return fail(InsufficientStorage(_DISK_FULL))
         if len(command) > MAX_COMMAND_BYTES:
             return fail(PayloadTooLarge("the change is too large for the metadata cluster; nothing was changed"))
         return member.proposals.propose(command, version)
 
     def read_barrier(self) -> Deferred[int]:
         """Wait until this node's state contains everything that was acknowledged before the call."""
-        member = self._participating()
+        member = self._active_member()
         return fail(member) if isinstance(member, Exception) else member.reads.add()
 
     def version(self) -> int:
@@ -316,22 +318,22 @@ class RaftNode:
     @returns_deferred
     async def join(self, node_id: str, raft_address: str, api_endpoint: str = "") -> Membership:
         """Add a node to the cluster."""
-        return (await self._ask_leader(Join(node_id, raft_address, api_endpoint))).membership
+        return (await self._send_to_leader(Join(node_id, raft_address, api_endpoint))).membership
 
     @returns_deferred
     async def remove(self, node_id: str) -> Membership:
         """Permanently remove a node."""
-        return (await self._ask_leader(Remove(node_id))).membership
+        return (await self._send_to_leader(Remove(node_id))).membership
 
     @returns_deferred
     async def transfer(self, node_id: str) -> None:
         """Transfer leadership to a voter."""
-        await self._ask_leader(Transfer(node_id))
+        await self._send_to_leader(Transfer(node_id))
 
-    async def _ask_leader(self, asking: RpcRequest) -> Changed:
-        member = self._participating()
+    async def _send_to_leader(self, request: RpcRequest) -> Changed:
+        member = self._active_member()
         if not self._stopped_because and not self._cluster_id and self._stored is not None:
-            raise ChangeRefused("no_cluster", why_no_cluster(self._settings, is_forming=self._member is None))
+            raise ChangeRefused("no_cluster", explain_no_cluster(self._settings, is_forming=self._member is None))
         if isinstance(member, Exception):
             raise member
         if member.core.status().removed:
@@ -339,9 +341,9 @@ class RaftNode:
                 "removed",
                 f"node {self._settings.node_id} was removed from its cluster: use a current member instead",
             )
-        return await member.leader_client.ask(asking, member.rpc_handlers, self._identity())
+        return await member.leader_client.send(request, member.rpc_handlers, self._identity())
 
-    def _participating(self) -> ClusterMember | MetadataUnavailable:
+    def _active_member(self) -> ClusterMember | MetadataUnavailable:
         if self._stopped_because:
             return MetadataUnavailable(_STOPPED, 60)
         return self._member or MetadataUnavailable(_NOT_FORMED)
@@ -351,21 +353,21 @@ class RaftNode:
     def admit(self, peer: PeerIdentity) -> str | None:
         """Admit any peer that knows the secret. The core uses node and disk IDs to decide whose messages count."""
         if self._formation is not None:
-            self._formation.heard(peer)
+            self._formation.record_peer(peer)
         return "stopped" if self._stopped_because else None
 
-    def opened(self, peer: PeerIdentity) -> None:
+    def on_outgoing_connection(self, peer: PeerIdentity) -> None:
         """Handle a new outgoing connection to a peer."""
         if self._member is not None:
             self._member.wake()
 
-    def reached_by(self, peer: PeerIdentity) -> None:
+    def on_incoming_connection(self, peer: PeerIdentity) -> None:
         """Record the address that a connecting peer announces."""
         # Do not check the peer's cluster ID: a member that stopped before learning it is identified by its disk.
         if self._member is not None and not self._stopped_because and self._cluster_id:
-            self._member.reached_by(peer)
+            self._member.on_incoming_connection(peer)
 
-    def message(self, peer: PeerIdentity, payload: bytes) -> None:
+    def handle_message(self, peer: PeerIdentity, payload: bytes) -> None:
         """
         Process a peer's message. A node without a cluster adopts the first cluster that sends it a message.
 
@@ -377,7 +379,7 @@ class RaftNode:
         if not self._cluster_id:
             self._adopt(peer)
         if peer.cluster_id == self._cluster_id:
-            member.message(peer, payload)
+            member.handle_message(peer, payload)
 
     def _adopt(self, peer: PeerIdentity) -> None:
         self._log.info(
@@ -388,15 +390,15 @@ class RaftNode:
         )
         self._cluster_id = peer.cluster_id
         self._disk_log.adopt(peer.cluster_id)
-        self._reactor.callLater(0, self._tell_cluster)
+        self._reactor.callLater(0, self._announce_cluster_id)
 
-    def _tell_cluster(self) -> None:
+    def _announce_cluster_id(self) -> None:
         if not self._stopped_because:
             self._transport.identity_changed()
 
-    def asked(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
+    def handle_request(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
         """Respond to a peer's request."""
-        member = self._participating()
+        member = self._active_member()
         if isinstance(member, Exception) or not self._cluster_id or peer.cluster_id != self._cluster_id:
-            return fail(DeclinedQuestion("not_leader"))
-        return member.asked(peer, payload)
+            return fail(RequestDeclined("not_leader"))
+        return member.handle_request(peer, payload)

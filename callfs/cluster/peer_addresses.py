@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from callfs.cluster.interfaces import ITransport, PeerIdentity
 from callfs.raft.membership import Member, Membership
 
-REMEMBERED_SECONDS = 30.0
+NON_MEMBER_IDLE_SECONDS = 30.0
 """How long to keep the connection to an idle non-member."""
 
 SEARCH_SECONDS = 3.0
@@ -43,19 +43,19 @@ class _MemberAddress:
     """
 
     member: Member
-    at: str
+    current: str
     since: float
     announced: str | None = None
-    moves: int = 0
+    attempts: int = 0
 
     def candidates(self, configured: str | None) -> Sequence[str]:
         """Return the distinct candidate addresses, starting with the one in the membership."""
         candidates = (self.member.raft_address, self.announced, configured)
-        return tuple(dict.fromkeys(place for place in candidates if place is not None))
+        return tuple(dict.fromkeys(address for address in candidates if address is not None))
 
     def search_seconds(self) -> float:
         """Return how long to try the current address."""
-        return min(SEARCH_SECONDS * 2.0 ** min(self.moves, 10), MAX_SEARCH_SECONDS)
+        return min(SEARCH_SECONDS * 2.0 ** min(self.attempts, 10), MAX_SEARCH_SECONDS)
 
 
 class PeerAddressBook:
@@ -73,12 +73,12 @@ class PeerAddressBook:
         self,
         node_id: str,
         transport: ITransport,
-        seconds: Callable[[], float],
+        monotonic: Callable[[], float],
         configured: Mapping[str, str] | None = None,
     ) -> None:
         self._node_id = node_id
         self._transport = transport
-        self._seconds = seconds
+        self._monotonic = monotonic
         self._configured = {name: at for name, at in (configured or {}).items() if name != node_id}
         self._members: dict[str, _MemberAddress] = {}
         self._non_members: dict[str, tuple[str, float]] = {}
@@ -104,87 +104,89 @@ class PeerAddressBook:
     def _address_of(self, member: Member) -> _MemberAddress:
         member_address = self._members.get(member.node_id)
         if member_address is None:
-            return _MemberAddress(member, member.raft_address, self._seconds())
-        if member_address.at == member_address.member.raft_address:
-            member_address.at = member.raft_address
+            return _MemberAddress(member, member.raft_address, self._monotonic())
+        if member_address.current == member_address.member.raft_address:
+            member_address.current = member.raft_address
         member_address.member = member
         return member_address
 
-    def heard_from(self, peer: PeerIdentity) -> None:
+    def on_message(self, peer: PeerIdentity) -> None:
         """Record a message from a peer, and connect back to it if it is not a member."""
         if peer.node_id in self._members:
-            self.reached_by(peer)
+            self.on_incoming_connection(peer)
             return
         known = self._non_members.get(peer.node_id)
         if known is None and len(self._non_members) >= MAX_NON_MEMBERS:
             return
-        self._non_members[peer.node_id] = (peer.raft_address, self._seconds())
+        self._non_members[peer.node_id] = (peer.raft_address, self._monotonic())
         if known is None or known[0] != peer.raft_address:
             self._update_transport()
 
-    def reached_by(self, peer: PeerIdentity) -> None:
+    def on_incoming_connection(self, peer: PeerIdentity) -> None:
         """Record the address that a connecting member announces, and dial it there immediately."""
         member_address = self._members.get(peer.node_id)
         if member_address is not None and peer.disk_id == member_address.member.disk_id:
-            self._announced(member_address, peer.raft_address)
+            self._record_announcement(member_address, peer.raft_address)
 
-    def heard_of(self, node_id: str, address: str) -> None:
+    def on_address_reported(self, node_id: str, address: str) -> None:
         """Record the address at which another node reaches a member."""
         member_address = self._members.get(node_id)
         if member_address is not None:
-            self._announced(member_address, address)
+            self._record_announcement(member_address, address)
 
-    def _announced(self, member_address: _MemberAddress, address: str) -> None:
+    def _record_announcement(self, member_address: _MemberAddress, address: str) -> None:
         if address == member_address.announced:
             return
         member_address.announced = address
-        if member_address.at != address and member_address.member.node_id not in self._transport.connected():
-            member_address.at, member_address.since = address, self._seconds()
+        if member_address.current != address and member_address.member.node_id not in self._transport.connected():
+            member_address.current, member_address.since = address, self._monotonic()
             self._update_transport()
 
     def moved_peers(self) -> Mapping[str, str]:
         """Return the members that are connected at a different address than the membership records."""
-        elsewhere = {name: each.at for name, each in self._members.items() if each.at != each.member.raft_address}
-        connected = self._transport.connected() if elsewhere else ()
-        return {name: address for name, address in elsewhere.items() if name in connected}
+        moved = {
+            name: each.current for name, each in self._members.items() if each.current != each.member.raft_address
+        }
+        connected = self._transport.connected() if moved else ()
+        return {name: address for name, address in moved.items() if name in connected}
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Drop idle non-members, and try the next address of members that are not connected."""
-        now = self._seconds()
-        oldest = now - REMEMBERED_SECONDS
-        gone = [name for name, (_, at) in self._non_members.items() if at < oldest or name in self._members]
-        for name in gone:
+        now = self._monotonic()
+        oldest = now - NON_MEMBER_IDLE_SECONDS
+        expired = [name for name, (_, at) in self._non_members.items() if at < oldest or name in self._members]
+        for name in expired:
             del self._non_members[name]
-        if self._try_next_addresses(now) or gone:
+        if self._try_next_addresses(now) or expired:
             self._update_transport()
 
     def _try_next_addresses(self, now: float) -> bool:
-        late = [
+        overdue = [
             name
             for name, member_address in self._members.items()
             if now - member_address.since >= member_address.search_seconds()
         ]
-        connected = self._transport.connected() if late else ()
+        connected = self._transport.connected() if overdue else ()
         moved = False
-        for name in late:
+        for name in overdue:
             member_address, candidates = (
                 self._members[name],
                 self._members[name].candidates(self._configured.get(name)),
             )
             member_address.since = now
             if name in connected:
-                member_address.moves = 0
-            elif candidates != (member_address.at,):
-                at = candidates.index(member_address.at) if member_address.at in candidates else -1
-                member_address.at = candidates[(at + 1) % len(candidates)]
-                member_address.moves += 1
+                member_address.attempts = 0
+            elif candidates != (member_address.current,):
+                position = candidates.index(member_address.current) if member_address.current in candidates else -1
+                member_address.current = candidates[(position + 1) % len(candidates)]
+                member_address.attempts += 1
                 moved = True
         return moved
 
     def _update_transport(self) -> None:
         configured = self._configured if self._has_no_membership else {}
         non_members = {name: address for name, (address, _) in self._non_members.items()}
-        members = {name: member_address.at for name, member_address in self._members.items()}
+        members = {name: member_address.current for name, member_address in self._members.items()}
         self._transport.set_peers({**configured, **non_members, **members}, self._trusted_addresses())
 
     def _trusted_addresses(self) -> Mapping[str, Sequence[str]]:

@@ -22,12 +22,12 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from callfs.cluster.command_envelope import NONCE_BYTES, UNVERSIONED, Request, encode_request
-from callfs.cluster.interfaces import Applied, ClientForgotten, Outcome, Step
+from callfs.cluster.interfaces import Applied, Outcome, SessionExpired, Step
 from callfs.cluster.rpc_messages import Place, Refused
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PayloadTooLarge
 from callfs.ids import TokenBytes
 
-MAX_OPEN = 16_384
+MAX_PENDING = 16_384
 """The maximum number of pending commands per node. Further commands are rejected."""
 
 MAX_FORWARDED_BYTES = 1024 * 1024
@@ -35,11 +35,11 @@ MAX_FORWARDED_BYTES = 1024 * 1024
 The maximum total size of the requests forwarded to the leader in one RPC. A single larger request is still sent.
 """
 
-_FINAL = frozenset(("TOO_NEW", "MALFORMED", "TOO_LARGE"))
+_PERMANENT_REFUSALS = frozenset(("TOO_NEW", "MALFORMED", "TOO_LARGE"))
 """The refusals that a retry cannot resolve."""
 
-_CROWDED = "too many changes are pending; nothing was changed"
-_FULL = "the disk of the metadata cluster is full; nothing was changed"
+_TOO_MANY_PENDING = "too many changes are pending; nothing was changed"
+_DISK_FULL = "the disk of the metadata cluster is full; nothing was changed"
 _NO_LEADER = "the metadata cluster has no leader, or it is too busy; nothing was changed"
 _TOO_NEW = "not all nodes of the cluster support this kind of change yet: finish the upgrade; nothing was changed"
 _TOO_LARGE = "the change is too large for the metadata cluster; nothing was changed"
@@ -70,19 +70,19 @@ class Proposal(msgspec.Struct, eq=False, gc=False):
 
     command: bytes
     version: int
-    begun: float
+    started_at: float
     sequence: int = 0
-    place: Place | None = None
+    position: Place | None = None
     sent: bool = False
-    unsure: bool = False
+    uncertain: bool = False
     skipped: bool = False
     refusal: str = ""
     deferred: Deferred[Applied] = msgspec.field(default_factory=Deferred)
 
     @property
-    def may_happen(self) -> bool:
+    def may_be_in_log(self) -> bool:
         """Whether the command is or may be in the log."""
-        return self.sent or self.unsure or self.place is not None
+        return self.sent or self.uncertain or self.position is not None
 
 
 class Proposals:
@@ -100,16 +100,16 @@ class Proposals:
     def __init__(
         self,
         *,
-        seconds: Callable[[], float],
-        instant: Callable[[], int],
+        monotonic: Callable[[], float],
+        wall_clock: Callable[[], int],
         token_bytes: TokenBytes,
         timeout_seconds: float,
         version: Callable[[], int],
         observer: ProposalObserver,
         wake: Callable[[], None],
     ) -> None:
-        self._seconds = seconds
-        self._instant = instant
+        self._monotonic = monotonic
+        self._wall_clock = wall_clock
         self._token_bytes = token_bytes
         self._timeout_seconds = timeout_seconds
         self._version = version
@@ -120,31 +120,31 @@ class Proposals:
         self._next_sequence = 1
         # These dictionaries serve as ordered sets.
         self._due: dict[Proposal, None] = {}
-        self._later: dict[Proposal, None] = {}
+        self._to_retry: dict[Proposal, None] = {}
         # Pending proposals by sequence number, and appended ones by log index, for constant-time lookups.
-        self._open: dict[int, Proposal] = {}
-        self._places: dict[int, Proposal] = {}
+        self._pending: dict[int, Proposal] = {}
+        self._by_index: dict[int, Proposal] = {}
         self._applied = Place(0, 0)
         self._closed: str | None = None
 
     def propose(self, command: bytes, version: int) -> Deferred[Applied]:
         """Queue a command; see :meth:`callfs.cluster.interfaces.IReplicator.propose`."""
         sequence = self._next_sequence
-        proposal = Proposal(command, version, self._seconds(), sequence)
-        if self._closed is not None or len(self._open) >= MAX_OPEN:
-            proposal.deferred.errback(MetadataUnavailable(self._closed or _CROWDED))
+        proposal = Proposal(command, version, self._monotonic(), sequence)
+        if self._closed is not None or len(self._pending) >= MAX_PENDING:
+            proposal.deferred.errback(MetadataUnavailable(self._closed or _TOO_MANY_PENDING))
             return proposal.deferred
         self._next_sequence = sequence + 1
-        self._open[sequence] = proposal
+        self._pending[sequence] = proposal
         if not self._due:
             self._wake()
         self._due[proposal] = None
         return proposal.deferred
 
     @property
-    def are_open(self) -> bool:
+    def has_pending(self) -> bool:
         """Whether a local caller is waiting for a command."""
-        return bool(self._open)
+        return bool(self._pending)
 
     def take(self) -> list[tuple[Proposal, bytes]]:
         """
@@ -161,144 +161,148 @@ class Proposals:
         for proposal in due:
             proposal.sent = True
             proposal.version = max(proposal.version, version)
-        client, lowest, at = self._client, next(iter(self._open)), self._instant()
+        client, lowest, at = self._client, next(iter(self._pending)), self._wall_clock()
         return [
             (each, encode_request(Request(client, each.sequence, lowest, at, each.version, each.command)))
             for each in due
         ]
 
-    def reported(self, proposals: Sequence[Proposal], outcomes: Sequence[Place | Refused]) -> None:
+    def record_outcomes(self, proposals: Sequence[Proposal], outcomes: Sequence[Place | Refused]) -> None:
         """Record the outcome of proposing each of these proposals. Both sequences are in the same order."""
         for proposal, outcome in zip(proposals, outcomes, strict=True):
             if isinstance(outcome, Place):
-                self.placed(proposal, outcome)
+                self.appended(proposal, outcome)
             else:
                 self.refused(proposal, outcome.reason)
 
-    def placed(self, proposal: Proposal, place: Place) -> None:
+    def appended(self, proposal: Proposal, position: Place) -> None:
         """Record that a proposal was appended at ``position``. Another entry may still overwrite it."""
         proposal.sent = False
-        if self._is_passed(place):
-            self._again(proposal)
-        elif self._waits(proposal):
-            proposal.place = place
-            earlier = self._places.get(place.index, proposal)
-            self._places[place.index] = proposal
+        if self._is_superseded(position):
+            self._schedule_retry(proposal)
+        elif self._is_pending(proposal):
+            proposal.position = position
+            earlier = self._by_index.get(position.index, proposal)
+            self._by_index[position.index] = proposal
             if earlier is not proposal:
                 # Either proposal may still commit at this index, because no leader's uncommitted entry is final.
-                earlier.unsure = True
-                self._lost(earlier)
+                earlier.uncertain = True
+                self._requeue_lost(earlier)
 
     def refused(self, proposal: Proposal, reason: str) -> None:
         """Record that this attempt definitely did not append the proposal."""
         proposal.sent = False
         proposal.refusal = reason
         # The rejection is transient if the leader's view is stale: it will soon catch up or be replaced.
-        passes = reason == "TOO_NEW" and proposal.version <= self._version()
-        if reason in _FINAL and not passes and proposal is not self._registering:
-            self._give_up(proposal)
+        transient = reason == "TOO_NEW" and proposal.version <= self._version()
+        if reason in _PERMANENT_REFUSALS and not transient and proposal is not self._registering:
+            self._abort(proposal)
         else:
-            self._again(proposal)
+            self._schedule_retry(proposal)
 
     def unanswered(self, proposal: Proposal) -> None:
         """Record that this attempt may have appended the proposal."""
         proposal.sent = False
-        proposal.unsure = True
-        self._again(proposal)
+        proposal.uncertain = True
+        self._schedule_retry(proposal)
 
     def applied(self, steps: Sequence[Step], outcomes: Sequence[Outcome]) -> None:
         """Process the outcomes of committed entries, which the state machine has applied or is about to apply."""
         term_before, self._applied = self._applied.term, Place(steps[-1].term, steps[-1].index)
-        if not self._open and self._registering is None:
-            self._places.clear()
+        if not self._pending and self._registering is None:
+            self._by_index.clear()
             return
-        answered: list[tuple[Proposal, Applied]] = []
+        results: list[tuple[Proposal, Applied]] = []
         for step, outcome in zip(steps, outcomes, strict=True):
-            placed, proposal, request = self._places.pop(step.index, None), None, step.request
+            expected, proposal, request = self._by_index.pop(step.index, None), None, step.request
             if request is None:
                 pass
             elif request.client == 0:
                 proposal = self._maybe_registered(step.index, request)
             elif request.client == self._client and isinstance(outcome, bytes):
-                proposal = self._open.pop(request.sequence, None)
+                proposal = self._pending.pop(request.sequence, None)
                 if proposal is not None:
-                    answered.append((proposal, Applied(step.index, outcome)))
-            elif request.client == self._client and isinstance(outcome, ClientForgotten):
-                proposal = self._open.get(request.sequence)
+                    results.append((proposal, Applied(step.index, outcome)))
+            elif request.client == self._client and isinstance(outcome, SessionExpired):
+                proposal = self._pending.get(request.sequence)
                 if proposal is not None:
-                    self._forgotten(proposal)
-            if placed is not None and placed is not proposal:
-                self._lost(placed)
+                    self._restart_session(proposal)
+            if expected is not None and expected is not proposal:
+                self._requeue_lost(expected)
         if self._applied.term > term_before:
-            self._forget_older_places()
-        self._answer(answered)
+            self._drop_superseded()
+        self._deliver_results(results)
 
-    def jumped(self, index: int) -> None:
+    def snapshot_installed(self, index: int) -> None:
         """
         Record that a snapshot was installed, so the outcomes of the entries up to ``index`` were not observed.
         """
         for proposal in self._all():
-            if proposal.unsure or proposal.sent or (proposal.place is not None and proposal.place.index <= index):
-                proposal.unsure = proposal.skipped = True
+            if (
+                proposal.uncertain
+                or proposal.sent
+                or (proposal.position is not None and proposal.position.index <= index)
+            ):
+                proposal.uncertain = proposal.skipped = True
         self._applied = Place(self._applied.term, max(index, self._applied.index))
-        self._forget_older_places()
+        self._drop_superseded()
         self._wake()
 
-    def try_again(self) -> None:
+    def retry(self) -> None:
         """Requeue the proposals that are waiting for a retry."""
-        if self._later:
-            self._due.update(self._later)
-            self._later = {}
+        if self._to_retry:
+            self._due.update(self._to_retry)
+            self._to_retry = {}
             self._wake()
 
     def expire(self) -> None:
         """Fail the proposals that have timed out."""
-        oldest = self._seconds() - self._timeout_seconds
-        for proposal in list(self._open.values()):
-            if proposal.begun > oldest:
+        oldest = self._monotonic() - self._timeout_seconds
+        for proposal in list(self._pending.values()):
+            if proposal.started_at > oldest:
                 break
-            self._give_up(proposal)
+            self._abort(proposal)
 
     def close(self, reason: str) -> None:
         """Fail all pending proposals, and reject future ones."""
         self._closed = reason
-        for proposal in list(self._open.values()):
-            self._give_up(proposal)
+        for proposal in list(self._pending.values()):
+            self._abort(proposal)
 
     def _all(self) -> list[Proposal]:
-        waiting = list(self._open.values())
+        waiting = list(self._pending.values())
         return waiting if self._registering is None else [self._registering, *waiting]
 
-    def _waits(self, proposal: Proposal) -> bool:
-        return proposal is self._registering or self._open.get(proposal.sequence) is proposal
+    def _is_pending(self, proposal: Proposal) -> bool:
+        return proposal is self._registering or self._pending.get(proposal.sequence) is proposal
 
-    def _is_passed(self, place: Place) -> bool:
+    def _is_superseded(self, position: Place) -> bool:
         """Return whether the applied entries have passed this position without yielding the proposal's result."""
-        return place.index <= self._applied.index or place.term < self._applied.term
+        return position.index <= self._applied.index or position.term < self._applied.term
 
-    def _again(self, proposal: Proposal) -> None:
-        if self._waits(proposal):
-            self._later[proposal] = None
+    def _schedule_retry(self, proposal: Proposal) -> None:
+        if self._is_pending(proposal):
+            self._to_retry[proposal] = None
 
-    def _lost(self, proposal: Proposal) -> None:
+    def _requeue_lost(self, proposal: Proposal) -> None:
         """Requeue a proposal whose position was taken by another entry."""
-        place, proposal.place = proposal.place, None
-        if place is not None and self._places.get(place.index) is proposal:
-            del self._places[place.index]
-        if self._waits(proposal):
+        position, proposal.position = proposal.position, None
+        if position is not None and self._by_index.get(position.index) is proposal:
+            del self._by_index[position.index]
+        if self._is_pending(proposal):
             self._due[proposal] = None
             self._wake()
 
-    def _forget_older_places(self) -> None:
+    def _drop_superseded(self) -> None:
         """
         Discard all superseded positions, and requeue their proposals.
 
         This is rarely needed, because proposals are looked up by index as entries are applied.
         """
-        for index, proposal in list(self._places.items()):
-            if proposal.place is None or self._is_passed(proposal.place):
-                self._places.pop(index, None)
-                self._lost(proposal)
+        for index, proposal in list(self._by_index.items()):
+            if proposal.position is None or self._is_superseded(proposal.position):
+                self._by_index.pop(index, None)
+                self._requeue_lost(proposal)
 
     # Client sessions
 
@@ -306,13 +310,17 @@ class Proposals:
         """Return the request that registers this process as a client. It is sent first, with no other requests."""
         registering = self._registering
         if registering is None:
-            registering = self._registering = Proposal(self._token_bytes(NONCE_BYTES), UNVERSIONED, self._seconds())
+            registering = self._registering = Proposal(
+                self._token_bytes(NONCE_BYTES), UNVERSIONED, self._monotonic()
+            )
         elif registering in self._due:
             del self._due[registering]
         else:
             return []
         registering.sent = True
-        return [(registering, encode_request(Request(0, 0, 0, self._instant(), UNVERSIONED, registering.command)))]
+        return [
+            (registering, encode_request(Request(0, 0, 0, self._wall_clock(), UNVERSIONED, registering.command)))
+        ]
 
     def _maybe_registered(self, index: int, request: Request) -> Proposal | None:
         registering = self._registering
@@ -324,7 +332,7 @@ class Proposals:
         self._wake()
         return registering
 
-    def _forgotten(self, refused: Proposal) -> None:
+    def _restart_session(self, refused: Proposal) -> None:
         """
         Start a new client session, because the current one has expired.
 
@@ -333,41 +341,41 @@ class Proposals:
         outcome.
         """
         self._client = 0
-        skipped = [proposal for proposal in self._open.values() if proposal.skipped]
-        waiting = [proposal for proposal in self._open.values() if not proposal.skipped]
-        self._open = dict(enumerate(waiting, 1))
+        skipped = [proposal for proposal in self._pending.values() if proposal.skipped]
+        waiting = [proposal for proposal in self._pending.values() if not proposal.skipped]
+        self._pending = dict(enumerate(waiting, 1))
         self._next_sequence = len(waiting) + 1
-        for sequence, proposal in self._open.items():
+        for sequence, proposal in self._pending.items():
             proposal.sequence = sequence
-            proposal.unsure = False
-        self._lost(refused)
+            proposal.uncertain = False
+        self._requeue_lost(refused)
         for proposal in skipped:
             self._fail(proposal, OutcomeUnknown(_UNKNOWN), "unknown")
         self._wake()
 
     # Completion
 
-    def _answer(self, answered: Sequence[tuple[Proposal, Applied]]) -> None:
+    def _deliver_results(self, results: Sequence[tuple[Proposal, Applied]]) -> None:
         """
         Deliver the results in one batch. This must be the last step, because callers may propose more commands.
         """
-        if not answered:
+        if not results:
             return
-        for waiting in (self._due, self._later):
+        for waiting in (self._due, self._to_retry):
             if waiting:
-                for proposal, _ in answered:
+                for proposal, _ in results:
                     waiting.pop(proposal, None)
-        now = self._seconds()
-        self._observer.raft_applied([now - proposal.begun for proposal, _ in answered])
-        for proposal, applied in answered:
+        now = self._monotonic()
+        self._observer.raft_applied([now - proposal.started_at for proposal, _ in results])
+        for proposal, applied in results:
             if not proposal.deferred.called:
                 proposal.deferred.callback(applied)
 
-    def _give_up(self, proposal: Proposal) -> None:
-        if proposal.may_happen:
+    def _abort(self, proposal: Proposal) -> None:
+        if proposal.may_be_in_log:
             self._fail(proposal, OutcomeUnknown(_UNKNOWN), "unknown")
         elif proposal.refusal == "UNWRITABLE":
-            self._fail(proposal, InsufficientStorage(_FULL), "unavailable")
+            self._fail(proposal, InsufficientStorage(_DISK_FULL), "unavailable")
         elif proposal.refusal == "TOO_NEW":
             self._fail(proposal, MetadataUnavailable(_TOO_NEW, 60), "unavailable")
         elif proposal.refusal == "TOO_LARGE":
@@ -377,14 +385,14 @@ class Proposals:
 
     def _fail(self, proposal: Proposal, error: Exception, outcome: str) -> None:
         self._drop(proposal)
-        self._observer.raft_proposal(outcome, self._seconds() - proposal.begun)
+        self._observer.raft_proposal(outcome, self._monotonic() - proposal.started_at)
         if not proposal.deferred.called:
             proposal.deferred.errback(error)
 
     def _drop(self, proposal: Proposal) -> None:
-        if self._open.get(proposal.sequence) is proposal:
-            del self._open[proposal.sequence]
+        if self._pending.get(proposal.sequence) is proposal:
+            del self._pending[proposal.sequence]
         if self._due:
             self._due.pop(proposal, None)
-        if self._later:
-            self._later.pop(proposal, None)
+        if self._to_retry:
+            self._to_retry.pop(proposal, None)

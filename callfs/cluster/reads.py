@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from callfs.errors import MetadataUnavailable
 from callfs.raft.types import SafeRead
 
-HELD_UP_SECONDS = 2.0
+STALLED_TIMEOUT_SECONDS = 2.0
 """The read timeout on a node that cannot replicate. A write to a full disk is retried every second."""
 
 _NOT_CONFIRMED = "no majority of the metadata cluster confirmed this read in time"
@@ -25,7 +25,7 @@ class _Batch:
         self.waiting: list[Deferred[int]] = []
 
 
-class WaitingReads:
+class PendingReads:
     """
     A queue of reads that makes one ReadIndex request per reactor iteration.
 
@@ -39,19 +39,19 @@ class WaitingReads:
     def __init__(
         self,
         *,
-        seconds: Callable[[], float],
+        monotonic: Callable[[], float],
         timeout_seconds: float,
         wake: Callable[[], None],
-        held_up: Callable[[], str | None] = lambda: None,
+        stall_reason: Callable[[], str | None] = lambda: None,
     ) -> None:
-        self._seconds = seconds
-        self._held_up = held_up
+        self._monotonic = monotonic
+        self._stall_reason = stall_reason
         self._timeout_seconds = timeout_seconds
         self._wake = wake
-        self._gathering: _Batch | None = None
+        self._current_batch: _Batch | None = None
         self._due: list[_Batch] = []
         self._failed: list[_Batch] = []
-        self._asked: dict[int, _Batch] = {}
+        self._in_flight: dict[int, _Batch] = {}
         self._token = 0
         self._closed: str | None = None
 
@@ -61,46 +61,46 @@ class WaitingReads:
         if self._closed is not None:
             read.errback(MetadataUnavailable(self._closed))
             return read
-        if self._gathering is None:
-            self._gathering = _Batch(self._seconds())
-            self._due.append(self._gathering)
+        if self._current_batch is None:
+            self._current_batch = _Batch(self._monotonic())
+            self._due.append(self._current_batch)
             self._wake()
-        self._gathering.waiting.append(read)
+        self._current_batch.waiting.append(read)
         return read
 
     @property
-    def are_due(self) -> bool:
+    def has_due(self) -> bool:
         """Whether :meth:`take` has tokens to return."""
         return bool(self._due)
 
     @property
-    def are_asked(self) -> bool:
+    def has_in_flight(self) -> bool:
         """Whether any request to the core is outstanding."""
-        return bool(self._asked)
+        return bool(self._in_flight)
 
     def take(self) -> Sequence[int]:
         """Return the tokens to request from the core."""
-        due, self._due, self._gathering = self._due, [], None
+        due, self._due, self._current_batch = self._due, [], None
         tokens = []
         for batch in due:
             self._token += 1
-            self._asked[self._token] = batch
+            self._in_flight[self._token] = batch
             tokens.append(self._token)
         return tokens
 
-    def safe(self, reads: Sequence[SafeRead]) -> None:
+    def complete(self, reads: Sequence[SafeRead]) -> None:
         """Complete the reads that the core reported as safe."""
         for read in reads:
-            batch = self._asked.pop(read.token, None)
+            batch = self._in_flight.pop(read.token, None)
             for waiting in batch.waiting if batch is not None else ():
                 if not waiting.called:
                     waiting.callback(read.index)
 
     def failed(self, tokens: Sequence[int]) -> None:
         """Record that the core could not confirm these reads. They will be retried."""
-        self._failed += [self._asked.pop(token) for token in tokens if token in self._asked]
+        self._failed += [self._in_flight.pop(token) for token in tokens if token in self._in_flight]
 
-    def try_again(self) -> None:
+    def retry(self) -> None:
         """Requeue the failed reads."""
         if self._failed:
             self._due += self._failed
@@ -109,27 +109,27 @@ class WaitingReads:
 
     def expire(self) -> None:
         """Fail the reads that have timed out."""
-        reason, limit_seconds = self._held_up(), self._timeout_seconds
+        reason, limit_seconds = self._stall_reason(), self._timeout_seconds
         if reason is not None:
-            limit_seconds = min(limit_seconds, HELD_UP_SECONDS)
-        oldest = self._seconds() - limit_seconds
-        if self._gathering is not None and self._gathering.started_at <= oldest:
-            self._gathering = None
+            limit_seconds = min(limit_seconds, STALLED_TIMEOUT_SECONDS)
+        oldest = self._monotonic() - limit_seconds
+        if self._current_batch is not None and self._current_batch.started_at <= oldest:
+            self._current_batch = None
         for batches in (self._due, self._failed):
             for batch in [each for each in batches if each.started_at <= oldest]:
                 batches.remove(batch)
                 _fail(batch, reason or _NOT_CONFIRMED)
-        for token, batch in list(self._asked.items()):
+        for token, batch in list(self._in_flight.items()):
             if batch.started_at <= oldest:
-                del self._asked[token]
+                del self._in_flight[token]
                 _fail(batch, reason or _NOT_CONFIRMED)
 
     def close(self, reason: str) -> None:
         """Fail all pending reads, and reject future ones."""
         self._closed = reason
-        for batch in [*self._due, *self._failed, *self._asked.values()]:
+        for batch in [*self._due, *self._failed, *self._in_flight.values()]:
             _fail(batch, reason)
-        self._due, self._failed, self._asked, self._gathering = [], [], {}, None
+        self._due, self._failed, self._in_flight, self._current_batch = [], [], {}, None
 
 
 def _fail(batch: _Batch, reason: str) -> None:

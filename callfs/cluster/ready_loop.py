@@ -22,12 +22,12 @@ from callfs.cluster.log.writer import DiskLog
 from callfs.cluster.metrics import EventLogger
 from callfs.cluster.peer_addresses import PeerAddressBook
 from callfs.cluster.proposals import MAX_FORWARDED_BYTES, Proposal, Proposals
-from callfs.cluster.reads import WaitingReads
-from callfs.cluster.rpc_handlers import place
-from callfs.cluster.rpc_messages import Forward, NotUnderstood, Places, decode_rpc_response, encode
+from callfs.cluster.reads import PendingReads
+from callfs.cluster.rpc_handlers import propose_requests
+from callfs.cluster.rpc_messages import Forward, MalformedRpc, Places, decode_rpc_response, encode
 from callfs.cluster.snapshots.sender import SnapshotSender
-from callfs.cluster.transport.connection import UNSURE
-from callfs.cluster.transport.link import DeclinedByPeer, Unsent
+from callfs.cluster.transport.connection import OUTCOME_UNKNOWN
+from callfs.cluster.transport.link import DeclinedByPeer, RequestNotSent
 from callfs.raft.core import Core
 from callfs.raft.messages import Message, Outgoing
 from callfs.raft.types import Ready
@@ -58,12 +58,12 @@ class ReadyLoop:
         transport: ITransport,
         applier: Applier,
         proposals: Proposals,
-        reads: WaitingReads,
+        reads: PendingReads,
         snapshot_sender: SnapshotSender,
         peer_addresses: PeerAddressBook,
         event_logger: EventLogger,
         forward_seconds: float,
-        failed: Callable[[str], None],
+        on_failed: Callable[[str], None],
     ) -> None:
         self._core = core
         self._node_id = node_id
@@ -77,7 +77,7 @@ class ReadyLoop:
         self._peer_addresses = peer_addresses
         self._event_logger = event_logger
         self._forward_seconds = forward_seconds
-        self._failed = failed
+        self._on_failed = on_failed
         self._scheduled: IDelayedCall | None = None
         self._forwarded_to: dict[Deferred[bytes], str] = {}
         self._stopped = False
@@ -108,21 +108,21 @@ class ReadyLoop:
             work(*args)
         except Exception:
             self._log.failure("unexpected error in raft", event="raft_broken")
-            self._failed("unexpected error in raft: see the log")
+            self._on_failed("unexpected error in raft: see the log")
 
     def _tick(self) -> None:
         self._core.tick()
         self._proposals.expire()
-        self._proposals.try_again()
+        self._proposals.retry()
         self._reads.expire()
-        self._reads.try_again()
+        self._reads.retry()
 
     def _run(self) -> None:
         self._scheduled = None
         self._is_running = True
         self.guarded(self._process_ready)
         self._is_running = False
-        if self._reads.are_due:
+        if self._reads.has_due:
             self.wake()
 
     def _process_ready(self) -> None:
@@ -147,17 +147,17 @@ class ReadyLoop:
             # Queue the write first, so that its thread can start the disk I/O while the messages are sent.
             self._disk_log.write(ready.write)
         self._send(ready.messages)
-        if ready.write is not None and ready.write.entries and self._proposals.are_open:
+        if ready.write is not None and ready.write.entries and self._proposals.has_pending:
             self._applier.expect(ready.write.entries)
         if ready.committed:
             # Let a write go first: its thread briefly needs the GIL, and callers are waiting for the disk.
             self._applier.add(
                 ready.committed,
                 later=ready.write is not None,
-                awaited=self._proposals.are_open or self._reads.are_asked,
+                awaited=self._proposals.has_pending or self._reads.has_in_flight,
             )
         if ready.reads:
-            self._reads.safe(ready.reads)
+            self._reads.complete(ready.reads)
         if ready.failed_reads:
             self._reads.failed(ready.failed_reads)
         for node_id in ready.snapshots:
@@ -165,8 +165,8 @@ class ReadyLoop:
         if ready.soft_state is not None:
             self._event_logger.soft_state_changed(ready.soft_state)
             self._cancel_former_leaders()
-            self._proposals.try_again()
-            self._reads.try_again()
+            self._proposals.retry()
+            self._reads.retry()
 
     def _send(self, messages: Sequence[Outgoing]) -> None:
         """Send messages. A message that goes to several peers is encoded only once."""
@@ -186,60 +186,64 @@ class ReadyLoop:
             return
         self._applier.apply_now()
         if leader == self._node_id:
-            own = [proposal for proposal, _ in batch]
-            requests, versions = [data for _, data in batch], [proposal.version for proposal in own]
-            self._proposals.reported(own, place(self._core, requests, versions))
+            proposals = [proposal for proposal, _ in batch]
+            requests, versions = [data for _, data in batch], [proposal.version for proposal in proposals]
+            self._proposals.record_outcomes(proposals, propose_requests(self._core, requests, versions))
             return
-        for part in _parts(batch):
+        for part in _split_batch(batch):
             self._forward(leader, part)
 
     def _forward(self, leader: str, batch: Batch) -> None:
-        question = encode(Forward(tuple(data for _, data in batch)))
-        asked = self._transport.ask(leader, question, self._forward_seconds)
-        self._forwarded_to[asked] = leader
+        request = encode(Forward(tuple(data for _, data in batch)))
+        pending = self._transport.request(leader, request, self._forward_seconds)
+        self._forwarded_to[pending] = leader
 
-        def ended(result: bytes | Failure) -> bytes | Failure:
-            self._forwarded_to.pop(asked, None)
+        def finished(result: bytes | Failure) -> bytes | Failure:
+            self._forwarded_to.pop(pending, None)
             return result
 
-        asked.addBoth(ended)
-        asked.addCallbacks(self._forwarded, self._not_forwarded, callbackArgs=(batch,), errbackArgs=(batch,))
+        pending.addBoth(finished)
+        pending.addCallbacks(
+            self._on_forwarded, self._on_forward_failed, callbackArgs=(batch,), errbackArgs=(batch,)
+        )
 
     def _cancel_former_leaders(self) -> None:
         """Cancel requests to a former leader, which may be hung. They are retried with the new leader."""
         leader = self._core.leader
-        for asked, asked_node in list(self._forwarded_to.items()):
-            if leader not in (None, asked_node):
-                asked.cancel()
+        for pending, target in list(self._forwarded_to.items()):
+            if leader not in (None, target):
+                pending.cancel()
 
-    def _forwarded(self, answer: bytes, batch: Batch) -> None:
+    def _on_forwarded(self, response: bytes, batch: Batch) -> None:
         try:
-            reply = decode_rpc_response(answer)
-        except NotUnderstood:
+            reply = decode_rpc_response(response)
+        except MalformedRpc:
             reply = None
         if isinstance(reply, Places) and len(reply.outcomes) == len(batch):
-            self._proposals.reported([proposal for proposal, _ in batch], reply.outcomes)
+            self._proposals.record_outcomes([proposal for proposal, _ in batch], reply.outcomes)
         else:
             for proposal, _ in batch:
                 self._proposals.unanswered(proposal)
 
-    def _not_forwarded(self, failure: Failure, batch: Batch) -> None:
+    def _on_forward_failed(self, failure: Failure, batch: Batch) -> None:
         error = failure.value
-        certain = isinstance(error, Unsent) or (isinstance(error, DeclinedByPeer) and error.reason != UNSURE)
+        not_appended = isinstance(error, RequestNotSent) or (
+            isinstance(error, DeclinedByPeer) and error.reason != OUTCOME_UNKNOWN
+        )
         for proposal, _ in batch:
-            if certain:
+            if not_appended:
                 self._proposals.refused(proposal, "NOT_LEADER")
             else:
                 self._proposals.unanswered(proposal)
 
 
-def _parts(batch: Batch) -> list[Batch]:
+def _split_batch(batch: Batch) -> list[Batch]:
     parts: list[Batch] = []
-    room = 0
+    remaining = 0
     for item in batch:
-        room -= len(item[1])
-        if room < 0:
+        remaining -= len(item[1])
+        if remaining < 0:
             parts.append([])
-            room = MAX_FORWARDED_BYTES - len(item[1])
+            remaining = MAX_FORWARDED_BYTES - len(item[1])
         parts[-1].append(item)
     return parts

@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall, deferLater
 
-from callfs.cluster.command_envelope import UNVERSIONED, NotARequest, decode_request
+from callfs.cluster.command_envelope import UNVERSIONED, MalformedRequest, decode_request
 from callfs.cluster.interfaces import ChangeRefused, ITransport, PeerIdentity
 from callfs.cluster.membership_changes import MembershipChanges
 from callfs.cluster.rpc_messages import (
@@ -18,8 +18,8 @@ from callfs.cluster.rpc_messages import (
     Forward,
     Install,
     Join,
+    MalformedRpc,
     NotChanged,
-    NotUnderstood,
     Offer,
     PeerMoved,
     Place,
@@ -34,21 +34,21 @@ from callfs.cluster.rpc_messages import (
     encode,
 )
 from callfs.cluster.snapshots.receiver import SnapshotReceiver
-from callfs.cluster.transport.connection import UNSURE, DeclinedQuestion
-from callfs.cluster.transport.link import DeclinedByPeer, Unanswered, Unsent
+from callfs.cluster.transport.connection import OUTCOME_UNKNOWN, RequestDeclined
+from callfs.cluster.transport.link import DeclinedByPeer, NoResponse, RequestNotSent
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.raft.core import Core
 from callfs.raft.errors import Refusal
 from callfs.runtime.deferreds import TaskGroup, returns_deferred
 
-_PAUSE_SECONDS = 0.05
+_RETRY_SECONDS = 0.05
 _NO_LEADER = "the metadata cluster has no leader; nothing was changed"
 _UNKNOWN = (
     "the leader of the metadata cluster didn't confirm this request: check whether it was applied before retrying"
 )
 
 
-def place(
+def propose_requests(
     core: Core, requests: Sequence[bytes], versions: Sequence[int | None] | None = None
 ) -> list[Place | Refused]:
     """
@@ -61,43 +61,46 @@ def place(
 
     :param versions: the requests' versions if they originate on this node, which avoids decoding them.
     """
-    known = core.membership.version
+    cluster_version = core.membership.version
     if versions is None:
         versions = [_version(data) for data in requests]
-    suitable = [data for data, version in zip(requests, versions, strict=True) if version in (known, UNVERSIONED)]
-    placed = _placed(core, suitable)
-    if len(suitable) == len(requests):
-        return placed
-    outcomes = iter(placed)
+    matching = [
+        data for data, version in zip(requests, versions, strict=True) if version in (cluster_version, UNVERSIONED)
+    ]
+    appended = _append_all(core, matching)
+    if len(matching) == len(requests):
+        return appended
+    outcomes = iter(appended)
     return [
-        next(outcomes) if version in (known, UNVERSIONED) else _mismatch(version, known) for version in versions
+        next(outcomes) if version in (cluster_version, UNVERSIONED) else _mismatch(version, cluster_version)
+        for version in versions
     ]
 
 
-def _mismatch(version: int | None, known: int) -> Refused:
+def _mismatch(version: int | None, cluster_version: int) -> Refused:
     if version is None:
         # A malformed request in the log would stop every node.
         return Refused("MALFORMED")
-    return Refused("TOO_NEW" if version > known else "TOO_OLD")
+    return Refused("TOO_NEW" if version > cluster_version else "TOO_OLD")
 
 
 def _version(data: bytes) -> int | None:
     try:
         return decode_request(data).version
-    except NotARequest:
+    except MalformedRequest:
         return None
 
 
-def _placed(core: Core, requests: Sequence[bytes]) -> list[Place | Refused]:
+def _append_all(core: Core, requests: Sequence[bytes]) -> list[Place | Refused]:
     outcomes: list[Place | Refused] = []
     while len(outcomes) < len(requests):
-        taken = core.propose_all(requests[len(outcomes) :])
-        outcomes += [Place(taken.term, index) for index in range(taken.index, taken.index + taken.count)]
-        if taken.refusal is Refusal.TOO_LARGE:
-            outcomes.append(Refused(taken.refusal.name))
-        elif taken.refusal is not None:
+        result = core.propose_all(requests[len(outcomes) :])
+        outcomes += [Place(result.term, index) for index in range(result.index, result.index + result.count)]
+        if result.refusal is Refusal.TOO_LARGE:
+            outcomes.append(Refused(result.refusal.name))
+        elif result.refusal is not None:
             # The same refusal applies to all remaining requests.
-            outcomes += [Refused(taken.refusal.name)] * (len(requests) - len(outcomes))
+            outcomes += [Refused(result.refusal.name)] * (len(requests) - len(outcomes))
     return outcomes
 
 
@@ -114,10 +117,10 @@ class RpcHandlers:
         changes: MembershipChanges,
         snapshot_receiver: SnapshotReceiver,
         *,
-        heard_of: Callable[[str, str], None],
+        on_address_reported: Callable[[str, str], None],
     ) -> None:
         self._core = core
-        self._heard_of = heard_of
+        self._on_address_reported = on_address_reported
         self._changes = changes
         self._snapshot_receiver = snapshot_receiver
         self._tasks = TaskGroup()
@@ -127,7 +130,7 @@ class RpcHandlers:
         self._tasks.stop()
 
     @returns_deferred
-    async def answer(self, peer: PeerIdentity, payload: bytes) -> bytes:
+    async def handle_encoded(self, peer: PeerIdentity, payload: bytes) -> bytes:
         """
         Decode and handle a request, and return the encoded response.
 
@@ -135,15 +138,15 @@ class RpcHandlers:
         """
         try:
             request = decode_rpc_request(payload)
-        except NotUnderstood:
-            raise DeclinedQuestion("malformed") from None
-        return encode(await self.reply(peer, request))
+        except MalformedRpc:
+            raise RequestDeclined("malformed") from None
+        return encode(await self.handle(peer, request))
 
-    async def reply(self, peer: PeerIdentity, request: RpcRequest) -> RpcResponse:
+    async def handle(self, peer: PeerIdentity, request: RpcRequest) -> RpcResponse:
         """Return the response to a request."""
         match request:
             case Forward():
-                return Places(tuple(place(self._core, request.requests)))
+                return Places(tuple(propose_requests(self._core, request.requests)))
             case Join():
                 return await self._tasks.run(self._changes.join(request))
             case Remove():
@@ -153,14 +156,14 @@ class RpcHandlers:
             case Transfer():
                 return await self._tasks.run(self._changes.transfer(request))
             case PeerMoved():
-                self._heard_of(request.node_id, request.raft_address)
+                self._on_address_reported(request.node_id, request.raft_address)
                 return Changed(self._core.membership)
             case Offer():
-                return await self._snapshot_receiver.offered(request)
+                return await self._snapshot_receiver.handle_offer(request)
             case Chunk():
-                return await self._snapshot_receiver.came(request)
+                return await self._snapshot_receiver.handle_chunk(request)
             case Install():
-                return await self._snapshot_receiver.complete(request)
+                return await self._snapshot_receiver.handle_install(request)
 
 
 class LeaderClient:
@@ -185,7 +188,7 @@ class LeaderClient:
         """Fail the requests in flight."""
         self._tasks.stop()
 
-    def ask(self, request: RpcRequest, own: RpcHandlers, identity: PeerIdentity) -> Deferred[Changed]:
+    def send(self, request: RpcRequest, local_handlers: RpcHandlers, identity: PeerIdentity) -> Deferred[Changed]:
         """
         Send a request to the leader. It must be idempotent, because it is resent if no response arrives.
 
@@ -194,63 +197,65 @@ class LeaderClient:
         :raises callfs.errors.MetadataUnavailable: there is no leader.
         :raises callfs.errors.OutcomeUnknown: no response arrived.
         """
-        return self._tasks.run(self._ask(request, own, identity))
+        return self._tasks.run(self._send_with_retry(request, local_handlers, identity))
 
-    async def _ask(self, request: RpcRequest, own: RpcHandlers, identity: PeerIdentity) -> Changed:
-        given_up_at = self._clock.seconds() + self._timeout_seconds
-        unsure = False
-        while self._clock.seconds() < given_up_at:
+    async def _send_with_retry(
+        self, request: RpcRequest, local_handlers: RpcHandlers, identity: PeerIdentity
+    ) -> Changed:
+        deadline = self._clock.seconds() + self._timeout_seconds
+        uncertain = False
+        while self._clock.seconds() < deadline:
             try:
-                reply = await self._ask_once(request, own, identity, given_up_at - self._clock.seconds())
+                reply = await self._send_once(request, local_handlers, identity, deadline - self._clock.seconds())
             except CancelledError:
-                unsure = True
+                uncertain = True
                 break
-            except Unsent:
+            except RequestNotSent:
                 pass
-            except (DeclinedByPeer, DeclinedQuestion) as error:
-                unsure = unsure or error.reason == UNSURE
-            except (Unanswered, NotUnderstood):
-                unsure = True
+            except (DeclinedByPeer, RequestDeclined) as error:
+                uncertain = uncertain or error.reason == OUTCOME_UNKNOWN
+            except (NoResponse, MalformedRpc):
+                uncertain = True
             else:
                 if isinstance(reply, NotChanged):
                     raise ChangeRefused(reply.reason, reply.message)
                 if isinstance(reply, Changed):
                     return reply
             try:
-                await deferLater(self._clock, _PAUSE_SECONDS)
+                await deferLater(self._clock, _RETRY_SECONDS)
             except CancelledError:
                 break
-        raise OutcomeUnknown(_UNKNOWN) if unsure else MetadataUnavailable(_NO_LEADER)
+        raise OutcomeUnknown(_UNKNOWN) if uncertain else MetadataUnavailable(_NO_LEADER)
 
-    async def _ask_once(
-        self, request: RpcRequest, own: RpcHandlers, identity: PeerIdentity, seconds: float
+    async def _send_once(
+        self, request: RpcRequest, local_handlers: RpcHandlers, identity: PeerIdentity, seconds: float
     ) -> RpcResponse:
         leader = self._core.leader
         if leader is None:
-            raise Unsent("there is no leader")
+            raise RequestNotSent("there is no leader")
         if leader == self._node_id:
-            return await own.reply(identity, request)
+            return await local_handlers.handle(identity, request)
         return decode_rpc_response(await self._response_from(leader, encode(request), seconds))
 
-    async def _response_from(self, leader: str, question: bytes, seconds: float) -> bytes:
+    async def _response_from(self, leader: str, payload: bytes, seconds: float) -> bytes:
         """Return the leader's response. Stop waiting if the leader changes, because the old one may be hung."""
-        asked = self._transport.ask(leader, question, seconds)
+        pending = self._transport.request(leader, payload, seconds)
         superseded = False
 
-        def look() -> None:
+        def check_leader() -> None:
             nonlocal superseded
             if self._core.leader not in (None, leader):
                 superseded = True
-                asked.cancel()
+                pending.cancel()
 
-        looking = LoopingCall(look)
-        looking.clock = self._clock
-        looking.start(_PAUSE_SECONDS, now=False)
+        check_loop = LoopingCall(check_leader)
+        check_loop.clock = self._clock
+        check_loop.start(_RETRY_SECONDS, now=False)
         try:
-            return await asked
+            return await pending
         except CancelledError:
             if superseded:
-                raise Unanswered("the leader has changed") from None
+                raise NoResponse("the leader has changed") from None
             raise
         finally:
-            looking.stop()
+            check_loop.stop()

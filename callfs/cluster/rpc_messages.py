@@ -145,7 +145,7 @@ _REQUESTS: msgspec.msgpack.Decoder[RpcRequest] = msgspec.msgpack.Decoder(RpcRequ
 _RESPONSES: msgspec.msgpack.Decoder[RpcResponse] = msgspec.msgpack.Decoder(RpcResponse)
 
 
-class NotUnderstood(Exception):
+class MalformedRpc(Exception):
     """The data is not a valid RPC request or response."""
 
 
@@ -158,7 +158,7 @@ def decode_rpc_request(data: bytes) -> RpcRequest:
     try:
         return _REQUESTS.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise NotUnderstood("malformed RPC request") from None
+        raise MalformedRpc("malformed RPC request") from None
 
 
 def decode_rpc_response(data: bytes) -> RpcResponse:
@@ -170,4 +170,4 @@ def decode_rpc_response(data: bytes) -> RpcResponse:
     try:
         return _RESPONSES.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise NotUnderstood("malformed RPC response") from None
+        raise MalformedRpc("malformed RPC response") from None

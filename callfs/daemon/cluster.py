@@ -108,7 +108,7 @@ def build_membership(
             config.raft_node_id,
             reactor=reactor,
             token_bytes=secrets.token_bytes,
-            seconds=reactor.seconds,
+            monotonic=reactor.seconds,
         ),
         state=state,
         transport=PeerTransport(
@@ -122,11 +122,11 @@ def build_membership(
             tls=tls,
             dual_stack=dual_stack(),
         ),
-        instant=now,
+        wall_clock=now,
         random=random.SystemRandom(),
         token_bytes=token_bytes,
         observer=observer,
-        failed=failed,
+        on_failed=failed,
         reserve=SpaceReserve(raft.data_dir / "reserve"),
     )
     return Membership(
@@ -202,7 +202,7 @@ class OwnStore(ReplicatedStore):
         try:
             if not self._started:
                 self._started = True
-                await self._raft.start(wait_for_room=False)
+                await self._raft.start(wait_for_space=False)
         except (CannotTakePart, CannotListenError) as error:
             raise StoreUnusable(str(error)) from error
         await super().open(importing, expected_id)

@@ -372,7 +372,7 @@ class NodeService(Service):
             # The Raft node may be waiting indefinitely for other members.
             await node.membership.raft.stop()
         elif node.membership is not None:
-            node.membership.raft.wind_down()
+            node.membership.raft.begin_shutdown()
         if node.bucket is not None and not node.bucket.gate.is_open:
             # The only request in flight is the bucket ownership check.
             node.bucket.bucket.abort()

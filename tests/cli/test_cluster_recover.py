@@ -38,9 +38,9 @@ def write_log(folder: Path) -> None:
     log.open(secrets.token_bytes)
     log.connection.execute("BEGIN")
     log.put_fact("cluster", OLD.cluster_id)
-    log.carry_out(first_write(OLD))
+    log.apply_write(first_write(OLD))
     commands = tuple(Entry(index, 2, EntryKind.COMMAND, b"%d" % index) for index in range(2, 21))
-    log.carry_out(Write(number=1, entries=commands, hard_state=HardState(3, "n1", 15)))
+    log.apply_write(Write(number=1, entries=commands, hard_state=HardState(3, "n1", 15)))
     log.connection.execute("COMMIT")
     log.close()
 

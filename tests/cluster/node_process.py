@@ -58,7 +58,7 @@ async def run(node_id: str, folder: str, start: str, peers: dict[str, str]) -> N
         reactor=reactor,
         pool=pool,
         log=DiskLog(
-            Path(folder), node_id, reactor=reactor, token_bytes=secrets.token_bytes, seconds=time.monotonic
+            Path(folder), node_id, reactor=reactor, token_bytes=secrets.token_bytes, monotonic=time.monotonic
         ),
         state=state,
         transport=PeerTransport(
@@ -68,13 +68,13 @@ async def run(node_id: str, folder: str, start: str, peers: dict[str, str]) -> N
             token_bytes=secrets.token_bytes,
             random=random.random,
             observer=observer,
-            timing=LinkTiming(connect_seconds=1.0, idle_seconds=1.0, longest_retry_seconds=0.3),
+            timing=LinkTiming(connect_seconds=1.0, idle_seconds=1.0, max_retry_seconds=0.3),
         ),
-        instant=lambda: time.time_ns() // 1000,
+        wall_clock=lambda: time.time_ns() // 1000,
         random=random.SystemRandom(),
         token_bytes=secrets.token_bytes,
         observer=observer,
-        failed=lambda reason: print("failed", reason, flush=True),
+        on_failed=lambda reason: print("failed", reason, flush=True),
     )
     await node.start()
     number = 0

@@ -129,7 +129,7 @@ class Place:
                 token_bytes=secrets.token_bytes,
                 random=random.random,
                 observer=self.observer,
-                timing=LinkTiming(connect_seconds=1.0, idle_seconds=1.0, longest_retry_seconds=0.3),
+                timing=LinkTiming(connect_seconds=1.0, idle_seconds=1.0, max_retry_seconds=0.3),
                 tls=self.tls,
             )
         else:
@@ -140,7 +140,7 @@ class Place:
             self.node_id,
             reactor=reactor,
             token_bytes=secrets.token_bytes,
-            seconds=time.monotonic,
+            monotonic=time.monotonic,
             failpoint=lambda step: self.reached(step),
         )
         self.node = RaftNode(
@@ -150,11 +150,11 @@ class Place:
             log=self.log,
             state=self.state,
             transport=transport,
-            instant=self.instant,
+            wall_clock=self.instant,
             random=self.random,
             token_bytes=secrets.token_bytes,
             observer=self.observer,
-            failed=self.failures.append,
+            on_failed=self.failures.append,
         )
 
     def stand_behind_a_proxy(self) -> None:

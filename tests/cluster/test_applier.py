@@ -107,10 +107,10 @@ class ApplierCase(TestCase):
         return Applier(
             state,
             self.clock,
-            decided=decided,
-            applied=lambda steps: self.reports.append(f"applied {steps[-1].index}"),
-            failed=self.reports.append,
-            blocked=lambda obstacle: self.reports.append("room" if obstacle is None else "full"),
+            on_outcomes=decided,
+            on_applied=lambda steps: self.reports.append(f"applied {steps[-1].index}"),
+            on_failed=self.reports.append,
+            on_blocked=lambda obstacle: self.reports.append("room" if obstacle is None else "full"),
         )
 
     def expect(self, *entries: Entry) -> None:

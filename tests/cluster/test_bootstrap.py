@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from callfs.cluster.bootstrap import CannotForm, ClusterFormation
+from callfs.cluster.bootstrap import BootstrapFailed, ClusterFormation
 from callfs.cluster.interfaces import ChangeRefused
 from callfs.cluster.settings import ClusterSettings
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
@@ -40,7 +40,7 @@ class LostFounderTests(ClusterCase):
         founder.folder = founder.folder.with_name("lost")
         founder.options = {**founder.options, "peers": {}, "bootstrap": True}
         error = await failure(founder.start())
-        assert isinstance(error, CannotForm)
+        assert isinstance(error, BootstrapFailed)
         assert "has lost its log" in str(error)
         assert "callfs cluster remove n1" in str(error)
         await founder.node.stop()
@@ -177,7 +177,7 @@ class EndingTests(ClusterCase):
         for place in others:
             await place.node.stop()
         waiting = [last.node.propose(b"never"), last.node.read_barrier(), last.node.remove("n2")]
-        last.node.wind_down()
+        last.node.begin_shutdown()
         begun = reactor.seconds()
         for each in waiting:
             assert isinstance(await failure(each), MetadataUnavailable | OutcomeUnknown)
@@ -188,7 +188,7 @@ class EndingTests(ClusterCase):
         """A node that is about to stop still serves, however long that takes."""
         cluster = await self.formed()
         for place in cluster.places.values():
-            place.node.wind_down()
+            place.node.begin_shutdown()
         await turns(2.0)
         for number, place in enumerate(cluster.places.values()):
             await place.node.propose(b"%d" % number)

@@ -48,7 +48,7 @@ def write_beginning(places: Sequence[Place], disks: dict[str, str], members: Seq
         log.open(secrets.token_bytes)
         log.connection.execute("BEGIN IMMEDIATE")
         log.put_fact("cluster", cluster_id)
-        log.carry_out(write)
+        log.apply_write(write)
         log.connection.execute("COMMIT")
         log.close()
 

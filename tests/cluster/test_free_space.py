@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
-from callfs.cluster.free_space import CHECK_SECONDS, COMPLETION_SECONDS, FreeSpace
+from callfs.cluster.free_space import CHECK_SECONDS, REFILL_SECONDS, FreeSpaceMonitor
 from callfs.runtime.disk_space import SpaceReserve
 from callfs.telemetry.metrics import Metrics
 
@@ -26,10 +26,10 @@ class Observer(Metrics):
         """Whether there is room."""
 
 
-def space(folder: Path, clock: Clock, in_thread: Callable[..., Deferred[Any]] = maybeDeferred) -> FreeSpace:
+def space(folder: Path, clock: Clock, in_thread: Callable[..., Deferred[Any]] = maybeDeferred) -> FreeSpaceMonitor:
     """The room in a folder, with a reserve."""
     reserve = SpaceReserve(folder / "reserve")
-    return FreeSpace(folder, reserve, clock=clock, in_thread=in_thread, observer=Observer())
+    return FreeSpaceMonitor(folder, reserve, clock=clock, in_thread=in_thread, observer=Observer())
 
 
 def test_a_quota_that_has_no_room_for_all_of_it(tmp_path: Path) -> None:
@@ -38,8 +38,8 @@ def test_a_quota_that_has_no_room_for_all_of_it(tmp_path: Path) -> None:
     room = space(tmp_path, clock)
     with mock.patch.object(os, "posix_fallocate", side_effect=OSError(errno.EDQUOT, "quota")):
         room.begin()
-    assert room.accepts(needs_room=True)
-    clock.advance(COMPLETION_SECONDS)
+    assert room.accepts(needs_space=True)
+    clock.advance(REFILL_SECONDS)
     room.check()
     assert SpaceReserve(tmp_path / "reserve").is_whole
 

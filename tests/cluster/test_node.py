@@ -11,13 +11,13 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import TestCase
 
-from callfs.cluster.bootstrap import CannotForm
+from callfs.cluster.bootstrap import BootstrapFailed
 from callfs.cluster.interfaces import ChangeRefused, PeerIdentity, SnapshotMeta, StateUnusable
 from callfs.cluster.log.file import LogFile, LogUnusable
-from callfs.cluster.reads import HELD_UP_SECONDS
+from callfs.cluster.reads import STALLED_TIMEOUT_SECONDS
 from callfs.cluster.rpc_messages import Chunk, Install, Offer, encode
 from callfs.cluster.snapshots.sender import chunk_checksum
-from callfs.cluster.transport.connection import DeclinedQuestion
+from callfs.cluster.transport.connection import RequestDeclined
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown
 from callfs.raft.types import HardState
 from tests.cluster.nodes import ELECTION_SECONDS, Cluster, propose_all, reactor, temporary_folder, turns, until
@@ -328,7 +328,7 @@ class BothWays(ClusterCase):
         second = cluster.place("n9")
         second.options = {"bootstrap": True, "peers": {name: each.address for name, each in cluster.places.items()}}
         error = await failure(second.start())
-        assert isinstance(error, CannotForm)
+        assert isinstance(error, BootstrapFailed)
         assert "belongs to a cluster already" in str(error)
 
     async def test_a_log_that_contradicts_itself_is_refused(self) -> None:
@@ -492,7 +492,7 @@ class BothWays(ClusterCase):
         error = await failure(follower.node.read_barrier())
         assert isinstance(error, MetadataUnavailable)
         assert "the disk of this node's metadata is full" in error.message
-        assert reactor.seconds() - began < HELD_UP_SECONDS + 1
+        assert reactor.seconds() - began < STALLED_TIMEOUT_SECONDS + 1
         assert await leader.node.read_barrier() >= applied.index
         follower.state.failure = None
         await until(lambda: not follower.node.status().disk_obstacle, "room")
@@ -514,12 +514,12 @@ class BothWays(ClusterCase):
         peer = PeerIdentity(
             member.node_id, membership.cluster_id, member.disk_id, 1, member.raft_address, member.api_endpoint
         )
-        await follower.node.asked(peer, encode(Offer(state.meta, len(data), digest)))
-        await follower.node.asked(peer, encode(Chunk(digest, 0, data, chunk_checksum(data))))
-        installing = follower.node.asked(peer, encode(Install(digest)))
+        await follower.node.handle_request(peer, encode(Offer(state.meta, len(data), digest)))
+        await follower.node.handle_request(peer, encode(Chunk(digest, 0, data, chunk_checksum(data))))
+        installing = follower.node.handle_request(peer, encode(Install(digest)))
         await turns(0.2)
         await follower.node.stop()
-        assert isinstance(await failure(installing), DeclinedQuestion)
+        assert isinstance(await failure(installing), RequestDeclined)
         assert follower.state.installed == 0
 
     async def test_a_client_that_was_silent_for_long_is_made_anew(self) -> None:

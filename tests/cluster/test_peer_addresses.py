@@ -8,7 +8,12 @@ from itertools import pairwise
 from twisted.internet.task import Clock
 
 from callfs.cluster.interfaces import PeerIdentity
-from callfs.cluster.peer_addresses import MAX_SEARCH_SECONDS, REMEMBERED_SECONDS, SEARCH_SECONDS, PeerAddressBook
+from callfs.cluster.peer_addresses import (
+    MAX_SEARCH_SECONDS,
+    NON_MEMBER_IDLE_SECONDS,
+    SEARCH_SECONDS,
+    PeerAddressBook,
+)
 from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership
 
 
@@ -45,11 +50,11 @@ def make(configured: Mapping[str, str] | None = None) -> tuple[PeerAddressBook, 
 def test_a_member_that_moved_is_dialled_where_it_says() -> None:
     """Nobody reaches it at the address that the membership has; once that has the new one, it counts again."""
     peer_addresses, ways, clock = make()
-    peer_addresses.heard_from(peer("n2", "n2:9"))
+    peer_addresses.on_message(peer("n2", "n2:9"))
     assert ways.addresses == {"n2": "n2:9"}
     ways.open = ("n2",)
-    clock.advance(10 * REMEMBERED_SECONDS)
-    peer_addresses.look()
+    clock.advance(10 * NON_MEMBER_IDLE_SECONDS)
+    peer_addresses.refresh()
     assert ways.addresses == {"n2": "n2:9"}
     peer_addresses.update_members(Membership("c1", (member("n1", "n1:1"), member("n2", "n2:9"))))
     assert ways.addresses == {"n2": "n2:9"}
@@ -59,15 +64,15 @@ def test_a_member_that_is_reached_is_not_sought_elsewhere() -> None:
     """It may be wrong about its own address."""
     peer_addresses, ways, _ = make()
     ways.open = ("n2",)
-    peer_addresses.heard_from(peer("n2", "localhost:1"))
+    peer_addresses.on_message(peer("n2", "localhost:1"))
     assert ways.addresses == {"n2": "n2:1"}
 
 
 def test_certificates_are_held_against_what_nobody_says_of_himself() -> None:
     """Where the membership and the configuration have a member; strangers aren't known."""
     peer_addresses, ways, _ = make({"n1": "n1:1", "n2": "n2:5", "n3": "n3:1"})
-    peer_addresses.heard_from(peer("n2", "n2:9"))
-    peer_addresses.heard_from(peer("n4", "n4:1"))
+    peer_addresses.on_message(peer("n2", "n2:9"))
+    peer_addresses.on_message(peer("n4", "n4:1"))
     assert ways.addresses == {"n2": "n2:9", "n4": "n4:1"}
     assert ways.known == {"n2": ["n2:1", "n2:5"]}
 
@@ -75,35 +80,35 @@ def test_certificates_are_held_against_what_nobody_says_of_himself() -> None:
 def test_a_place_where_a_member_is_not_found_is_forgotten() -> None:
     """The address of the membership is tried again after a while."""
     peer_addresses, ways, clock = make()
-    peer_addresses.heard_from(peer("n2", "localhost:1"))
-    clock.advance(REMEMBERED_SECONDS + 1)
-    peer_addresses.look()
+    peer_addresses.on_message(peer("n2", "localhost:1"))
+    clock.advance(NON_MEMBER_IDLE_SECONDS + 1)
+    peer_addresses.refresh()
     assert ways.addresses == {"n2": "n2:1"}
 
 
 def test_another_disk_does_not_speak_for_a_member() -> None:
     """It is somebody else under the same name."""
     peer_addresses, ways, _ = make()
-    peer_addresses.heard_from(peer("n2", "n2:9", "another disk"))
+    peer_addresses.on_message(peer("n2", "n2:9", "another disk"))
     assert ways.addresses == {"n2": "n2:1"}
 
 
 def test_a_stranger_who_talks_is_answered_for_a_while() -> None:
     """A fresh node knows nobody, and a removed one is in nobody's membership."""
     peer_addresses, ways, clock = make()
-    peer_addresses.heard_from(peer("n3", "n3:1"))
+    peer_addresses.on_message(peer("n3", "n3:1"))
     assert ways.addresses == {"n2": "n2:1", "n3": "n3:1"}
-    clock.advance(REMEMBERED_SECONDS + 1)
-    peer_addresses.look()
+    clock.advance(NON_MEMBER_IDLE_SECONDS + 1)
+    peer_addresses.refresh()
     assert ways.addresses == {"n2": "n2:1"}
 
 
 def test_a_member_that_only_connects_is_found_where_it_says() -> None:
     """It may have nothing to send before it is reached itself."""
     peer_addresses, ways, _ = make()
-    peer_addresses.reached_by(peer("n2", "n2:9"))
+    peer_addresses.on_incoming_connection(peer("n2", "n2:9"))
     assert ways.addresses == {"n2": "n2:9"}
-    peer_addresses.reached_by(peer("n3", "n3:1"))
+    peer_addresses.on_incoming_connection(peer("n3", "n3:1"))
     assert ways.addresses == {"n2": "n2:9"}
 
 
@@ -111,11 +116,11 @@ def test_the_word_of_a_member_that_seemed_to_be_there_is_not_lost() -> None:
     """It moved, and its old connection takes a while to break: then it is sought where it said."""
     peer_addresses, ways, clock = make()
     ways.open = ("n2",)
-    peer_addresses.reached_by(peer("n2", "n2:9"))
+    peer_addresses.on_incoming_connection(peer("n2", "n2:9"))
     assert ways.addresses == {"n2": "n2:1"}
     ways.open = ()
     clock.advance(SEARCH_SECONDS)
-    peer_addresses.look()
+    peer_addresses.refresh()
     assert ways.addresses == {"n2": "n2:9"}
 
 
@@ -125,17 +130,17 @@ def test_a_member_is_sought_where_the_configuration_has_it() -> None:
     dialled = []
     for _ in range(1000):
         clock.advance(1.0)
-        peer_addresses.look()
+        peer_addresses.refresh()
         dialled.append(ways.addresses["n2"])
     turns = sum(before != after for before, after in pairwise(dialled))
     assert 1000 / MAX_SEARCH_SECONDS <= turns <= 2 * 1000 / MAX_SEARCH_SECONDS
     assert dialled[: int(SEARCH_SECONDS) + 1] == ["n2:1", "n2:1", "n2:5", "n2:5"]
     ways.open = ("n2",)
     clock.advance(MAX_SEARCH_SECONDS)
-    peer_addresses.look()
+    peer_addresses.refresh()
     found = ways.addresses
     clock.advance(MAX_SEARCH_SECONDS)
-    peer_addresses.look()
+    peer_addresses.refresh()
     assert ways.addresses == found
 
 
@@ -145,8 +150,8 @@ def test_who_knows_nobody_goes_by_the_configuration() -> None:
     peer_addresses = PeerAddressBook("n1", ways, clock.seconds, {"n1": "n1:1", "n2": "n2:5", "n7": "n7:1"})  # type: ignore[arg-type]
     peer_addresses.begin()
     peer_addresses.update_members(NO_MEMBERSHIP)
-    clock.advance(10 * REMEMBERED_SECONDS)
-    peer_addresses.look()
+    clock.advance(10 * NON_MEMBER_IDLE_SECONDS)
+    peer_addresses.refresh()
     assert ways.addresses == {"n2": "n2:5", "n7": "n7:1"}
     peer_addresses.update_members(Membership("c1", (member("n1", "n1:1"), member("n2", "n2:1"))))
     assert ways.addresses == {"n2": "n2:1"}
@@ -156,7 +161,7 @@ def test_where_a_member_was_found_others_are_told() -> None:
     """Only what the membership doesn't say, and only where the member proved to be."""
     peer_addresses, ways, _ = make()
     assert peer_addresses.moved_peers() == {}
-    peer_addresses.reached_by(peer("n2", "n2:9"))
+    peer_addresses.on_incoming_connection(peer("n2", "n2:9"))
     assert peer_addresses.moved_peers() == {}
     ways.open = ("n2",)
     assert peer_addresses.moved_peers() == {"n2": "n2:9"}
@@ -167,9 +172,9 @@ def test_where_a_member_was_found_others_are_told() -> None:
 def test_a_member_is_sought_where_another_node_found_it() -> None:
     """At once, if it isn't reached; and whoever isn't a member isn't sought at all."""
     peer_addresses, ways, _ = make()
-    peer_addresses.heard_of("n7", "n7:1")
-    peer_addresses.heard_of("n2", "n2:9")
+    peer_addresses.on_address_reported("n7", "n7:1")
+    peer_addresses.on_address_reported("n2", "n2:9")
     assert ways.addresses == {"n2": "n2:9"}
     ways.open = ("n2",)
-    peer_addresses.heard_of("n2", "n2:10")
+    peer_addresses.on_address_reported("n2", "n2:10")
     assert ways.addresses == {"n2": "n2:9"}

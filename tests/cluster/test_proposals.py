@@ -9,8 +9,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.cluster.command_envelope import Request, decode_request
-from callfs.cluster.interfaces import Applied, ClientForgotten, Outcome, Step
-from callfs.cluster.proposals import MAX_OPEN, Proposal, Proposals
+from callfs.cluster.interfaces import Applied, Outcome, SessionExpired, Step
+from callfs.cluster.proposals import MAX_PENDING, Proposal, Proposals
 from callfs.cluster.rpc_messages import Place
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PayloadTooLarge
 from callfs.raft.errors import Refusal
@@ -28,8 +28,8 @@ class ProposalsTests(SynchronousTestCase):
         self.version = 1
         self.observer = Recording()
         self.proposals = Proposals(
-            seconds=self.clock.seconds,
-            instant=lambda: 1_000_000,
+            monotonic=self.clock.seconds,
+            wall_clock=lambda: 1_000_000,
             token_bytes=secrets.token_bytes,
             timeout_seconds=TIMEOUT,
             version=lambda: self.version,
@@ -51,7 +51,7 @@ class ProposalsTests(SynchronousTestCase):
         """Let the node become a client."""
         [(proposal, request)] = self.take()
         assert request.client == 0
-        self.proposals.placed(proposal, Place(1, self.index + 1))
+        self.proposals.appended(proposal, Place(1, self.index + 1))
         return self.apply(request, b"")
 
     def proposed(self, command: bytes = b"x", version: int = 1) -> tuple[Deferred[Applied], Proposal, Request]:
@@ -59,7 +59,7 @@ class ProposalsTests(SynchronousTestCase):
         deferred = self.proposals.propose(command, version)
         taken = self.take()
         if taken[0][1].client == 0:
-            self.proposals.placed(taken[0][0], Place(1, self.index + 1))
+            self.proposals.appended(taken[0][0], Place(1, self.index + 1))
             self.apply(taken[0][1], b"")
             taken = self.take()
         [(proposal, request)] = taken
@@ -76,7 +76,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_the_result_is_that_of_the_own_entry(self) -> None:
         """Entries of others, and of other commands, answer nobody."""
         deferred, proposal, request = self.proposed()
-        self.proposals.placed(proposal, Place(1, 3))
+        self.proposals.appended(proposal, Place(1, 3))
         self.apply(Request(99, request.sequence, 1, 1, 1, b"x"), b"another client's")
         self.assertNoResult(deferred)
         index = self.apply(request, b"mine")
@@ -87,9 +87,9 @@ class ProposalsTests(SynchronousTestCase):
         """A leader's answer that is late changes nothing."""
         deferred, proposal, request = self.proposed()
         index = self.apply(request, b"mine")
-        self.proposals.placed(proposal, Place(1, index))
+        self.proposals.appended(proposal, Place(1, index))
         assert self.successResultOf(deferred).result == b"mine"
-        self.proposals.try_again()
+        self.proposals.retry()
         assert self.take() == []
 
     def test_the_lowest_open_number_moves_on(self) -> None:
@@ -107,7 +107,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_a_place_that_another_entry_took_is_tried_again(self) -> None:
         """The same number goes again, and no outcome is unknown."""
         deferred, proposal, request = self.proposed()
-        self.proposals.placed(proposal, Place(1, self.index + 1))
+        self.proposals.appended(proposal, Place(1, self.index + 1))
         self.apply(None, None, term=2)
         [(again, repeated)] = self.take()
         assert again is proposal
@@ -120,7 +120,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_places_behind_a_newer_term_are_lost_as_well(self) -> None:
         """Terms never fall along a log."""
         _, proposal, _ = self.proposed()
-        self.proposals.placed(proposal, Place(1, self.index + 50))
+        self.proposals.appended(proposal, Place(1, self.index + 50))
         self.apply(None, None, term=2)
         assert [again for again, _ in self.take()] == [proposal]
 
@@ -128,8 +128,8 @@ class ProposalsTests(SynchronousTestCase):
         """An answer about a place that is passed already says that it is lost."""
         _, proposal, _ = self.proposed()
         self.apply(None, None, term=2)
-        self.proposals.placed(proposal, Place(1, self.index))
-        self.proposals.try_again()
+        self.proposals.appended(proposal, Place(1, self.index))
+        self.proposals.retry()
         assert [again for again, _ in self.take()] == [proposal]
 
     def test_two_that_were_given_one_place_are_both_answered(self) -> None:
@@ -137,11 +137,11 @@ class ProposalsTests(SynchronousTestCase):
         for stays in (0, 1):
             first, one, of_one = self.proposed(b"1")
             second, two, of_two = self.proposed(b"2")
-            self.proposals.placed(one, Place(1, self.index + 1))
-            self.proposals.placed(two, Place(2, self.index + 1))
+            self.proposals.appended(one, Place(1, self.index + 1))
+            self.proposals.appended(two, Place(2, self.index + 1))
             requests = [of_one, of_two]
             self.apply(requests[stays], b"stayed", term=stays + 1)
-            self.proposals.try_again()
+            self.proposals.retry()
             [(_, again)] = [taken for taken in self.take() if taken[1].sequence != requests[stays].sequence]
             assert again.sequence == requests[1 - stays].sequence
             self.apply(again, b"went again", term=2)
@@ -151,10 +151,10 @@ class ProposalsTests(SynchronousTestCase):
     def test_a_place_told_after_a_new_state_is_asked_again(self) -> None:
         """A state that was put in place of many entries may contain the one that an answer speaks of."""
         deferred, proposal, request = self.proposed()
-        self.proposals.jumped(self.index + 100)
-        self.proposals.placed(proposal, Place(1, self.index + 5))
+        self.proposals.snapshot_installed(self.index + 100)
+        self.proposals.appended(proposal, Place(1, self.index + 5))
         self.index += 100
-        self.proposals.try_again()
+        self.proposals.retry()
         [(_, repeated)] = self.take()
         assert repeated.sequence == request.sequence
         self.apply(repeated, b"kept")
@@ -164,10 +164,10 @@ class ProposalsTests(SynchronousTestCase):
         """Numbers begin anew with each client; an entry of the last one that comes late isn't taken for another."""
         first, _, of_first = self.proposed(b"1")
         second, _, of_second = self.proposed(b"2")
-        self.apply(of_first, ClientForgotten())
-        self.apply(of_second, ClientForgotten())
+        self.apply(of_first, SessionExpired())
+        self.apply(of_second, SessionExpired())
         self.register()
-        self.proposals.try_again()
+        self.proposals.retry()
         self.take()
         self.apply(of_second, b"late")
         self.assertNoResult(first)
@@ -178,7 +178,7 @@ class ProposalsTests(SynchronousTestCase):
         deferred, proposal, _ = self.proposed()
         for _ in range(3):
             self.proposals.refused(proposal, "NOT_LEADER")
-            self.proposals.try_again()
+            self.proposals.retry()
             assert len(self.take()) == 1
         self.proposals.refused(proposal, "NOT_LEADER")
         self.clock.advance(TIMEOUT)
@@ -188,7 +188,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_what_may_have_happened_is_unknown(self) -> None:
         """Placed, unanswered, or on its way when the time is over: unknown."""
         placed, one, _ = self.proposed(b"1")
-        self.proposals.placed(one, Place(1, self.index + 10))
+        self.proposals.appended(one, Place(1, self.index + 10))
         unanswered, two, _ = self.proposed(b"2")
         self.proposals.unanswered(two)
         sent, _, _ = self.proposed(b"3")
@@ -201,7 +201,7 @@ class ProposalsTests(SynchronousTestCase):
         """An attempt without an answer isn't forgotten because a later one was refused."""
         deferred, proposal, _ = self.proposed()
         self.proposals.unanswered(proposal)
-        self.proposals.try_again()
+        self.proposals.retry()
         assert len(self.take()) == 1
         self.proposals.refused(proposal, "NOT_LEADER")
         self.clock.advance(TIMEOUT)
@@ -214,7 +214,7 @@ class ProposalsTests(SynchronousTestCase):
         self.proposals.unanswered(proposal)
         self.apply(request, b"mine")
         assert self.successResultOf(deferred).result == b"mine"
-        self.proposals.try_again()
+        self.proposals.retry()
         assert self.take() == []
 
     def test_the_oldest_are_given_up_first(self) -> None:
@@ -231,8 +231,8 @@ class ProposalsTests(SynchronousTestCase):
         """Either may be the entry that stays there, whatever is heard of later attempts."""
         first, one, _ = self.proposed(b"1")
         second, two, _ = self.proposed(b"2")
-        self.proposals.placed(one, Place(1, self.index + 1))
-        self.proposals.placed(two, Place(2, self.index + 1))
+        self.proposals.appended(one, Place(1, self.index + 1))
+        self.proposals.appended(two, Place(2, self.index + 1))
         for each, _ in self.take():
             self.proposals.refused(each, "NOT_LEADER")
         self.clock.advance(TIMEOUT)
@@ -260,7 +260,7 @@ class ProposalsTests(SynchronousTestCase):
         deferred, proposal, old = self.proposed()
         self.version = 2
         self.proposals.refused(proposal, "TOO_OLD")
-        self.proposals.try_again()
+        self.proposals.retry()
         [(_, new)] = self.take()
         assert (old.version, new.version) == (1, 2)
         assert (old.client, old.sequence) == (new.client, new.sequence)
@@ -272,7 +272,7 @@ class ProposalsTests(SynchronousTestCase):
         deferred, proposal, _ = self.proposed()
         self.proposals.refused(proposal, "TOO_NEW")
         self.assertNoResult(deferred)
-        self.proposals.try_again()
+        self.proposals.retry()
         [(again, _)] = self.take()
         assert again is proposal
 
@@ -286,8 +286,8 @@ class ProposalsTests(SynchronousTestCase):
         """What was refused goes again under a new client; nobody notices."""
         deferred, _, request = self.proposed()
         waiting, other, _ = self.proposed(b"other")
-        self.proposals.placed(other, Place(1, self.index + 2))
-        self.apply(request, ClientForgotten())
+        self.proposals.appended(other, Place(1, self.index + 2))
+        self.apply(request, SessionExpired())
         client = self.register()
         taken = self.take()
         assert {each.client for _, each in taken} == {client}
@@ -299,8 +299,8 @@ class ProposalsTests(SynchronousTestCase):
     def test_what_was_skipped_by_a_new_state_is_asked_again(self) -> None:
         """A new state may contain the command: its kept result is asked for under the same number."""
         deferred, proposal, request = self.proposed()
-        self.proposals.placed(proposal, Place(1, self.index + 5))
-        self.proposals.jumped(self.index + 100)
+        self.proposals.appended(proposal, Place(1, self.index + 5))
+        self.proposals.snapshot_installed(self.index + 100)
         self.index += 100
         [(_, repeated)] = self.take()
         assert (repeated.client, repeated.sequence) == (request.client, request.sequence)
@@ -310,16 +310,16 @@ class ProposalsTests(SynchronousTestCase):
     def test_what_was_skipped_and_then_forgotten_is_unknown(self) -> None:
         """Nobody can say any more whether it happened."""
         deferred, proposal, _ = self.proposed()
-        self.proposals.placed(proposal, Place(1, self.index + 5))
-        self.proposals.jumped(self.index + 100)
+        self.proposals.appended(proposal, Place(1, self.index + 5))
+        self.proposals.snapshot_installed(self.index + 100)
         self.index += 100
         [(_, repeated)] = self.take()
-        self.apply(repeated, ClientForgotten())
+        self.apply(repeated, SessionExpired())
         self.failureResultOf(deferred, OutcomeUnknown)
 
     def test_too_many_are_refused(self) -> None:
         """A bounded number waits."""
-        waiting = [self.proposals.propose(b"", 1) for _ in range(MAX_OPEN)]
+        waiting = [self.proposals.propose(b"", 1) for _ in range(MAX_PENDING)]
         self.failureResultOf(self.proposals.propose(b"", 1), MetadataUnavailable)
         self.proposals.close("the end")
         for deferred in waiting:

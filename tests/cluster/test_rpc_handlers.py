@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from callfs.cluster.command_envelope import Request, encode_request
-from callfs.cluster.rpc_handlers import place
+from callfs.cluster.rpc_handlers import propose_requests
 from callfs.cluster.rpc_messages import Place, Refused
 from callfs.raft.membership import Membership
 from callfs.raft.messages import AppendResponse
@@ -33,7 +33,7 @@ def test_requests_get_places_in_their_order() -> None:
     """One after the other."""
     node = leader()
     requests = [request(number) for number in (1, 2, 3)]
-    assert place(node.core, requests) == [Place(2, 3), Place(2, 4), Place(2, 5)]
+    assert propose_requests(node.core, requests) == [Place(2, 3), Place(2, 4), Place(2, 5)]
     node.run()
     node.hear("b", AppendResponse(2, 5))
     assert node.commands() == requests
@@ -50,7 +50,7 @@ def test_what_cannot_go_in_leaves_the_others_alone() -> None:
         request(4, command=b"x" * 200),
         request(5),
     ]
-    assert place(node.core, requests) == [
+    assert propose_requests(node.core, requests) == [
         Place(2, 3),
         Refused("MALFORMED"),
         Place(2, 4),
@@ -71,23 +71,31 @@ def test_older_rules_have_ended_for_good() -> None:
         request(3, version=3),
         encode_request(Request(0, 0, 0, 1, 0, b"")),
     ]
-    assert place(node.core, requests) == [Refused("TOO_OLD"), Place(2, 3), Refused("TOO_NEW"), Place(2, 4)]
+    assert propose_requests(node.core, requests) == [
+        Refused("TOO_OLD"),
+        Place(2, 3),
+        Refused("TOO_NEW"),
+        Place(2, 4),
+    ]
 
 
 def test_own_requests_are_told_by_their_version() -> None:
     """They needn't be read again."""
     node = leader()
-    assert place(node.core, [request(1), request(2, version=2)], [1, 2]) == [Place(2, 3), Refused("TOO_NEW")]
+    assert propose_requests(node.core, [request(1), request(2, version=2)], [1, 2]) == [
+        Place(2, 3),
+        Refused("TOO_NEW"),
+    ]
 
 
 def test_a_busy_leader_refuses_the_rest() -> None:
     """From the first one that doesn't fit on."""
     node = leader(max_uncommitted_bytes=200)
     requests = [request(1), request(2, command=b"x" * 150), request(3), request(4)]
-    assert place(node.core, requests) == [Place(2, 3), Refused("BUSY"), Refused("BUSY"), Refused("BUSY")]
+    assert propose_requests(node.core, requests) == [Place(2, 3), Refused("BUSY"), Refused("BUSY"), Refused("BUSY")]
 
 
 def test_a_follower_refuses_all() -> None:
     """It isn't the leader."""
-    assert place(Node("b", THREE).core, [request(1), request(2)]) == [Refused("NOT_LEADER")] * 2
-    assert place(Node("b", THREE).core, []) == []
+    assert propose_requests(Node("b", THREE).core, [request(1), request(2)]) == [Refused("NOT_LEADER")] * 2
+    assert propose_requests(Node("b", THREE).core, []) == []

@@ -14,22 +14,22 @@ import msgspec
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
-from callfs.cluster.command_envelope import SILENT_CLIENT_MICROSECONDS, Request
+from callfs.cluster.command_envelope import SESSION_TIMEOUT_MICROSECONDS, Request
 from callfs.cluster.interfaces import (
-    ClientForgotten,
     ISnapshot,
     IStateMachine,
     ITransport,
     Outcome,
     PeerIdentity,
     Receiver,
+    SessionExpired,
     SnapshotMeta,
     StateUnusable,
     Step,
 )
-from callfs.cluster.transport.connection import DeclinedQuestion
+from callfs.cluster.transport.connection import RequestDeclined
 from callfs.cluster.transport.handshake import HandshakeRefused
-from callfs.cluster.transport.link import DeclinedByPeer, Unanswered, Unsent
+from callfs.cluster.transport.link import DeclinedByPeer, NoResponse, RequestNotSent
 from callfs.errors import InsufficientStorage
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.raft.types import Status
@@ -157,19 +157,19 @@ class MemoryState:
         state = self._state
         state.log_time = max(state.log_time, request.at)
         for name, each in list(state.clients.items()):
-            if each.heard_at < state.log_time - SILENT_CLIENT_MICROSECONDS:
+            if each.heard_at < state.log_time - SESSION_TIMEOUT_MICROSECONDS:
                 del state.clients[name]
         if request.client == 0:
             state.clients[index] = _Client(state.log_time, 0, {})
             return b""
         client = state.clients.get(request.client)
         if client is None:
-            return ClientForgotten()
+            return SessionExpired()
         client.heard_at = state.log_time
         client.lowest = max(client.lowest, request.lowest)
         client.results = {number: each for number, each in client.results.items() if number >= client.lowest}
         if request.sequence < client.lowest:
-            return ClientForgotten()
+            return SessionExpired()
         if request.sequence not in client.results:
             state.values.append(request.command.decode())
             client.results[request.sequence] = b"%d" % len(state.values)
@@ -260,15 +260,15 @@ class MemoryTransport:
 
     def _deliver(self, node_id: str, payload: bytes) -> None:
         if self.is_running and self._network.passes(self.node_id, node_id):
-            self._network.members[node_id].receiver.message(self.identity(), payload)
+            self._network.members[node_id].receiver.handle_message(self.identity(), payload)
 
-    def ask(self, node_id: str, payload: bytes, seconds: float) -> Deferred[bytes]:
+    def request(self, node_id: str, payload: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """Ask in a later turn."""
         answer: Deferred[bytes] = Deferred()
         if node_id not in self._peers or node_id not in self._network.members:
-            answer.errback(Unsent("nobody"))
+            answer.errback(RequestNotSent("nobody"))
             return answer
-        late = self._network.reactor.callLater(seconds, _settle, answer, Unanswered("too late"))
+        late = self._network.reactor.callLater(timeout_seconds, _settle, answer, NoResponse("too late"))
         self._network.reactor.callLater(self._network.delay_seconds, self._put, node_id, payload, answer)
 
         def ended(result: object) -> object:
@@ -282,28 +282,28 @@ class MemoryTransport:
         if node_id in self._network.frozen:
             return
         if not self.is_running or not self._network.passes(self.node_id, node_id):
-            _settle(answer, Unanswered("lost"))
+            _settle(answer, NoResponse("lost"))
             return
 
         def back(result: Any) -> None:
             self._network.reactor.callLater(self._network.delay_seconds, self._bring, node_id, result, answer)
 
-        self._network.members[node_id].receiver.asked(self.identity(), payload).addBoth(back)
+        self._network.members[node_id].receiver.handle_request(self.identity(), payload).addBoth(back)
 
     def _bring(self, node_id: str, result: Any, answer: Deferred[bytes]) -> None:
         if not self._network.passes(node_id, self.node_id):
-            _settle(answer, Unanswered("lost"))
+            _settle(answer, NoResponse("lost"))
         elif isinstance(result, bytes):
             _settle(answer, result)
         else:
-            declined = isinstance(result.value, DeclinedQuestion)
+            declined = isinstance(result.value, RequestDeclined)
             _settle(answer, DeclinedByPeer(result.value.reason if declined else "failed"))
 
-    def probe(self, address: str, node_id: str, seconds: float) -> Deferred[PeerIdentity]:
+    def probe(self, address: str, node_id: str, timeout_seconds: float) -> Deferred[PeerIdentity]:
         """Who is there."""
         other = self._network.at(address)
         if other is None or not self._network.passes(self.node_id, other.node_id):
-            return fail(Unsent("nobody answers there"))
+            return fail(RequestNotSent("nobody answers there"))
         peer, own = other.identity(), self.identity()
         if node_id not in ("", peer.node_id):
             return fail(HandshakeRefused("node"))

@@ -11,11 +11,11 @@ from zope.interface import implementer
 from callfs.cluster.command_envelope import Request
 from callfs.cluster.interfaces import (
     Applied,
-    ClientForgotten,
     ClusterStatus,
     IReplicator,
     IStateMachine,
     Membership,
+    SessionExpired,
     Step,
 )
 from callfs.errors import MetadataUnavailable
@@ -129,7 +129,7 @@ class SingleLog:
             await waiting
 
     @returns_deferred
-    async def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Applied:
+    async def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Applied:
         """See :class:`IReplicator`."""
         if self.refusal is not None:
             raise self.refusal
@@ -139,7 +139,7 @@ class SingleLog:
         index, outcome = await self._append(
             Request(self._client, sequence, sequence, next(self._instants), self.version(), command)
         )
-        assert not isinstance(outcome, ClientForgotten)
+        assert not isinstance(outcome, SessionExpired)
         if self.silence is not None:
             raise self.silence
         return Applied(index, outcome)

@@ -50,7 +50,7 @@ PRAGMA application_id = {APPLICATION_ID};
 PRAGMA user_version = {VERSION};
 COMMIT;
 """
-_WAL_KEPT_BYTES = 64 * 1024 * 1024
+_WAL_SIZE_LIMIT_BYTES = 64 * 1024 * 1024
 _CHECKSUM_BYTES = 8
 _PAGE_BYTES = 4096
 
@@ -106,14 +106,14 @@ class LogFile:
     :param node_id: this node's ID. A log that belongs to another node is rejected.
     """
 
-    def __init__(self, folder: Path, node_id: str) -> None:
-        self.path = folder / FILE_NAME
+    def __init__(self, directory: Path, node_id: str) -> None:
+        self.path = directory / FILE_NAME
         self._node_id = node_id
         self._connection: sqlite3.Connection | None = None
         self.written_bytes = 0
         """The approximate total number of bytes written, allowing for whole pages."""
         # An upper bound on the stored indexes. It remains valid after a rollback.
-        self._furthest = UNLIMITED
+        self._max_index = UNLIMITED
 
     @property
     def connection(self) -> sqlite3.Connection:
@@ -130,15 +130,15 @@ class LogFile:
             created.
         """
         try:
-            self._prepare_folder()
+            self._prepare_directory()
             self._check_write_ahead_log()
             self._connection = self._connect()
-            self._settle()
-            self._recognise(token_bytes)
+            self._sync()
+            self._check_or_create_schema(token_bytes)
             return self._load()
         except sqlite3.Error as error:
             self.close()
-            raise self._explained(error) from error
+            raise self._translate_error(error) from error
         except OSError as error:
             self.close()
             raise LogUnusable(f"can't use the raft log {self.path}: {error.strerror}") from error
@@ -152,7 +152,7 @@ class LogFile:
             self._connection.close()
             self._connection = None
 
-    def carry_out(self, write: Write) -> None:
+    def apply_write(self, write: Write) -> None:
         """
         Execute one write in the open transaction, in the order that :class:`callfs.raft.types.Write` specifies.
 
@@ -164,20 +164,20 @@ class LogFile:
             self.put_fact("point", write.point)
             self.connection.execute("DELETE FROM runs WHERE last <= ?", (write.point.index,))
         if write.entries:
-            if write.entries[0].index <= self._furthest:
-                self._make_way(write.entries[0].index)
+            if write.entries[0].index <= self._max_index:
+                self._truncate(write.entries[0].index)
             self._put_run(write.entries)
-            self._furthest = max(self._furthest, write.entries[-1].index)
+            self._max_index = max(self._max_index, write.entries[-1].index)
         if write.hard_state is not None:
             self.put_fact("hard_state", write.hard_state)
 
-    def _make_way(self, index: int) -> None:
+    def _truncate(self, index: int) -> None:
         """
         Delete the stored entries from ``index`` on. A run that starts before ``index`` keeps its earlier entries.
         """
         overlapping = "SELECT first, last, entries, checksum FROM runs WHERE last >= ? ORDER BY last LIMIT 1"
         for row in self.connection.execute(overlapping, (index,)).fetchall():
-            kept = tuple(entry for entry in self._run(*row) if entry.index < index)
+            kept = tuple(entry for entry in self._decode_run(*row) if entry.index < index)
             self.connection.execute("DELETE FROM runs WHERE last >= ?", (index,))
             if kept:
                 self._put_run(kept)
@@ -200,12 +200,12 @@ class LogFile:
             (name, data, _checksum(name.encode(), data)),
         )
 
-    def _prepare_folder(self) -> None:
-        folder = self.path.absolute().parent
-        make_folders(folder)
+    def _prepare_directory(self) -> None:
+        directory = self.path.absolute().parent
+        make_folders(directory)
         descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         os.close(descriptor)
-        sync_path(folder)
+        sync_path(directory)
 
     def _check_write_ahead_log(self) -> None:
         lost = first_lost_frame(self.path)
@@ -226,7 +226,7 @@ class LogFile:
             mode = connection.execute("PRAGMA journal_mode = WAL").fetchall()[0][0]
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute("PRAGMA wal_autocheckpoint = 0")
-            connection.execute(f"PRAGMA journal_size_limit = {_WAL_KEPT_BYTES}")
+            connection.execute(f"PRAGMA journal_size_limit = {_WAL_SIZE_LIMIT_BYTES}")
             connection.execute("BEGIN IMMEDIATE")
             connection.execute("COMMIT")
         except sqlite3.Error:
@@ -239,7 +239,7 @@ class LogFile:
             )
         return connection
 
-    def _settle(self) -> None:
+    def _sync(self) -> None:
         """
         Make the file's current content durable.
 
@@ -249,7 +249,7 @@ class LogFile:
         # A checkpoint fsyncs the write-ahead log before copying it into the database.
         checkpoint_if_possible(self.connection, self.path.parent)
 
-    def _recognise(self, token_bytes: TokenBytes) -> None:
+    def _check_or_create_schema(self, token_bytes: TokenBytes) -> None:
         version = self.connection.execute("PRAGMA user_version").fetchall()[0][0]
         application = self.connection.execute("PRAGMA application_id").fetchall()[0][0]
         tables = self.connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()[0][0]
@@ -265,9 +265,9 @@ class LogFile:
         if found != "ok":
             raise self._damaged(str(found))
         if not self.connection.execute("SELECT count(*) FROM facts WHERE name = 'identity'").fetchall()[0][0]:
-            self._make_identity(token_bytes)
+            self._create_identity(token_bytes)
 
-    def _make_identity(self, token_bytes: TokenBytes) -> None:
+    def _create_identity(self, token_bytes: TokenBytes) -> None:
         # A crash may have occurred right after the schema was created, but no data is ever stored without an
         # identity.
         others = self.connection.execute(
@@ -280,22 +280,22 @@ class LogFile:
         self.connection.execute("COMMIT")
 
     def _load(self) -> StoredLog:
-        identity = self._fact("identity", DiskIdentity, None)
+        identity = self._load_fact("identity", DiskIdentity, None)
         assert identity is not None
         if identity.node_id != self._node_id:
             raise LogUnusable(
                 f"the raft log {self.path} belongs to node {identity.node_id!r}, but this node is "
                 f"{self._node_id!r}: check raft.data_dir and raft.node_id"
             )
-        point = self._fact("point", SnapshotMeta, SnapshotMeta(0, 0, NO_MEMBERSHIP))
-        hard_state = self._fact("hard_state", HardState, HardState(0, None, 0))
+        point = self._load_fact("point", SnapshotMeta, SnapshotMeta(0, 0, NO_MEMBERSHIP))
+        hard_state = self._load_fact("hard_state", HardState, HardState(0, None, 0))
         saved = PersistedState(
-            hard_state=hard_state, point=point, entries=self._entries(point.index), applied=point.index
+            hard_state=hard_state, point=point, entries=self._load_entries(point.index), applied=point.index
         )
-        self._furthest = saved.entries[-1].index if saved.entries else point.index
-        return StoredLog(identity, self._fact("cluster", str, ""), saved)
+        self._max_index = saved.entries[-1].index if saved.entries else point.index
+        return StoredLog(identity, self._load_fact("cluster", str, ""), saved)
 
-    def _fact(self, name: str, kind: type[T], default: Any) -> T:
+    def _load_fact(self, name: str, kind: type[T], default: Any) -> T:
         rows = self.connection.execute("SELECT value, checksum FROM facts WHERE name = ?", (name,)).fetchall()
         if not rows:
             value: T = default
@@ -308,18 +308,18 @@ class LogFile:
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
             raise self._damaged(f"{name} can't be read") from error
 
-    def _entries(self, cut_at: int) -> tuple[Entry, ...]:
+    def _load_entries(self, compacted_index: int) -> tuple[Entry, ...]:
         entries: list[Entry] = []
         for row in self.connection.execute("SELECT first, last, entries, checksum FROM runs ORDER BY last"):
             # The first run may start before the compaction point.
-            run = [entry for entry in self._run(*row) if entry.index > cut_at]
-            expected = cut_at + len(entries) + 1
+            run = [entry for entry in self._decode_run(*row) if entry.index > compacted_index]
+            expected = compacted_index + len(entries) + 1
             if run and run[0].index != expected:
                 raise self._damaged(f"entry {expected} is missing")
             entries += run
         return tuple(entries)
 
-    def _run(self, first: int, last: int, data: bytes, checksum: int) -> tuple[Entry, ...]:
+    def _decode_run(self, first: int, last: int, data: bytes, checksum: int) -> tuple[Entry, ...]:
         if checksum != _run_checksum(first, last, data):
             raise self._damaged(f"bad checksum of entries {first} to {last}")
         try:
@@ -330,7 +330,7 @@ class LogFile:
             raise self._damaged(f"the row for entries {first} to {last} contains other entries")
         return run
 
-    def _explained(self, error: sqlite3.Error) -> LogUnusable:
+    def _translate_error(self, error: sqlite3.Error) -> LogUnusable:
         code: int = getattr(error, "sqlite_errorcode", -1) & 0xFF
         if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
             return LogUnusable(
@@ -341,9 +341,9 @@ class LogFile:
             return self._damaged(str(error))
         return LogUnusable(f"can't use the raft log {self.path}: {error}")
 
-    def _damaged(self, finding: str) -> LogUnusable:
+    def _damaged(self, problem: str) -> LogUnusable:
         return LogUnusable(
-            f"the raft log {self.path} is damaged ({finding}), so this node can't participate in the cluster. "
+            f"the raft log {self.path} is damaged ({problem}), so this node can't participate in the cluster. "
             f"Remove the node from the cluster ('callfs cluster remove {self._node_id}', on another node), move "
             f"the directory {self.path.parent} aside, start the node with an empty one, and join it again "
             "('callfs cluster join')"

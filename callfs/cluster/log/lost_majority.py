@@ -54,7 +54,7 @@ class Survivor:
     committed: int
     log_lost: bool
     outdated: bool
-    belongs: bool
+    is_voter: bool
 
     @property
     def others(self) -> tuple[Member, ...]:
@@ -72,8 +72,8 @@ class Recovery:
     :param token_bytes: generates the new IDs.
     """
 
-    def __init__(self, folder: Path, node_id: str, state: SnapshotMeta, token_bytes: TokenBytes) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, node_id: str, state: SnapshotMeta, token_bytes: TokenBytes) -> None:
+        self._directory = directory
         self._node_id = node_id
         self._state = state
         self._token_bytes = token_bytes
@@ -85,14 +85,14 @@ class Recovery:
         :raises NothingToRecover: the node has no cluster, or is already its only voter.
         :raises callfs.cluster.log.file.LogUnusable: the daemon is running, or the log is damaged.
         """
-        if not (self._folder / FILE_NAME).exists():
-            return self._survivor(None, self._started_from(PersistedState()))
-        log = LogFile(self._folder, self._node_id)
+        if not (self._directory / FILE_NAME).exists():
+            return self._survivor(None, self._reconcile(PersistedState()))
+        log = LogFile(self._directory, self._node_id)
         stored = log.open(self._token_bytes)
         log.close()
-        return self._survivor(stored, self._started_from(stored.saved))
+        return self._survivor(stored, self._reconcile(stored.saved))
 
-    def carry_out(
+    def execute(
         self, *, raft_address: str, api_endpoint: str, version: int, failpoint: Failpoint = no_failpoint
     ) -> Membership:
         """
@@ -107,30 +107,30 @@ class Recovery:
         :raises callfs.cluster.log.file.LogUnusable: the daemon is running, or the log is damaged or unwritable.
         """
         survivor = self.examine()
-        log = LogFile(self._folder, self._node_id)
+        log = LogFile(self._directory, self._node_id)
         stored = log.open(self._token_bytes)
         try:
             disk_id, cluster_id = (new_store_id(self._token_bytes) for _ in range(2))
             member = Member(self._node_id, disk_id, raft_address, api_endpoint, True, version)
             membership = Membership(cluster_id, (member,))
-            write = _last_write(survivor, self._started_from(stored.saved), membership)
+            write = _recovery_write(survivor, self._reconcile(stored.saved), membership)
             connection = log.connection
             connection.execute("BEGIN IMMEDIATE")
             log.put_fact("identity", DiskIdentity(self._node_id, disk_id))
             log.put_fact("cluster", cluster_id)
-            log.carry_out(write)
+            log.apply_write(write)
             failpoint("recovery.before_commit")
             connection.execute("COMMIT")
             failpoint("recovery.after_commit")
         except sqlite3.Error as error:
             raise LogUnusable(
-                f"can't write to the raft log in {self._folder}: {error}; nothing was changed"
+                f"can't write to the raft log in {self._directory}: {error}; nothing was changed"
             ) from error
         finally:
             log.close()
         return membership
 
-    def _started_from(self, saved: PersistedState) -> PersistedState:
+    def _reconcile(self, saved: PersistedState) -> PersistedState:
         """Return the persisted state that the node would start from."""
         try:
             return with_state(saved, self._state)
@@ -145,10 +145,10 @@ class Recovery:
         membership = _newest_membership(saved)
         if not membership.cluster_id:
             raise NothingToRecover("this node never belonged to a cluster: there is nothing to recover")
-        own = membership.get(self._node_id)
+        member = membership.get(self._node_id)
         disk_id = None if stored is None else stored.identity.disk_id
-        belongs = own is not None and own.voter and own.disk_id == disk_id
-        if belongs and membership.voters == (self._node_id,):
+        is_voter = member is not None and member.voter and member.disk_id == disk_id
+        if is_voter and membership.voters == (self._node_id,):
             raise NothingToRecover(
                 f"node {self._node_id} is already the only voter of its cluster: no recovery is needed, just "
                 "start it"
@@ -161,7 +161,7 @@ class Recovery:
             committed=max(saved.hard_state.commit, saved.applied),
             log_lost=stored is None,
             outdated=stored is not None and saved.log_is_stale,
-            belongs=belongs,
+            is_voter=is_voter,
         )
 
 
@@ -177,7 +177,7 @@ def _newest_membership(saved: PersistedState) -> Membership:
     return saved.point.membership
 
 
-def _last_write(survivor: Survivor, saved: PersistedState, membership: Membership) -> Write:
+def _recovery_write(survivor: Survivor, saved: PersistedState, membership: Membership) -> Write:
     """Return the write that commits all earlier entries, in a term higher than any this node has seen."""
     index, term = survivor.last_index + 1, max(saved.hard_state.term, survivor.last_term) + 1
     return Write(

@@ -78,19 +78,19 @@ class DiskLog:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         node_id: str,
         *,
         reactor: IReactorFromThreads,
         token_bytes: TokenBytes,
-        seconds: Callable[[], float],
+        monotonic: Callable[[], float],
         failpoint: Failpoint = no_failpoint,
     ) -> None:
-        self.folder = folder
-        self._file = LogFile(folder, node_id)
+        self.directory = directory
+        self._file = LogFile(directory, node_id)
         self._reactor = reactor
         self._token_bytes = token_bytes
-        self._seconds = seconds
+        self._monotonic = monotonic
         self._failpoint = failpoint
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
         self._stopping = False
@@ -106,7 +106,7 @@ class DiskLog:
         """
         return self._file.open(self._token_bytes)
 
-    def begin(self, cluster_id: str, write: Write) -> None:
+    def bootstrap(self, cluster_id: str, write: Write) -> None:
         """
         Durably store the first write of a new cluster, before :meth:`start`. This blocks, so call it in a thread.
 
@@ -115,7 +115,7 @@ class DiskLog:
         try:
             self._commit([_Job(write, cluster_id)])
         except sqlite3.Error as error:
-            raise LogUnusable(f"can't write to the raft log in {self.folder}: {error}") from error
+            raise LogUnusable(f"can't write to the raft log in {self.directory}: {error}") from error
 
     def start(self, events: LogEvents) -> None:
         """Start the writer thread."""
@@ -159,40 +159,40 @@ class DiskLog:
             self._reactor.callFromThread(self._stopped.callback, None)
 
     def _write_all(self, events: LogEvents) -> None:
-        due: list[_Job] = []
+        pending: list[_Job] = []
         is_blocked = False
         while True:
-            due += self._take(wait_seconds=BLOCKED_RETRY_SECONDS if is_blocked else None)
-            if not due or (is_blocked and self._stopping):
+            pending += self._take(wait_seconds=BLOCKED_RETRY_SECONDS if is_blocked else None)
+            if not pending or (is_blocked and self._stopping):
                 return
-            started = self._seconds()
-            obstacle = self._store(due)
+            started = self._monotonic()
+            obstacle = self._store(pending)
             if obstacle is not None:
                 if not is_blocked:
                     self._reactor.callFromThread(events.log_blocked, obstacle)
                 is_blocked = True
                 continue
-            numbers = [job.write.number for job in due if job.write is not None]
+            numbers = [job.write.number for job in pending if job.write is not None]
             if numbers:
-                self._reactor.callFromThread(events.log_persisted, numbers[-1], self._seconds() - started)
+                self._reactor.callFromThread(events.log_persisted, numbers[-1], self._monotonic() - started)
             if is_blocked:
                 self._reactor.callFromThread(events.log_blocked, None)
             is_blocked = False
-            due = []
+            pending = []
             self._checkpoint_if_due()
 
     def _take(self, wait_seconds: float | None) -> list[_Job]:
         """Return all queued jobs. The result is empty only if the log is closing or the wait timed out."""
-        taken: list[_Job] = []
-        waits = not self._stopping
+        jobs: list[_Job] = []
+        block = not self._stopping
         try:
             while True:
-                job = self._queue.get(waits, wait_seconds)
-                waits = False
+                job = self._queue.get(block, wait_seconds)
+                block = False
                 if job is not None:
-                    taken.append(job)
+                    jobs.append(job)
         except Empty:
-            return taken
+            return jobs
 
     def _store(self, jobs: list[_Job]) -> str | None:
         """
@@ -204,18 +204,18 @@ class DiskLog:
         try:
             self._commit(jobs)
         except sqlite3.Error as error:
-            if sqlite_obstacle(error, self.folder) is None and not is_failed_write(error):
+            if sqlite_obstacle(error, self.directory) is None and not is_failed_write(error):
                 raise
         else:
             return None
-        self._make_room()
+        self._reclaim_space()
         try:
             self._commit(jobs)
         except sqlite3.Error as error:
-            obstacle = sqlite_obstacle(error, self.folder)
+            obstacle = sqlite_obstacle(error, self.directory)
             if obstacle is None:
                 raise
-            self._make_room()
+            self._reclaim_space()
             return obstacle
         return None
 
@@ -226,12 +226,12 @@ class DiskLog:
             if job.cluster_id is not None:
                 self._file.put_fact("cluster", job.cluster_id)
             if job.write is not None:
-                self._file.carry_out(job.write)
+                self._file.apply_write(job.write)
         self._failpoint("raft.before_commit")
         connection.execute("COMMIT")
         self._failpoint("raft.after_commit")
 
-    def _make_room(self) -> None:
+    def _reclaim_space(self) -> None:
         if self._file.connection.in_transaction:
             self._file.connection.execute("ROLLBACK")
         self._checkpoint()
@@ -244,4 +244,4 @@ class DiskLog:
     def _checkpoint(self) -> None:
         """Checkpoint explicitly, because SQLite's automatic checkpoint hides a failed fsync and retries later."""
         self._bytes_at_checkpoint = self._file.written_bytes
-        checkpoint_if_possible(self._file.connection, self.folder)
+        checkpoint_if_possible(self._file.connection, self.directory)

@@ -15,10 +15,10 @@ from twisted.logger import Logger
 from callfs.cluster.interfaces import SnapshotMeta
 from callfs.cluster.rpc_messages import CHUNK_BYTES, Chunk, Install, Offer, Wanted
 from callfs.cluster.snapshots.sender import SnapshotObserver, chunk_checksum
-from callfs.cluster.transport.connection import DeclinedQuestion
+from callfs.cluster.transport.connection import RequestDeclined
 from callfs.runtime.deferreds import returns_deferred
 
-INCOMING = "incoming"
+INCOMING_DIRECTORY = "incoming"
 """The subdirectory of ``raft.data_dir`` for partially received snapshots."""
 
 _SHA256_BYTES = 32
@@ -46,42 +46,42 @@ class SnapshotReceiver:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         *,
         in_thread: InThread,
         wants: Callable[[SnapshotMeta], bool],
         install: Callable[[Path, SnapshotMeta], Deferred[bool]],
         observer: SnapshotObserver,
     ) -> None:
-        self._folder = folder / INCOMING
+        self._directory = directory / INCOMING_DIRECTORY
         self._in_thread = in_thread
         self._wants = wants
         self._install = install
         self._observer = observer
-        self._turn = DeferredLock()
+        self._lock = DeferredLock()
         self._offer: Offer | None = None
         self._offset = 0
 
-    def offered(self, offer: Offer) -> Deferred[Wanted]:
+    def handle_offer(self, offer: Offer) -> Deferred[Wanted]:
         """Respond to the offer of a snapshot."""
-        return self._turn.run(self._offered, offer)
+        return self._lock.run(self._handle_offer, offer)
 
-    def came(self, chunk: Chunk) -> Deferred[Wanted]:
+    def handle_chunk(self, chunk: Chunk) -> Deferred[Wanted]:
         """Store a chunk."""
-        return self._turn.run(self._came, chunk)
+        return self._lock.run(self._handle_chunk, chunk)
 
-    def complete(self, asking: Install) -> Deferred[Wanted]:
+    def handle_install(self, request: Install) -> Deferred[Wanted]:
         """Verify the snapshot, and install it."""
-        return self._turn.run(self._complete, asking)
+        return self._lock.run(self._handle_install, request)
 
-    def settled(self) -> Deferred[None]:
+    def wait_idle(self) -> Deferred[None]:
         """Return a Deferred that fires when no request is in progress."""
-        return self._turn.run(lambda: None)
+        return self._lock.run(lambda: None)
 
     @returns_deferred
-    async def _offered(self, offer: Offer) -> Wanted:
+    async def _handle_offer(self, offer: Offer) -> Wanted:
         if len(offer.sha256) != _SHA256_BYTES:
-            raise DeclinedQuestion("malformed")
+            raise RequestDeclined("malformed")
         if not self._wants(offer.meta):
             return Wanted(0, True)
         self._offer = offer
@@ -89,35 +89,35 @@ class SnapshotReceiver:
         return Wanted(self._offset, False)
 
     @returns_deferred
-    async def _came(self, chunk: Chunk) -> Wanted:
-        offer = self._known(chunk.sha256)
+    async def _handle_chunk(self, chunk: Chunk) -> Wanted:
+        offer = self._current_offer(chunk.sha256)
         if len(chunk.data) > CHUNK_BYTES or self._offset + len(chunk.data) > offer.size or not chunk.data:
-            raise DeclinedQuestion("malformed")
+            raise RequestDeclined("malformed")
         if chunk.offset == self._offset and chunk.checksum == chunk_checksum(chunk.data):
             try:
                 await self._in_thread(self._write, offer, chunk)
             except OSError as error:
                 self._log.error("can't store an incoming snapshot: {error}", error=str(error))
                 self._offer = None
-                raise DeclinedQuestion("disk") from error
+                raise RequestDeclined("disk") from error
             self._offset += len(chunk.data)
         return Wanted(self._offset, False)
 
     @returns_deferred
-    async def _complete(self, asking: Install) -> Wanted:
-        offer = self._known(asking.sha256)
+    async def _handle_install(self, request: Install) -> Wanted:
+        offer = self._current_offer(request.sha256)
         if self._offset != offer.size:
             return Wanted(self._offset, False)
         path = self._path(offer)
         try:
-            whole = await self._in_thread(_is_whole, path, offer)
+            intact = await self._in_thread(_sync_and_verify, path, offer)
         except OSError as error:
             # Discard the file: after a failed fsync its content is unknown, and the next fsync may falsely succeed.
             self._log.error("can't make a received snapshot durable: {error}", error=str(error))
             self._offer = None
             await self._in_thread(_remove, path)
-            raise DeclinedQuestion("disk") from error
-        if not whole:
+            raise RequestDeclined("disk") from error
+        if not intact:
             self._log.error(
                 "a received snapshot is damaged and will be transferred again", event="raft_snapshot_damaged"
             )
@@ -136,21 +136,21 @@ class SnapshotReceiver:
             )
         return Wanted(offer.size, True)
 
-    def _known(self, sha256: bytes) -> Offer:
+    def _current_offer(self, sha256: bytes) -> Offer:
         if self._offer is None or self._offer.sha256 != sha256:
-            raise DeclinedQuestion("unknown")
+            raise RequestDeclined("unknown")
         return self._offer
 
     def _path(self, offer: Offer) -> Path:
-        return self._folder / offer.sha256.hex()
+        return self._directory / offer.sha256.hex()
 
     # The methods below run in a thread.
 
     def _prepare(self, offer: Offer) -> int:
         """Remove all other files, and return how many bytes of this snapshot were already received."""
-        self._folder.mkdir(mode=0o700, exist_ok=True)
+        self._directory.mkdir(mode=0o700, exist_ok=True)
         path = self._path(offer)
-        for other in self._folder.iterdir():
+        for other in self._directory.iterdir():
             if other != path:
                 other.unlink()
         size = path.stat().st_size if path.exists() else 0
@@ -166,7 +166,7 @@ class SnapshotReceiver:
             file.write(chunk.data)
 
 
-def _is_whole(path: Path, offer: Offer) -> bool:
+def _sync_and_verify(path: Path, offer: Offer) -> bool:
     """Make the file durable, and return whether its digest matches the offer."""
     if offer.size == 0 or not path.exists():
         return False

@@ -16,24 +16,24 @@ from callfs.cluster.rpc_messages import (
     CHUNK_BYTES,
     Chunk,
     Install,
-    NotUnderstood,
+    MalformedRpc,
     Offer,
     RpcRequest,
     Wanted,
     decode_rpc_response,
     encode,
 )
-from callfs.cluster.transport.link import DeclinedByPeer, Unanswered, Unsent
+from callfs.cluster.transport.link import DeclinedByPeer, NoResponse, RequestNotSent
 from callfs.runtime.deferreds import returns_deferred
 
 CHECKSUM_BYTES = 8
 
-_ATTEMPTS = 5
-_PAUSE_SECONDS = 0.5
-_ANSWER_SECONDS = 30.0
-_INSTALL_SECONDS = 600.0
-_KEPT_SECONDS = 30.0
-_LONGEST_REST_SECONDS = 30.0
+_MAX_ATTEMPTS = 5
+_RETRY_SECONDS = 0.5
+_RESPONSE_TIMEOUT_SECONDS = 30.0
+_INSTALL_TIMEOUT_SECONDS = 600.0
+_CACHE_SECONDS = 30.0
+_MAX_BACKOFF_SECONDS = 30.0
 
 
 def chunk_checksum(data: bytes) -> bytes:
@@ -48,13 +48,13 @@ class SnapshotObserver(Protocol):
         """Report that a snapshot was ``taken``, ``sent`` or ``installed``, or has ``failed``."""
 
 
-class _Copy:
+class _SharedSnapshot:
     """A snapshot, and the number of transfers that are using it."""
 
     def __init__(self, snapshot: ISnapshot) -> None:
         self.snapshot = snapshot
         self.users = 0
-        self.closing: IDelayedCall | None = None
+        self.eviction_timer: IDelayedCall | None = None
 
 
 class SnapshotSender:
@@ -78,49 +78,49 @@ class SnapshotSender:
         *,
         take: Callable[[], Deferred[ISnapshot]],
         is_current: Callable[[int], bool],
-        sent: Callable[[str, int], None],
-        failed: Callable[[str], None],
+        on_sent: Callable[[str, int], None],
+        on_failed: Callable[[str], None],
         observer: SnapshotObserver,
     ) -> None:
         self._transport = transport
         self._clock = clock
         self._take = take
         self._is_current = is_current
-        self._sent = sent
-        self._failed = failed
+        self._on_sent = on_sent
+        self._on_failed = on_failed
         self._observer = observer
-        self._kept: _Copy | None = None
-        self._taking = DeferredLock()
-        self._under_way: dict[str, Deferred[None]] = {}
+        self._cached: _SharedSnapshot | None = None
+        self._lock = DeferredLock()
+        self._in_flight: dict[str, Deferred[None]] = {}
         self._failures: dict[str, int] = {}
         self._stopped = False
 
     def send(self, node_id: str) -> None:
         """Start sending a snapshot, unless a transfer to that peer is in progress."""
-        if node_id in self._under_way or self._stopped:
+        if node_id in self._in_flight or self._stopped:
             return
-        sending = self._under_way[node_id] = Deferred.fromCoroutine(self._send(node_id))
+        sending = self._in_flight[node_id] = Deferred.fromCoroutine(self._send(node_id))
         if sending.called:
-            self._under_way.pop(node_id, None)
+            self._in_flight.pop(node_id, None)
 
     @returns_deferred
     async def stop(self) -> None:
         """Cancel all transfers, and release the snapshot."""
         self._stopped = True
-        for sending in list(self._under_way.values()):
+        for sending in list(self._in_flight.values()):
             sending.cancel()
-        if self._kept is not None:
-            kept, self._kept = self._kept, None
-            await self._close(kept)
+        if self._cached is not None:
+            cached, self._cached = self._cached, None
+            await self._close(cached)
 
     async def _send(self, node_id: str) -> None:
-        copy: _Copy | None = None
+        shared: _SharedSnapshot | None = None
         index = 0
         try:
-            await self._rest(node_id)
-            copy = await self._copy()
-            index = copy.snapshot.meta.index
-            await self._deliver(node_id, copy.snapshot)
+            await self._back_off(node_id)
+            shared = await self._acquire()
+            index = shared.snapshot.meta.index
+            await self._deliver(node_id, shared.snapshot)
         except Exception as error:
             self._observer.raft_snapshot("failed")
             if not self._stopped:
@@ -131,14 +131,14 @@ class SnapshotSender:
                     error=str(error),
                 )
             index = 0
-            if not isinstance(error, Unsent | Unanswered):
+            if not isinstance(error, RequestNotSent | NoResponse):
                 self._failures[node_id] = self._failures.get(node_id, 0) + 1
         else:
             self._failures.pop(node_id, None)
         finally:
-            self._under_way.pop(node_id, None)
-            if copy is not None:
-                self._release(copy)
+            self._in_flight.pop(node_id, None)
+            if shared is not None:
+                self._release(shared)
         if index:
             self._observer.raft_snapshot("sent")
             self._log.info(
@@ -147,11 +147,11 @@ class SnapshotSender:
                 index=index,
                 node=node_id,
             )
-            self._sent(node_id, index)
+            self._on_sent(node_id, index)
         elif not self._stopped:
-            self._failed(node_id)
+            self._on_failed(node_id)
 
-    async def _rest(self, node_id: str) -> None:
+    async def _back_off(self, node_id: str) -> None:
         """
         Back off exponentially after failures.
 
@@ -159,51 +159,51 @@ class SnapshotSender:
         """
         failures = self._failures.get(node_id, 0)
         if failures:
-            seconds = min(_PAUSE_SECONDS * 2.0 ** min(failures - 1, 30), _LONGEST_REST_SECONDS)
+            seconds = min(_RETRY_SECONDS * 2.0 ** min(failures - 1, 30), _MAX_BACKOFF_SECONDS)
             await deferLater(self._clock, seconds)
 
     # Snapshot cache
 
-    async def _copy(self) -> _Copy:
-        async with self._taking:
-            kept = self._kept
-            if kept is None or not self._is_current(kept.snapshot.meta.index):
-                kept = await self._fresh_copy()
-            kept.users += 1
-        if kept.closing is not None:
-            kept.closing.cancel()
-            kept.closing = None
-        return kept
+    async def _acquire(self) -> _SharedSnapshot:
+        async with self._lock:
+            cached = self._cached
+            if cached is None or not self._is_current(cached.snapshot.meta.index):
+                cached = await self._take_new()
+            cached.users += 1
+        if cached.eviction_timer is not None:
+            cached.eviction_timer.cancel()
+            cached.eviction_timer = None
+        return cached
 
-    async def _fresh_copy(self) -> _Copy:
-        old, self._kept = self._kept, None
+    async def _take_new(self) -> _SharedSnapshot:
+        old, self._cached = self._cached, None
         if old is not None and not old.users:
             await self._close(old)
         snapshot = await self._take()
         self._observer.raft_snapshot("taken")
-        copy = self._kept = _Copy(snapshot)
-        return copy
+        shared = self._cached = _SharedSnapshot(snapshot)
+        return shared
 
-    def _release(self, copy: _Copy) -> None:
-        copy.users -= 1
-        if copy.users:
+    def _release(self, shared: _SharedSnapshot) -> None:
+        shared.users -= 1
+        if shared.users:
             return
-        if copy is self._kept and not self._stopped:
-            copy.closing = self._clock.callLater(_KEPT_SECONDS, self._forget, copy)
+        if shared is self._cached and not self._stopped:
+            shared.eviction_timer = self._clock.callLater(_CACHE_SECONDS, self._evict, shared)
         else:
-            self._close(copy)
+            self._close(shared)
 
-    def _forget(self, copy: _Copy) -> None:
-        copy.closing = None
-        if self._kept is copy:
-            self._kept = None
-        self._close(copy)
+    def _evict(self, shared: _SharedSnapshot) -> None:
+        shared.eviction_timer = None
+        if self._cached is shared:
+            self._cached = None
+        self._close(shared)
 
-    def _close(self, copy: _Copy) -> Deferred[None]:
-        if copy.closing is not None:
-            copy.closing.cancel()
-            copy.closing = None
-        return copy.snapshot.close().addErrback(
+    def _close(self, shared: _SharedSnapshot) -> Deferred[None]:
+        if shared.eviction_timer is not None:
+            shared.eviction_timer.cancel()
+            shared.eviction_timer = None
+        return shared.snapshot.close().addErrback(
             lambda failure: self._log.failure("couldn't remove a snapshot", failure)
         )
 
@@ -217,28 +217,30 @@ class SnapshotSender:
                 reached_now = [reached]
                 await self._stream(node_id, snapshot, reached_now)
                 return
-            except (Unsent, Unanswered) as error:
+            except (RequestNotSent, NoResponse) as error:
                 attempts = 0 if reached_now[0] > reached else attempts + 1
                 reached = max(reached, reached_now[0])
-                if attempts >= _ATTEMPTS or self._stopped:
+                if attempts >= _MAX_ATTEMPTS or self._stopped:
                     raise error
-            await deferLater(self._clock, _PAUSE_SECONDS)
+            await deferLater(self._clock, _RETRY_SECONDS)
 
     async def _stream(self, node_id: str, snapshot: ISnapshot, reached: list[int]) -> None:
-        wanted = await self._ask(node_id, Offer(snapshot.meta, snapshot.size, snapshot.sha256))
+        wanted = await self._request(node_id, Offer(snapshot.meta, snapshot.size, snapshot.sha256))
         while not wanted.finished and wanted.offset < snapshot.size:
             reached[0] = max(reached[0], wanted.offset)
             data = await snapshot.read(wanted.offset, CHUNK_BYTES)
-            piece = Chunk(snapshot.sha256, wanted.offset, data, chunk_checksum(data))
-            wanted = await self._ask(node_id, piece)
+            chunk = Chunk(snapshot.sha256, wanted.offset, data, chunk_checksum(data))
+            wanted = await self._request(node_id, chunk)
         if not wanted.finished:
             reached[0] = snapshot.size
-            wanted = await self._ask(node_id, Install(snapshot.sha256), _INSTALL_SECONDS)
+            wanted = await self._request(node_id, Install(snapshot.sha256), _INSTALL_TIMEOUT_SECONDS)
         if not wanted.finished:
             raise DeclinedByPeer("damaged")
 
-    async def _ask(self, node_id: str, asking: RpcRequest, seconds: float = _ANSWER_SECONDS) -> Wanted:
-        reply = decode_rpc_response(await self._transport.ask(node_id, encode(asking), seconds))
+    async def _request(
+        self, node_id: str, request: RpcRequest, seconds: float = _RESPONSE_TIMEOUT_SECONDS
+    ) -> Wanted:
+        reply = decode_rpc_response(await self._transport.request(node_id, encode(request), seconds))
         if not isinstance(reply, Wanted):
-            raise NotUnderstood("unexpected response type")
+            raise MalformedRpc("unexpected response type")
         return reply

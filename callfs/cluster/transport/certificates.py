@@ -28,13 +28,13 @@ from twisted.logger import Logger
 from callfs.config.addresses import parse_host_port
 
 _SCHEME = "callfs:"
-_MOST_SHOWN = 12
+_MAX_SHOWN = 12
 
 _IP = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 @dataclass(frozen=True)
-class CertifiedNames:
+class SubjectAltNames:
     """
     The DNS, IP and URI subject alternative names of a certificate. Other types are ignored.
 
@@ -48,7 +48,7 @@ class CertifiedNames:
     uris: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, certificate: x509.Certificate) -> CertifiedNames:
+    def from_certificate(cls, certificate: x509.Certificate) -> SubjectAltNames:
         """Extract the names from a certificate. The result is empty if they are missing or malformed."""
         try:
             names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -61,7 +61,7 @@ class CertifiedNames:
             tuple(names.get_values_for_type(x509.UniformResourceIdentifier)),
         )
 
-    def fit(self, node_id: str, raft_addresses: Iterable[str]) -> bool:
+    def matches(self, node_id: str, raft_addresses: Iterable[str]) -> bool:
         """
         Return whether the certificate names the given node.
 
@@ -69,7 +69,7 @@ class CertifiedNames:
         """
         if node_id in self.hosts or _SCHEME + node_id in self.uris:
             return True
-        hosts = {_folded(host) for host in self.hosts}
+        hosts = {_normalize(host) for host in self.hosts}
         return any(
             host in self.addresses if isinstance(host, _IP) else host in hosts for host in _hosts(raft_addresses)
         )
@@ -80,36 +80,36 @@ class CertifiedNames:
             *(f"IP:{address}" for address in self.addresses),
             *(f"URI:{uri}" for uri in self.uris),
         )
-        more = f", and {len(names) - _MOST_SHOWN} more" if len(names) > _MOST_SHOWN else ""
-        return ", ".join(names[:_MOST_SHOWN]) + more if names else "nobody"
+        more = f", and {len(names) - _MAX_SHOWN} more" if len(names) > _MAX_SHOWN else ""
+        return ", ".join(names[:_MAX_SHOWN]) + more if names else "nobody"
 
 
-def expected(node_id: str, raft_addresses: Iterable[str]) -> str:
+def expected_names(node_id: str, raft_addresses: Iterable[str]) -> str:
     """Return the names that a certificate for this node may have, formatted for the operator."""
     hosts = [f"IP:{host}" if isinstance(host, _IP) else f"DNS:{host}" for host in _hosts(raft_addresses)]
     return " or ".join(dict.fromkeys([f"DNS:{node_id}", f"URI:{_SCHEME}{node_id}", *hosts]))
 
 
 def _hosts(raft_addresses: Iterable[str]) -> list[_IP | str]:
-    places = [parse_host_port(address) for address in raft_addresses]
-    return [_host(place.host) for place in places if place is not None and place.host]
+    addresses = [parse_host_port(address) for address in raft_addresses]
+    return [_host(parsed.host) for parsed in addresses if parsed is not None and parsed.host]
 
 
 def _host(text: str) -> _IP | str:
     try:
         return ipaddress.ip_address(text.partition("%")[0])
     except ValueError:
-        return _folded(text)
+        return _normalize(text)
 
 
-def _folded(host: str) -> str:
+def _normalize(host: str) -> str:
     return host.lower().removesuffix(".")
 
 
-MAX_TOLD = 64
+MAX_LOGGED_PEERS = 64
 """The maximum number of rejected peers that are remembered, so that a rejection is not logged on every attempt."""
 
-REFUSED = "certificate"
+CERTIFICATE_REFUSED = "certificate"
 """The reason code for a handshake that is refused because of the certificate."""
 
 
@@ -128,48 +128,48 @@ class CertificateVerifier:
 
     def __init__(self) -> None:
         self._known: Mapping[str, Sequence[str]] = {}
-        self._told: dict[str, tuple[str, str]] = {}
+        self._logged: dict[str, tuple[str, str]] = {}
 
-    def know(self, known: Mapping[str, Sequence[str]]) -> bool:
+    def set_known_addresses(self, known: Mapping[str, Sequence[str]]) -> bool:
         """
         Update the members' addresses.
 
         :param known: each node's Raft addresses according to the membership and the configuration, by node ID.
         :return: whether they changed, in which case existing connections must be verified again.
         """
-        before, self._known = self._known, {name: tuple(places) for name, places in known.items()}
+        before, self._known = self._known, {name: tuple(addresses) for name, addresses in known.items()}
         return before != self._known
 
-    def met(self, names: CertifiedNames, node_id: str, address: str) -> str | None:
+    def verify_peer(self, names: SubjectAltNames, node_id: str, address: str) -> str | None:
         """
         Verify the certificate that a peer presented.
 
         :param address: the peer's address, which is used only if it is not a member.
         :return: a reason code if the certificate is rejected, otherwise ``None``.
         """
-        return self._judged(names, node_id, self._known.get(node_id, (address,)))
+        return self._verify(names, node_id, self._known.get(node_id, (address,)))
 
-    def probed(self, names: CertifiedNames, node_id: str, address: str) -> str | None:
+    def verify_probed(self, names: SubjectAltNames, node_id: str, address: str) -> str | None:
         """
         Verify the certificate presented at an address that may be added to the membership.
 
         The certificate must be valid for that address. Otherwise no other node could connect after the change.
         """
-        return self._judged(names, node_id, (address,))
+        return self._verify(names, node_id, (address,))
 
-    def _judged(self, names: CertifiedNames, node_id: str, addresses: Sequence[str]) -> str | None:
-        if names.fit(node_id, addresses):
-            self._told.pop(node_id, None)
+    def _verify(self, names: SubjectAltNames, node_id: str, addresses: Sequence[str]) -> str | None:
+        if names.matches(node_id, addresses):
+            self._logged.pop(node_id, None)
             return None
-        self._tell(node_id, str(names), expected(node_id, addresses))
-        return REFUSED
+        self._log_rejection(node_id, str(names), expected_names(node_id, addresses))
+        return CERTIFICATE_REFUSED
 
-    def _tell(self, node_id: str, found: str, wanted: str) -> None:
-        if self._told.get(node_id) == (found, wanted):
+    def _log_rejection(self, node_id: str, found: str, wanted: str) -> None:
+        if self._logged.get(node_id) == (found, wanted):
             return
-        if len(self._told) >= MAX_TOLD:
-            del self._told[next(iter(self._told))]
-        self._told[node_id] = (found, wanted)
+        if len(self._logged) >= MAX_LOGGED_PEERS:
+            del self._logged[next(iter(self._logged))]
+        self._logged[node_id] = (found, wanted)
         self._log.warn(
             "refused a raft connection with {node}: its certificate is for {found}, but must be for {expected}",
             event="raft_certificate_refused",

@@ -19,35 +19,41 @@ from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 from callfs.cluster.interfaces import PeerIdentity
-from callfs.cluster.transport.certificates import CertifiedNames
+from callfs.cluster.transport.certificates import SubjectAltNames
 from callfs.cluster.transport.frames import (
     Answer,
     Declined,
     Frame,
     FrameBuffer,
     FrameTooLong,
-    Malformed,
+    MalformedFrame,
     Message,
     Ping,
     Pong,
     Question,
+    add_length_prefix,
     decode,
     encode,
-    framed,
 )
-from callfs.cluster.transport.handshake import HANDSHAKE_FRAME_BYTES, Acceptor, Dialer, HandshakeRefused, refusal
+from callfs.cluster.transport.handshake import (
+    HANDSHAKE_FRAME_BYTES,
+    Acceptor,
+    Dialer,
+    HandshakeRefused,
+    encode_refusal,
+)
 from callfs.runtime.tcp import send_now
 
-MAX_OPEN_QUESTIONS = 4096
+MAX_PENDING_REQUESTS = 4096
 """The maximum number of in-flight requests per connection. Further requests are declined with ``busy``."""
 
-UNSURE = "failed"
+OUTCOME_UNKNOWN = "failed"
 """The only decline reason that leaves it unknown whether the request takes effect."""
 
-_LOOKS_PER_IDLE_TIME = 4
+_CHECKS_PER_IDLE_TIMEOUT = 4
 
 
-class Dropped(Exception):
+class ConnectionDropped(Exception):
     """
     The reason this side closed a connection.
 
@@ -60,13 +66,13 @@ class Dropped(Exception):
         self.reason = reason
 
 
-class Asked(Protocol):
+class RequestHandler(Protocol):
     """A handler for a peer's requests. It declines one by failing with :class:`RequestDeclined`."""
 
     def __call__(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]: ...
 
 
-class DeclinedQuestion(Exception):
+class RequestDeclined(Exception):
     """
     A request was declined. It had no effect, unless the reason is :data:`OUTCOME_UNKNOWN`.
 
@@ -93,39 +99,43 @@ class PeerConnection(TwistedProtocol):
         self._clock = clock
         self._idle_seconds = idle_seconds
         self._frames = FrameBuffer(HANDSHAKE_FRAME_BYTES)
-        self._silent_looks = 0
-        self._watch_loop: LoopingCall | None = None
+        self._idle_checks = 0
+        self._idle_loop: LoopingCall | None = None
 
     def connectionMade(self) -> None:
         """Start the idle timer."""
         self.transport.setTcpNoDelay(True)
-        self._watch_loop = LoopingCall(self._look)
-        self._watch_loop.clock = self._clock
-        self._watch_loop.start(self._idle_seconds / _LOOKS_PER_IDLE_TIME, now=False)
+        self._idle_loop = LoopingCall(self._check_idle)
+        self._idle_loop.clock = self._clock
+        self._idle_loop.start(self._idle_seconds / _CHECKS_PER_IDLE_TIMEOUT, now=False)
 
-    def certified(self) -> CertifiedNames:
+    def certificate_names(self) -> SubjectAltNames:
         """Return the names in the peer's certificate. This requires TLS."""
-        shown = self.transport.getPeerCertificate()
-        return CertifiedNames() if shown is None else CertifiedNames.of(shown.to_cryptography())
+        certificate = self.transport.getPeerCertificate()
+        return (
+            SubjectAltNames()
+            if certificate is None
+            else SubjectAltNames.from_certificate(certificate.to_cryptography())
+        )
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Stop the idle timer."""
-        if self._watch_loop is not None and self._watch_loop.running:
-            self._watch_loop.stop()
+        if self._idle_loop is not None and self._idle_loop.running:
+            self._idle_loop.stop()
 
     def dataReceived(self, data: bytes) -> None:
         """Split the data into frames, and process them."""
         if self.peer is not None:
-            self._silent_looks = 0
+            self._idle_checks = 0
         try:
             for body in self._frames.feed(data):
                 if self.dropped is not None:
                     return
-                self._take(body)
+                self._handle_body(body)
         except FrameTooLong:
-            self.drop(Dropped("too_long"))
-        except Malformed:
-            self.drop(Dropped("malformed"))
+            self.drop(ConnectionDropped("too_long"))
+        except MalformedFrame:
+            self.drop(ConnectionDropped("malformed"))
 
     def drop(self, reason: Exception) -> None:
         """Abort the connection. Only the first reason is recorded."""
@@ -133,38 +143,40 @@ class PeerConnection(TwistedProtocol):
             self.dropped = reason
             self.transport.abortConnection()
 
-    def _take(self, body: bytes) -> None:
+    def _handle_body(self, body: bytes) -> None:
         if self.peer is None:
-            self._greet(body)
+            self._handle_handshake(body)
         else:
-            self._open_frame(decode(body))
+            self._handle_frame(decode(body))
 
-    def _proven(self, peer: PeerIdentity) -> None:
+    def _authenticated(self, peer: PeerIdentity) -> None:
         self.peer = peer
-        self._silent_looks = 0
+        self._idle_checks = 0
         self._frames.limit_bytes = FrameBuffer().limit_bytes
 
-    def _look(self) -> None:
+    def _check_idle(self) -> None:
         # Count checks instead of elapsed time, so that after this process stalls, buffered input is read first.
-        self._silent_looks += 1
-        if self._silent_looks > _LOOKS_PER_IDLE_TIME:
-            self.dropped = self.dropped or Dropped("idle" if self.peer is not None else "handshake_timeout")
+        self._idle_checks += 1
+        if self._idle_checks > _CHECKS_PER_IDLE_TIMEOUT:
+            self.dropped = self.dropped or ConnectionDropped(
+                "idle" if self.peer is not None else "handshake_timeout"
+            )
             self.transport.abortConnection()
         elif self.peer is not None:
-            self._show_life()
+            self._send_keepalive()
 
     def _send(self, frame: Frame) -> None:
-        self.transport.write(framed(encode(frame)))
+        self.transport.write(add_length_prefix(encode(frame)))
         # Flush immediately, because each entry incurs this latency twice before its caller gets a result.
         send_now(self.transport)
 
-    def _greet(self, body: bytes) -> None:
+    def _handle_handshake(self, body: bytes) -> None:
         raise NotImplementedError
 
-    def _open_frame(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         raise NotImplementedError
 
-    def _show_life(self) -> None:
+    def _send_keepalive(self) -> None:
         raise NotImplementedError
 
 
@@ -185,29 +197,29 @@ class OutgoingConnection(PeerConnection):
         idle_seconds: float,
         *,
         handshake: Callable[[PeerConnection], Dialer],
-        opened: Callable[[OutgoingConnection], None],
-        answered: Callable[[Answer | Declined], None],
-        writable: Callable[[bool], None],
-        lost: Callable[[OutgoingConnection, Exception], None],
+        on_opened: Callable[[OutgoingConnection], None],
+        on_response: Callable[[Answer | Declined], None],
+        on_writable: Callable[[bool], None],
+        on_lost: Callable[[OutgoingConnection, Exception], None],
     ) -> None:
         super().__init__(clock, idle_seconds)
         self._handshake = handshake(self)
-        self._opened = opened
-        self._answered = answered
-        self._writable = writable
-        self._lost = lost
+        self._on_opened = on_opened
+        self._on_response = on_response
+        self._on_writable = on_writable
+        self._on_lost = on_lost
 
     def connectionMade(self) -> None:
         """Begin the handshake."""
         super().connectionMade()
         self.transport.registerProducer(self, True)
-        self.transport.write(framed(self._handshake.first()))
+        self.transport.write(add_length_prefix(self._handshake.hello()))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Report the reason to the owner."""
         super().connectionLost(reason)
-        why = reason.value
-        self._lost(self, self.dropped or (why if isinstance(why, Exception) else ConnectionDone()))
+        error = reason.value
+        self._on_lost(self, self.dropped or (error if isinstance(error, Exception) else ConnectionDone()))
 
     def send(self, frame: Message | Question) -> None:
         """Send a frame. The caller must respect the back-pressure signaled by ``on_writable``."""
@@ -217,34 +229,34 @@ class OutgoingConnection(PeerConnection):
 
     def pauseProducing(self) -> None:
         """Notify the owner that the transport's buffer is full."""
-        self._writable(False)
+        self._on_writable(False)
 
     def resumeProducing(self) -> None:
         """Notify the owner that the transport's buffer is empty."""
-        self._writable(True)
+        self._on_writable(True)
 
     def stopProducing(self) -> None:
         """Do nothing: :meth:`connectionLost` follows."""
 
-    def _greet(self, body: bytes) -> None:
+    def _handle_handshake(self, body: bytes) -> None:
         try:
             reply = self._handshake.received(body)
         except HandshakeRefused as error:
             self.drop(error)
             return
         if reply is not None:
-            self.transport.write(framed(reply))
+            self.transport.write(add_length_prefix(reply))
         elif self._handshake.peer is not None:
-            self._proven(self._handshake.peer)
-            self._opened(self)
+            self._authenticated(self._handshake.peer)
+            self._on_opened(self)
 
-    def _open_frame(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         if isinstance(frame, Answer | Declined):
-            self._answered(frame)
+            self._on_response(frame)
         elif not isinstance(frame, Pong):
-            raise Malformed("received a frame that only a dialer may send")
+            raise MalformedFrame("received a frame that only a dialer may send")
 
-    def _show_life(self) -> None:
+    def _send_keepalive(self) -> None:
         self._send(Ping())
 
 
@@ -265,19 +277,19 @@ class IncomingConnection(PeerConnection):
         idle_seconds: float,
         *,
         handshake: Callable[[PeerConnection], Acceptor],
-        opened: Callable[[IncomingConnection], None],
-        message: Callable[[PeerIdentity, bytes], None],
-        asked: Asked,
-        lost: Callable[[IncomingConnection, Exception | None], None],
+        on_opened: Callable[[IncomingConnection], None],
+        on_message: Callable[[PeerIdentity, bytes], None],
+        on_request: RequestHandler,
+        on_lost: Callable[[IncomingConnection, Exception | None], None],
     ) -> None:
         super().__init__(clock, idle_seconds)
         self._handshake = handshake(self)
-        self._opened = opened
-        self._message = message
-        self._asked = asked
-        self._lost = lost
-        self._questions = 0
-        self._gone = False
+        self._on_opened = on_opened
+        self._on_message = on_message
+        self._on_request = on_request
+        self._on_lost = on_lost
+        self._pending_requests = 0
+        self._closed = False
 
     def connectionMade(self) -> None:
         """Wait for the dialer's first message."""
@@ -287,8 +299,8 @@ class IncomingConnection(PeerConnection):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Notify the owner."""
         super().connectionLost(reason)
-        self._gone = True
-        self._lost(self, self.dropped)
+        self._closed = True
+        self._on_lost(self, self.dropped)
 
     # IPushProducer, called by the transport
 
@@ -303,48 +315,50 @@ class IncomingConnection(PeerConnection):
     def stopProducing(self) -> None:
         """Do nothing: :meth:`connectionLost` follows."""
 
-    def _greet(self, body: bytes) -> None:
+    def _handle_handshake(self, body: bytes) -> None:
         try:
             reply = self._handshake.received(body)
         except HandshakeRefused as error:
             # If the peer does not read the refusal, the handshake timeout aborts the connection.
             self.dropped = error
-            self.transport.write(framed(refusal(error)))
+            self.transport.write(add_length_prefix(encode_refusal(error)))
             self.transport.unregisterProducer()
             self.transport.loseConnection()
             return
-        self.transport.write(framed(reply))
+        self.transport.write(add_length_prefix(reply))
         if self._handshake.peer is not None:
-            self._proven(self._handshake.peer)
-            self._opened(self)
+            self._authenticated(self._handshake.peer)
+            self._on_opened(self)
 
-    def _open_frame(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         assert self.peer is not None
         if isinstance(frame, Message):
-            self._message(self.peer, frame.payload)
+            self._on_message(self.peer, frame.payload)
         elif isinstance(frame, Question):
-            self._answer(self.peer, frame)
+            self._handle_request(self.peer, frame)
         elif not isinstance(frame, Ping):
-            raise Malformed("received a frame that only an acceptor may send")
+            raise MalformedFrame("received a frame that only an acceptor may send")
 
-    def _answer(self, peer: PeerIdentity, question: Question) -> None:
-        if self._questions >= MAX_OPEN_QUESTIONS:
-            self._send(Declined(question.number, "busy"))
+    def _handle_request(self, peer: PeerIdentity, request: Question) -> None:
+        if self._pending_requests >= MAX_PENDING_REQUESTS:
+            self._send(Declined(request.number, "busy"))
             return
-        self._questions += 1
+        self._pending_requests += 1
 
-        def ended(result: bytes | Failure) -> None:
-            self._questions -= 1
-            if self._gone or self.dropped is not None:
+        def finished(result: bytes | Failure) -> None:
+            self._pending_requests -= 1
+            if self._closed or self.dropped is not None:
                 return
             if not isinstance(result, Failure):
-                self._send(Answer(question.number, result))
+                self._send(Answer(request.number, result))
                 return
             error = result.value
-            self._send(Declined(question.number, error.reason if isinstance(error, DeclinedQuestion) else UNSURE))
+            self._send(
+                Declined(request.number, error.reason if isinstance(error, RequestDeclined) else OUTCOME_UNKNOWN)
+            )
 
-        self._asked(peer, question.payload).addBoth(ended)
+        self._on_request(peer, request.payload).addBoth(finished)
 
-    def _show_life(self) -> None:
-        if self._silent_looks == 1:
+    def _send_keepalive(self) -> None:
+        if self._idle_checks == 1:
             self._send(Pong())

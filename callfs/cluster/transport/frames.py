@@ -22,7 +22,7 @@ class FrameTooLong(Exception):
     """A frame exceeds the size limit."""
 
 
-def framed(body: bytes) -> bytes:
+def add_length_prefix(body: bytes) -> bytes:
     """
     Prefix a frame body with its length.
 
@@ -42,7 +42,7 @@ class FrameBuffer:
 
     def __init__(self, limit_bytes: int = MAX_FRAME_BYTES) -> None:
         self.limit_bytes = limit_bytes
-        self._kept = bytearray()
+        self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """
@@ -52,19 +52,19 @@ class FrameBuffer:
 
         :raises FrameTooLong: the rest of the stream cannot be parsed, and the connection must be closed.
         """
-        self._kept += data
+        self._buffer += data
         start = 0
         try:
-            while (body_start := start + _LENGTH_BYTES) <= len(self._kept):
-                length = int.from_bytes(self._kept[start:body_start], "big")
+            while (body_start := start + _LENGTH_BYTES) <= len(self._buffer):
+                length = int.from_bytes(self._buffer[start:body_start], "big")
                 if length > self.limit_bytes:
                     raise FrameTooLong(f"a frame of {length} bytes is over the limit of {self.limit_bytes}")
-                if body_start + length > len(self._kept):
+                if body_start + length > len(self._buffer):
                     return
                 start = body_start + length
-                yield bytes(self._kept[body_start:start])
+                yield bytes(self._buffer[body_start:start])
         finally:
-            del self._kept[:start]
+            del self._buffer[:start]
 
 
 class _Frame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -116,7 +116,7 @@ _DECODER: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)
 encode = msgspec.msgpack.Encoder().encode
 
 
-class Malformed(Exception):
+class MalformedFrame(Exception):
     """A frame cannot be decoded."""
 
 
@@ -129,4 +129,4 @@ def decode(body: bytes) -> Frame:
     try:
         return _DECODER.decode(body)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
-        raise Malformed("malformed frame") from None
+        raise MalformedFrame("malformed frame") from None

@@ -96,14 +96,14 @@ class HandshakeRefused(Exception):
     :param by_peer: whether the other side refused, rather than this one.
     """
 
-    def __init__(self, reason: str, *, told: bool = False) -> None:
-        said = "the other side refused the raft handshake" if told else "the raft handshake was refused"
-        super().__init__(f"{said}: {reason}")
+    def __init__(self, reason: str, *, by_peer: bool = False) -> None:
+        prefix = "the other side refused the raft handshake" if by_peer else "the raft handshake was refused"
+        super().__init__(f"{prefix}: {reason}")
         self.reason = reason
-        self.told = told
+        self.by_peer = by_peer
 
 
-def _decoded(body: bytes) -> Hello | Challenge | Proof | Refusal:
+def _decode(body: bytes) -> Hello | Challenge | Proof | Refusal:
     try:
         message: Hello | Challenge | Proof | Refusal = _DECODER.decode(body)
     except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
@@ -116,7 +116,7 @@ def _mac(secret: bytes, role: bytes, hello: bytes, challenge: bytes) -> bytes:
     return hmac.digest(secret, transcript, hashlib.sha256)
 
 
-def _proven_with(secrets: Sequence[bytes], role: bytes, hello: bytes, challenge: bytes, mac: bytes) -> bytes:
+def _verify_proof(secrets: Sequence[bytes], role: bytes, hello: bytes, challenge: bytes, mac: bytes) -> bytes:
     """
     Return the secret that produced the proof.
 
@@ -124,13 +124,13 @@ def _proven_with(secrets: Sequence[bytes], role: bytes, hello: bytes, challenge:
 
     :raises HandshakeRefused: no secret matches.
     """
-    fitting = [secret for secret in secrets if hmac.compare_digest(_mac(secret, role, hello, challenge), mac)]
-    if not fitting:
+    matching = [secret for secret in secrets if hmac.compare_digest(_mac(secret, role, hello, challenge), mac)]
+    if not matching:
         raise HandshakeRefused("secret")
-    return fitting[0]
+    return matching[0]
 
 
-def _check_company(own: PeerIdentity, other: PeerIdentity) -> None:
+def _check_compatible(own: PeerIdentity, other: PeerIdentity) -> None:
     if other.node_id == own.node_id or other.disk_id == own.disk_id:
         raise HandshakeRefused("self")
     if own.cluster_id and other.cluster_id and own.cluster_id != other.cluster_id:
@@ -167,7 +167,7 @@ class Dialer:
         self._challenge: bytes | None = None
         self._claimed: PeerIdentity | None = None
 
-    def first(self) -> bytes:
+    def hello(self) -> bytes:
         """Return the first message."""
         return self._hello
 
@@ -178,17 +178,17 @@ class Dialer:
         :return: the next message to send, or ``None`` once :attr:`peer` is authenticated.
         :raises HandshakeRefused: the handshake failed, and the caller must close the connection.
         """
-        message = _decoded(body)
+        message = _decode(body)
         if isinstance(message, Refusal):
-            raise HandshakeRefused(message.reason[:64], told=True)
+            raise HandshakeRefused(message.reason[:64], by_peer=True)
         if isinstance(message, Challenge) and self._challenge is None:
-            return self._answer(message, body)
+            return self._handle_challenge(message, body)
         if isinstance(message, Proof) and self._challenge is not None:
             self._finish(message)
             return None
         raise HandshakeRefused("malformed")
 
-    def _answer(self, challenge: Challenge, body: bytes) -> bytes:
+    def _handle_challenge(self, challenge: Challenge, body: bytes) -> bytes:
         if not LOWEST_VERSION <= challenge.version <= HIGHEST_VERSION:
             raise HandshakeRefused("version")
         if len(challenge.nonce) != NONCE_BYTES or not challenge.identity.is_plausible():
@@ -200,8 +200,8 @@ class Dialer:
     def _finish(self, proof: Proof) -> None:
         assert self._challenge is not None
         assert self._claimed is not None
-        _proven_with(self._secrets, _ACCEPTOR, self._hello, self._challenge, proof.mac)
-        _check_company(self._identity, self._claimed)
+        _verify_proof(self._secrets, _ACCEPTOR, self._hello, self._challenge, proof.mac)
+        _check_compatible(self._identity, self._claimed)
         if self._target not in ("", self._claimed.node_id):
             raise HandshakeRefused("node")
         _check_admitted(self._admit, self._claimed)
@@ -242,7 +242,7 @@ class Acceptor:
         :raises HandshakeRefused: the handshake failed. The caller must send :func:`encode_refusal` and close the
             connection.
         """
-        message = _decoded(body)
+        message = _decode(body)
         if isinstance(message, Hello) and self._hello is None:
             return self._challenge(message, body)
         if isinstance(message, Proof) and self._hello is not None and self.peer is None:
@@ -261,15 +261,15 @@ class Acceptor:
         return challenge
 
     def _finish(self, hello: Hello, proof: Proof) -> bytes:
-        secret = _proven_with(self._secrets, _DIALER, *self._transcript, proof.mac)
+        secret = _verify_proof(self._secrets, _DIALER, *self._transcript, proof.mac)
         if hello.target not in ("", self._identity.node_id):
             raise HandshakeRefused("node")
-        _check_company(self._identity, hello.identity)
+        _check_compatible(self._identity, hello.identity)
         _check_admitted(self._admit, hello.identity)
         self.peer = hello.identity
         return _encode(Proof(_mac(secret, _ACCEPTOR, *self._transcript)))
 
 
-def refusal(error: HandshakeRefused) -> bytes:
+def encode_refusal(error: HandshakeRefused) -> bytes:
     """Encode the acceptor's refusal message."""
     return _encode(Refusal(error.reason))

@@ -14,8 +14,8 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from callfs.cluster.interfaces import PeerIdentity
-from callfs.cluster.transport.certificates import CertifiedNames
-from callfs.cluster.transport.connection import Dropped, OutgoingConnection, PeerConnection
+from callfs.cluster.transport.certificates import SubjectAltNames
+from callfs.cluster.transport.connection import ConnectionDropped, OutgoingConnection, PeerConnection
 from callfs.cluster.transport.frames import MAX_FRAME_BYTES, Answer, Declined, Message, Question
 from callfs.cluster.transport.handshake import Dialer, HandshakeRefused
 from callfs.cluster.transport.send_queue import SendQueue
@@ -26,11 +26,11 @@ MAX_PAYLOAD_BYTES = MAX_FRAME_BYTES - _ENVELOPE_BYTES
 """The maximum payload of a message or a request."""
 
 
-class Unsent(Exception):
+class RequestNotSent(Exception):
     """A request definitely did not reach the peer."""
 
 
-class Unanswered(Exception):
+class NoResponse(Exception):
     """A request may have reached the peer, but no response arrived."""
 
 
@@ -72,18 +72,18 @@ class LinkTiming:
 
     connect_seconds: float = 2.0
     idle_seconds: float = 4.0
-    shortest_retry_seconds: float = 0.05
-    longest_retry_seconds: float = 1.0
+    min_retry_seconds: float = 0.05
+    max_retry_seconds: float = 1.0
 
 
-class _Dialling(Factory):
+class _OutgoingFactory(Factory):
     noisy = False
 
-    def __init__(self, make: Callable[[], OutgoingConnection]) -> None:
-        self._make = make
+    def __init__(self, create: Callable[[], OutgoingConnection]) -> None:
+        self._create = create
 
     def buildProtocol(self, _address: Any) -> OutgoingConnection:
-        return self._make()
+        return self._create()
 
 
 class PeerLink:
@@ -111,8 +111,8 @@ class PeerLink:
         handshake: Callable[[PeerConnection], Dialer],
         random: Callable[[], float],
         observer: LinkObserver,
-        opened: Callable[[PeerIdentity], None],
-        failed: Callable[[Exception], None] = lambda _: None,
+        on_opened: Callable[[PeerIdentity], None],
+        on_failed: Callable[[Exception], None] = lambda _: None,
         is_probe: bool = False,
     ) -> None:
         self.node_id = node_id
@@ -123,10 +123,10 @@ class PeerLink:
         self._handshake = handshake
         self._random = random
         self._observer = observer
-        self._opened = opened
-        self._failed = failed
+        self._on_opened = on_opened
+        self._on_failed = on_failed
         self._outbox = SendQueue()
-        self._questions: dict[int, Deferred[bytes]] = {}
+        self._pending_requests: dict[int, Deferred[bytes]] = {}
         self._number = 0
         self._open: OutgoingConnection | None = None
         self._latest: OutgoingConnection | None = None
@@ -149,10 +149,10 @@ class PeerLink:
         """
         return "" if self._open is not None else self._last_error
 
-    def certified(self) -> CertifiedNames:
+    def certificate_names(self) -> SubjectAltNames:
         """Return the names in the peer's certificate. This requires TLS and an open connection."""
         assert self._open is not None
-        return self._open.certified()
+        return self._open.certificate_names()
 
     def start(self) -> None:
         """Start connecting."""
@@ -165,16 +165,16 @@ class PeerLink:
             if self._retry is not None and self._retry.active():
                 self._retry.cancel()
             if self._latest is not None:
-                self._latest.drop(Dropped("stopped"))
+                self._latest.drop(ConnectionDropped("stopped"))
             elif self._attempt is not None:
                 self._attempt.cancel()
             self._finish_stop()
         return self._stopped
 
-    def renew(self) -> None:
+    def reconnect(self) -> None:
         """Reconnect, because the information exchanged in the handshake has changed."""
         if self._latest is not None:
-            self._latest.drop(Dropped("replaced"))
+            self._latest.drop(ConnectionDropped("replaced"))
 
     def send(self, payload: bytes) -> bool:
         """Send a message. Return ``False`` if it was dropped."""
@@ -183,7 +183,7 @@ class PeerLink:
             return False
         return True
 
-    def ask(self, payload: bytes, seconds: float) -> Deferred[bytes]:
+    def request(self, payload: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """
         Send a request, and return the response.
 
@@ -195,19 +195,19 @@ class PeerLink:
         """
         self._number += 1
         number = self._number
-        answer: Deferred[bytes] = Deferred(lambda _: self._forget(number))
+        response: Deferred[bytes] = Deferred(lambda _: self._cancel_request(number))
         if self._open is None or len(payload) > MAX_PAYLOAD_BYTES or not self._put(Question(number, payload)):
-            answer.errback(Unsent("the peer is currently unreachable"))
-            return answer
-        self._questions[number] = answer
-        timer = self._clock.callLater(seconds, self._too_late, number)
+            response.errback(RequestNotSent("the peer is currently unreachable"))
+            return response
+        self._pending_requests[number] = response
+        timer = self._clock.callLater(timeout_seconds, self._time_out, number)
 
-        def ended(result: bytes | Failure) -> bytes | Failure:
+        def finished(result: bytes | Failure) -> bytes | Failure:
             if timer.active():
                 timer.cancel()
             return result
 
-        return answer.addBoth(ended)
+        return response.addBoth(finished)
 
     def _put(self, frame: Message | Question) -> bool:
         if self._writable and not self._outbox and self._open is not None:
@@ -215,39 +215,41 @@ class PeerLink:
             return True
         return self._outbox.put(frame)
 
-    def _forget(self, number: int) -> None:
-        self._questions.pop(number, None)
+    def _cancel_request(self, number: int) -> None:
+        self._pending_requests.pop(number, None)
         self._outbox.withdraw(number)
 
-    def _too_late(self, number: int) -> None:
-        answer = self._questions.pop(number, None)
-        if answer is not None:
+    def _time_out(self, number: int) -> None:
+        response = self._pending_requests.pop(number, None)
+        if response is not None:
             withdrawn = self._outbox.withdraw(number)
-            answer.errback(
-                Unsent("the peer is too slow") if withdrawn else Unanswered("timed out waiting for a response")
+            response.errback(
+                RequestNotSent("the peer is too slow")
+                if withdrawn
+                else NoResponse("timed out waiting for a response")
             )
 
     # Connection management
 
     def _dial(self) -> None:
         self._retry = None
-        attempt = self._attempt = self._endpoint.connect(_Dialling(self._connection))
-        attempt.addCallbacks(self._made, self._not_connected)
+        attempt = self._attempt = self._endpoint.connect(_OutgoingFactory(self._create_connection))
+        attempt.addCallbacks(self._on_tcp_connected, self._not_connected)
 
-    def _made(self, _connection: object) -> None:
+    def _on_tcp_connected(self, _protocol: object) -> None:
         self._attempt = None
         if self._stopped is not None and self._latest is not None:
-            self._latest.drop(Dropped("stopped"))
+            self._latest.drop(ConnectionDropped("stopped"))
 
-    def _connection(self) -> OutgoingConnection:
+    def _create_connection(self) -> OutgoingConnection:
         connection = self._latest = OutgoingConnection(
             self._clock,
             self._timing.idle_seconds,
             handshake=self._handshake,
-            opened=self._connected,
-            answered=self._answered,
-            writable=self._set_writable,
-            lost=self._disconnected,
+            on_opened=self._connected,
+            on_response=self._handle_response,
+            on_writable=self._set_writable,
+            on_lost=self._disconnected,
         )
         return connection
 
@@ -255,19 +257,19 @@ class PeerLink:
         self._attempt = None
         error = failure.value if isinstance(failure.value, Exception) else ConnectError()
         if self._stopped is None:
-            self._failed(error)
-        self._again(error)
+            self._on_failed(error)
+        self._schedule_reconnect(error)
 
     def _connected(self, connection: OutgoingConnection) -> None:
         assert connection.peer is not None
         self._open = connection
         self._failures = 0
         self._last_error = ""
-        self._tell(True)
+        self._report_connected(True)
         self._set_writable(True)
-        self._opened(connection.peer)
+        self._on_opened(connection.peer)
 
-    def _tell(self, connected: bool) -> None:
+    def _report_connected(self, connected: bool) -> None:
         if not self._is_probe:
             self._observer.peer_connected(self.node_id, connected)
 
@@ -279,14 +281,14 @@ class PeerLink:
                 return
             self._open.send(frame)
 
-    def _answered(self, frame: Answer | Declined) -> None:
-        answer = self._questions.pop(frame.number, None)
-        if answer is None:
+    def _handle_response(self, frame: Answer | Declined) -> None:
+        response = self._pending_requests.pop(frame.number, None)
+        if response is None:
             return
         if isinstance(frame, Answer):
-            answer.callback(frame.payload)
+            response.callback(frame.payload)
         else:
-            answer.errback(DeclinedByPeer(frame.reason))
+            response.errback(DeclinedByPeer(frame.reason))
 
     def _disconnected(self, connection: OutgoingConnection, reason: Exception) -> None:
         if connection is not self._latest:
@@ -296,35 +298,40 @@ class PeerLink:
         if self._open is connection:
             self._open = None
             self._writable = False
-            self._tell(False)
+            self._report_connected(False)
         unsent = set(self._outbox.clear())
-        questions, self._questions = self._questions, {}
-        for number, answer in questions.items():
-            answer.errback(
-                Unsent("the connection was lost") if number in unsent else Unanswered("the connection was lost")
+        pending, self._pending_requests = self._pending_requests, {}
+        for number, response in pending.items():
+            response.errback(
+                RequestNotSent("the connection was lost")
+                if number in unsent
+                else NoResponse("the connection was lost")
             )
-        if isinstance(reason, Dropped | HandshakeRefused) and reason.reason not in ("stopped", "replaced"):
+        if isinstance(reason, ConnectionDropped | HandshakeRefused) and reason.reason not in (
+            "stopped",
+            "replaced",
+        ):
             self._observer.peer_refused(reason.reason)
-        self._failed(reason)
-        self._again(reason, self._is_in_order(connection, reason))
+        self._on_failed(reason)
+        self._schedule_reconnect(reason, self._is_expected(connection, reason))
 
-    def _is_in_order(self, connection: OutgoingConnection, reason: Exception) -> bool:
+    def _is_expected(self, connection: OutgoingConnection, reason: Exception) -> bool:
         """
         Return whether a disconnect is expected and should not be logged.
 
         A node reconnects when it joins a cluster. That is normal unless the next attempt fails too.
         """
-        if isinstance(reason, Dropped | HandshakeRefused):
+        if isinstance(reason, ConnectionDropped | HandshakeRefused):
             return reason.reason == "replaced"
         if connection.peer is None:
             return self._failures == 0
         return not connection.peer.cluster_id
 
-    def _again(self, reason: Exception, is_in_order: bool = False) -> None:
+    def _schedule_reconnect(self, reason: Exception, is_expected: bool = False) -> None:
         if self._stopped is not None:
             self._finish_stop()
             return
-        if not is_in_order and str(reason) != self._last_error and not self._is_probe:
+        if not is_expected and str(reason) != self._last_error and not self._is_probe:
             self._last_error = str(reason)
             is_refused = isinstance(reason, CertificateRefused)
             self._log.emit(
@@ -334,16 +341,16 @@ class PeerLink:
                 node=self.node_id,
                 reason=str(reason),
             )
-        self._retry = self._clock.callLater(self._pause_seconds(), self._dial)
+        self._retry = self._clock.callLater(self._next_retry_delay(), self._dial)
 
-    def _pause_seconds(self) -> float:
+    def _next_retry_delay(self) -> float:
         """
         Return the delay before the next attempt. Half of it is jitter, so that nodes do not redial in lockstep.
         """
         timing = self._timing
-        longest = min(timing.shortest_retry_seconds * 2.0 ** min(self._failures, 30), timing.longest_retry_seconds)
+        max_delay = min(timing.min_retry_seconds * 2.0 ** min(self._failures, 30), timing.max_retry_seconds)
         self._failures += 1
-        return longest * (0.5 + self._random() / 2)
+        return max_delay * (0.5 + self._random() / 2)
 
     def _finish_stop(self) -> None:
         if (

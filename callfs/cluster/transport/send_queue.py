@@ -6,8 +6,8 @@ from collections import deque
 
 from callfs.cluster.transport.frames import Message, Question
 
-MAX_WAITING = 4096
-MAX_WAITING_BYTES = 32 * 1024 * 1024
+MAX_QUEUED_FRAMES = 4096
+MAX_QUEUED_BYTES = 32 * 1024 * 1024
 
 
 class SendQueue:
@@ -18,9 +18,9 @@ class SendQueue:
     :param max_bytes: the maximum total size of their payloads. A larger frame is accepted if the queue is empty.
     """
 
-    def __init__(self, most: int = MAX_WAITING, most_bytes: int = MAX_WAITING_BYTES) -> None:
-        self._most = most
-        self._most_bytes = most_bytes
+    def __init__(self, max_frames: int = MAX_QUEUED_FRAMES, max_bytes: int = MAX_QUEUED_BYTES) -> None:
+        self._max_frames = max_frames
+        self._max_bytes = max_bytes
         self._frames: deque[Message | Question] = deque()
         self._bytes = 0
 
@@ -30,7 +30,7 @@ class SendQueue:
     def put(self, frame: Message | Question) -> bool:
         """Add a frame. Return ``False`` if the queue is full."""
         size = len(frame.payload)
-        if self._frames and (len(self._frames) >= self._most or self._bytes + size > self._most_bytes):
+        if self._frames and (len(self._frames) >= self._max_frames or self._bytes + size > self._max_bytes):
             return False
         self._frames.append(frame)
         self._bytes += size
@@ -55,7 +55,7 @@ class SendQueue:
 
     def clear(self) -> list[int]:
         """Remove all frames, and return the numbers of the removed requests."""
-        questions = [frame.number for frame in self._frames if isinstance(frame, Question)]
+        request_numbers = [frame.number for frame in self._frames if isinstance(frame, Question)]
         self._frames.clear()
         self._bytes = 0
-        return questions
+        return request_numbers

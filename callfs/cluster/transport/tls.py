@@ -25,7 +25,7 @@ from twisted.internet.ssl import Certificate, CertificateOptions, PrivateCertifi
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from zope.interface import implementer
 
-from callfs.cluster.transport.certificates import CertifiedNames, expected
+from callfs.cluster.transport.certificates import SubjectAltNames, expected_names
 from callfs.errors import CannotTakePart
 
 _REFUSALS = {
@@ -54,10 +54,10 @@ class CertificateRefused(Exception):
 def connection_error(error: Exception) -> Exception:
     """Translate a certificate error into :class:`CertificateRefused`. Return any other error unchanged."""
     if isinstance(error, SSL.Error):
-        said = str(error)
-        for words, meaning in _REFUSALS.items():
-            if words in said:
-                return CertificateRefused(meaning)
+        text = str(error)
+        for substring, explanation in _REFUSALS.items():
+            if substring in text:
+                return CertificateRefused(explanation)
     return error
 
 
@@ -66,12 +66,12 @@ class _Credentials:
 
     def __init__(self, cert_file: Path, key_file: Path, ca_file: Path) -> None:
         chain = _PEM_CERTIFICATE.findall(cert_file.read_bytes())
-        authorities = [Certificate.loadPEM(pem) for pem in _PEM_CERTIFICATE.findall(ca_file.read_bytes())]
-        if not chain or not authorities:
+        ca_certificates = [Certificate.loadPEM(pem) for pem in _PEM_CERTIFICATE.findall(ca_file.read_bytes())]
+        if not chain or not ca_certificates:
             raise TLSUnusable("raft.tls_cert_file and raft.tls_ca_file must contain PEM certificates")
         own = PrivateCertificate.loadPEM(key_file.read_bytes() + b"\n" + chain[0])
-        self.names = CertifiedNames.of(own.original.to_cryptography())
-        issuers = [each for each in authorities if each.getSubject() == own.getIssuer()]
+        self.names = SubjectAltNames.from_certificate(own.original.to_cryptography())
+        issuers = [each for each in ca_certificates if each.getSubject() == own.getIssuer()]
         self.expires_at = min(_expiry(own), max(map(_expiry, issuers), default=_expiry(own)))
         # Both sides verify that the CA issued the peer's certificate. Its names can be checked only after the peer
         # has identified itself.
@@ -79,7 +79,7 @@ class _Credentials:
             privateKey=own.privateKey.original,
             certificate=own.original,
             extraCertChain=[crypto.load_certificate(crypto.FILETYPE_PEM, pem) for pem in chain[1:]],
-            trustRoot=trustRootFromCertificates(authorities),
+            trustRoot=trustRootFromCertificates(ca_certificates),
         )
         self.options.getContext().check_privatekey()
 
@@ -123,12 +123,12 @@ class PeerTLS:
                 "the files in raft.tls_cert_file, tls_key_file and tls_ca_file are invalid or don't match"
             ) from error
 
-        places = (self._raft_address,)
-        if not credentials.names.fit(self._node_id, places):
+        addresses = (self._raft_address,)
+        if not credentials.names.matches(self._node_id, addresses):
             raise TLSUnusable(
                 f"the certificate in raft.tls_cert_file is for {credentials.names}, so no peer would accept this "
                 f"node as {self._node_id}. It must have the subject alternative name "
-                f"{expected(self._node_id, places)}"
+                f"{expected_names(self._node_id, addresses)}"
             )
         self._credentials = credentials
 
@@ -149,21 +149,21 @@ class PeerTLS:
             connection.set_tlsext_host_name(host.encode("ascii"))
         return connection
 
-    def accepting(self, factory: Factory) -> Any:
+    def wrap_factory(self, factory: Factory) -> Any:
         """Wrap a factory so that it accepts TLS connections from peers with a certificate from the CA."""
         return TLSMemoryBIOFactory(self, False, factory)
 
-    def dialling(self, endpoint: IStreamClientEndpoint, host: str) -> IStreamClientEndpoint:
+    def wrap_endpoint(self, endpoint: IStreamClientEndpoint, host: str) -> IStreamClientEndpoint:
         """
         Wrap an endpoint so that it connects over TLS to peers with a certificate from the CA.
 
         :param host: a host name or an IP address.
         """
-        return wrapClientTLS(_Dialling(self, host), endpoint)
+        return wrapClientTLS(_ClientConnectionCreator(self, host), endpoint)
 
 
 @implementer(IOpenSSLClientConnectionCreator)
-class _Dialling:
+class _ClientConnectionCreator:
     """A creator of client connections that uses the current credentials for each attempt."""
 
     def __init__(self, tls: PeerTLS, host: str) -> None:

@@ -13,16 +13,16 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from callfs.cluster.interfaces import ITransport, PeerIdentity, Receiver
-from callfs.cluster.transport.certificates import REFUSED, CertificateVerifier
-from callfs.cluster.transport.connection import Dropped, IncomingConnection, PeerConnection
+from callfs.cluster.transport.certificates import CERTIFICATE_REFUSED, CertificateVerifier
+from callfs.cluster.transport.connection import ConnectionDropped, IncomingConnection, PeerConnection
 from callfs.cluster.transport.handshake import NONCE_BYTES, Acceptor, Dialer, HandshakeRefused
-from callfs.cluster.transport.link import LinkObserver, LinkTiming, PeerLink, Unsent
+from callfs.cluster.transport.link import LinkObserver, LinkTiming, PeerLink, RequestNotSent
 from callfs.cluster.transport.tls import PeerTLS
 from callfs.config.addresses import endpoint_description, parse_host_port
 from callfs.ids import TokenBytes
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 
-MAX_UNPROVEN = 64
+MAX_UNAUTHENTICATED = 64
 """The maximum number of incoming connections with a handshake in progress. Beyond it, the oldest is closed."""
 
 
@@ -68,12 +68,12 @@ class PeerTransport:
         self._dual_stack = dual_stack
         self._port: IListeningPort | None = None
         self._links: dict[str, tuple[str, PeerLink]] = {}
-        self._ending: set[Deferred[None]] = set()
+        self._closing: set[Deferred[None]] = set()
         self._incoming: dict[str, IncomingConnection] = {}
         # This dictionary serves as an ordered set.
         self._accepted: dict[IncomingConnection, None] = {}
-        self._twins: tuple[str, str, str] | None = None
-        self._all_gone = Signal()
+        self._logged_duplicate: tuple[str, str, str] | None = None
+        self._all_closed = Signal()
         self._running = False
 
     @property
@@ -93,9 +93,9 @@ class PeerTransport:
         self._identity = identity
         self._receiver = receiver
         self._running = True
-        factory: Any = _Accepting(self._accept)
+        factory: Any = _IncomingFactory(self._accept)
         if self._tls is not None:
-            factory = self._tls.accepting(factory)
+            factory = self._tls.wrap_factory(factory)
         endpoint = serverFromString(self._reactor, endpoint_description(self._bind_address, self._dual_stack))
         self._port = await endpoint.listen(factory)
 
@@ -107,32 +107,32 @@ class PeerTransport:
             await maybeDeferred(self._port.stopListening)
         self.set_peers({})
         if self._accepted:
-            gone = self._all_gone.wait()
+            closed = self._all_closed.wait()
             for connection in list(self._accepted):
-                connection.drop(Dropped("stopped"))
-            await gone
-        await gatherResults(list(self._ending))
+                connection.drop(ConnectionDropped("stopped"))
+            await closed
+        await gatherResults(list(self._closing))
 
     def set_peers(self, addresses: Mapping[str, str], known: Mapping[str, Sequence[str]] | None = None) -> None:
         """Connect to exactly these nodes. A connection whose address is unchanged is kept."""
         for node_id, (address, link) in list(self._links.items()):
             if addresses.get(node_id) != address:
                 del self._links[node_id]
-                self._end(link)
+                self._close_link(link)
         for node_id, address in addresses.items():
             if node_id not in self._links and (endpoint := self._endpoint(address)) is not None:
-                link = self._link(node_id, address, endpoint, self._receiver.opened)
+                link = self._link(node_id, address, endpoint, self._receiver.on_outgoing_connection)
                 self._links[node_id] = (address, link)
                 link.start()
-        if self._running and self._certificates.know(known or {}) and self._tls is not None:
-            self._verify_again()
+        if self._running and self._certificates.set_known_addresses(known or {}) and self._tls is not None:
+            self._reverify_peers()
 
     def identity_changed(self) -> None:
         """Reconnect to all peers."""
         for _, link in list(self._links.values()):
-            link.renew()
+            link.reconnect()
         for connection in list(self._accepted):
-            connection.drop(Dropped("replaced"))
+            connection.drop(ConnectionDropped("replaced"))
 
     def connected(self) -> tuple[str, ...]:
         """Return the nodes that this one is connected to."""
@@ -147,23 +147,23 @@ class PeerTransport:
         if node_id in self._links:
             self._links[node_id][1].send(payload)
 
-    def ask(self, node_id: str, payload: bytes, seconds: float) -> Deferred[bytes]:
+    def request(self, node_id: str, payload: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """Send a request, and return the response."""
         if node_id not in self._links:
-            answer: Deferred[bytes] = Deferred()
-            answer.errback(Unsent("this node has no connection to the peer"))
-            return answer
-        return self._links[node_id][1].ask(payload, seconds)
+            response: Deferred[bytes] = Deferred()
+            response.errback(RequestNotSent("this node has no connection to the peer"))
+            return response
+        return self._links[node_id][1].request(payload, timeout_seconds)
 
     @returns_deferred
-    async def probe(self, address: str, node_id: str, seconds: float) -> PeerIdentity:
+    async def probe(self, address: str, node_id: str, timeout_seconds: float) -> PeerIdentity:
         """Return the identity of the node at an address, using the existing connection if there is one."""
         known = self._links.get(node_id)
         if known is not None and known[0] == address and known[1].peer is not None:
             return known[1].peer
         endpoint = self._endpoint(address)
         if endpoint is None:
-            raise Unsent("invalid address (expected host:port)")
+            raise RequestNotSent("invalid address (expected host:port)")
         found: Deferred[PeerIdentity] = Deferred()
         link = self._link(
             node_id,
@@ -176,29 +176,29 @@ class PeerTransport:
         link.start()
         try:
             return await with_timeout(
-                found, seconds, self._reactor, lambda: Unsent("no response from that address")
+                found, timeout_seconds, self._reactor, lambda: RequestNotSent("no response from that address")
             )
-        except (CancelledError, HandshakeRefused, Unsent):
+        except (CancelledError, HandshakeRefused, RequestNotSent):
             raise
         except Exception as error:
-            raise Unsent(f"no response from that address: {error}") from error
+            raise RequestNotSent(f"no response from that address: {error}") from error
         finally:
-            self._end(link)
+            self._close_link(link)
 
     def _link(
         self,
         node_id: str,
         address: str,
         endpoint: IStreamClientEndpoint,
-        opened: Callable[[PeerIdentity], None],
-        failed: Callable[[Exception], None] = lambda _: None,
+        on_opened: Callable[[PeerIdentity], None],
+        on_failed: Callable[[Exception], None] = lambda _: None,
         is_probe: bool = False,
     ) -> PeerLink:
-        judge = self._certificates.probed if is_probe else self._certificates.met
+        verify = self._certificates.verify_probed if is_probe else self._certificates.verify_peer
 
         def admit(connection: PeerConnection, peer: PeerIdentity) -> str | None:
-            foreign = None if self._tls is None else judge(connection.certified(), peer.node_id, address)
-            return foreign or self._receiver.admit(peer)
+            rejection = None if self._tls is None else verify(connection.certificate_names(), peer.node_id, address)
+            return rejection or self._receiver.admit(peer)
 
         return PeerLink(
             node_id,
@@ -214,35 +214,35 @@ class PeerTransport:
             ),
             random=self._random,
             observer=self._observer,
-            opened=opened,
-            failed=failed,
+            on_opened=on_opened,
+            on_failed=on_failed,
             is_probe=is_probe,
         )
 
-    def _end(self, link: PeerLink) -> None:
-        ending = link.stop()
-        if not ending.called:
-            self._ending.add(ending)
-            ending.addCallback(lambda _: self._ending.discard(ending))
+    def _close_link(self, link: PeerLink) -> None:
+        closing = link.stop()
+        if not closing.called:
+            self._closing.add(closing)
+            closing.addCallback(lambda _: self._closing.discard(closing))
 
     def _endpoint(self, address: str) -> IStreamClientEndpoint | None:
-        place = parse_host_port(address)
-        if place is None or not place.host:
+        parsed = parse_host_port(address)
+        if parsed is None or not parsed.host:
             return None
-        endpoint = HostnameEndpoint(self._reactor, place.host, place.port, timeout=self._timing.connect_seconds)
-        return endpoint if self._tls is None else self._tls.dialling(endpoint, place.host)
+        endpoint = HostnameEndpoint(self._reactor, parsed.host, parsed.port, timeout=self._timing.connect_seconds)
+        return endpoint if self._tls is None else self._tls.wrap_endpoint(endpoint, parsed.host)
 
     # Incoming connections
 
     def _accept(self) -> IncomingConnection | None:
-        unproven = [connection for connection in self._accepted if connection.peer is None]
-        if not self._running or len(unproven) >= 2 * MAX_UNPROVEN:
+        unauthenticated = [connection for connection in self._accepted if connection.peer is None]
+        if not self._running or len(unauthenticated) >= 2 * MAX_UNAUTHENTICATED:
             self._observer.peer_refused("crowded")
             return None
-        silent = [connection for connection in unproven if connection.dropped is None]
-        if len(silent) >= MAX_UNPROVEN:
+        handshaking = [connection for connection in unauthenticated if connection.dropped is None]
+        if len(handshaking) >= MAX_UNAUTHENTICATED:
             # Drop the oldest. A legitimate peer completes its handshake in two round trips.
-            silent[0].drop(Dropped("crowded"))
+            handshaking[0].drop(ConnectionDropped("crowded"))
         connection = IncomingConnection(
             self._reactor,
             self._timing.idle_seconds,
@@ -252,10 +252,10 @@ class PeerTransport:
                 self._token_bytes(NONCE_BYTES),
                 lambda peer: self._certificate_refusal(connection, peer) or self._admit(peer),
             ),
-            opened=self._peer_connected,
-            message=self._receiver.message,
-            asked=self._receiver.asked,
-            lost=self._connection_lost,
+            on_opened=self._peer_connected,
+            on_message=self._receiver.handle_message,
+            on_request=self._receiver.handle_request,
+            on_lost=self._connection_lost,
         )
         self._accepted[connection] = None
         return connection
@@ -264,17 +264,20 @@ class PeerTransport:
         """Return the reason code for rejecting an incoming peer's certificate, or ``None``."""
         if self._tls is None:
             return None
-        return self._certificates.met(connection.certified(), peer.node_id, peer.raft_address)
+        return self._certificates.verify_peer(connection.certificate_names(), peer.node_id, peer.raft_address)
 
-    def _verify_again(self) -> None:
+    def _reverify_peers(self) -> None:
         """Verify the connected peers against the new membership."""
         for connection in list(self._incoming.values()):
             assert connection.peer is not None
             if self._certificate_refusal(connection, connection.peer) is not None:
-                connection.drop(HandshakeRefused(REFUSED))
+                connection.drop(HandshakeRefused(CERTIFICATE_REFUSED))
         for node_id, (address, link) in list(self._links.items()):
-            if link.peer is not None and self._certificates.met(link.certified(), node_id, address) is not None:
-                link.renew()
+            if (
+                link.peer is not None
+                and self._certificates.verify_peer(link.certificate_names(), node_id, address) is not None
+            ):
+                link.reconnect()
 
     def _admit(self, peer: PeerIdentity) -> str | None:
         """
@@ -285,9 +288,9 @@ class PeerTransport:
         earlier = self._incoming.get(peer.node_id)
         if earlier is None or earlier.peer is None or earlier.peer.raft_address == peer.raft_address:
             return self._receiver.admit(peer)
-        places = (peer.node_id, earlier.peer.raft_address, peer.raft_address)
-        if self._twins != places:
-            self._twins = places
+        duplicate = (peer.node_id, earlier.peer.raft_address, peer.raft_address)
+        if self._logged_duplicate != duplicate:
+            self._logged_duplicate = duplicate
             self._log.error(
                 "node {node} is running at {known}, and a copy of it at {other}: stop the duplicate",
                 event="raft_twin",
@@ -303,24 +306,27 @@ class PeerTransport:
         earlier = self._incoming.get(node_id)
         self._incoming[node_id] = connection
         if earlier is not None:
-            earlier.drop(Dropped("replaced"))
-        self._receiver.reached_by(connection.peer)
+            earlier.drop(ConnectionDropped("replaced"))
+        self._receiver.on_incoming_connection(connection.peer)
 
     def _connection_lost(self, connection: IncomingConnection, reason: Exception | None) -> None:
         self._accepted.pop(connection, None)
         if connection.peer is not None and self._incoming.get(connection.peer.node_id) is connection:
             del self._incoming[connection.peer.node_id]
-        if isinstance(reason, Dropped | HandshakeRefused) and reason.reason not in ("stopped", "replaced"):
+        if isinstance(reason, ConnectionDropped | HandshakeRefused) and reason.reason not in (
+            "stopped",
+            "replaced",
+        ):
             self._observer.peer_refused(reason.reason)
         if not self._accepted:
-            self._all_gone.fire()
+            self._all_closed.fire()
 
 
-class _Accepting(Factory):
+class _IncomingFactory(Factory):
     noisy = False
 
-    def __init__(self, make: Callable[[], IncomingConnection | None]) -> None:
-        self._make = make
+    def __init__(self, create: Callable[[], IncomingConnection | None]) -> None:
+        self._create = create
 
     def buildProtocol(self, _address: Any) -> IncomingConnection | None:
-        return self._make()
+        return self._create()

@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 import msgspec
 
-from callfs.cluster.command_envelope import SILENT_CLIENT_MICROSECONDS, Request
-from callfs.cluster.interfaces import ClientForgotten
+from callfs.cluster.command_envelope import SESSION_TIMEOUT_MICROSECONDS, Request
+from callfs.cluster.interfaces import SessionExpired
 
 NEW_CLIENT = 0
 REGISTERED = b""
@@ -56,7 +56,7 @@ class Sessions:
         self.log_at = log_at
         self._sessions: dict[int, _Session] = {}
 
-    def once(self, index: int, request: Request, execute: Callable[[int, bytes], bytes]) -> bytes | ClientForgotten:
+    def once(self, index: int, request: Request, execute: Callable[[int, bytes], bytes]) -> bytes | SessionExpired:
         """
         Execute a command, or return its stored result if it was already executed.
 
@@ -71,13 +71,13 @@ class Sessions:
             return REGISTERED
         session = self._known(request.client)
         if session is None:
-            return ClientForgotten()
+            return SessionExpired()
         session.heard_at = self.log_at
         if request.lowest > session.lowest:
             session.lowest = request.lowest
         sequence = request.sequence
         if sequence < session.lowest:
-            return ClientForgotten()
+            return SessionExpired()
         result = session.results.get(sequence)
         if result is None and sequence <= session.highest:
             result = self._kept(request.client, sequence)
@@ -101,7 +101,7 @@ class Sessions:
         session = self._sessions.get(client) or self._stored(client)
         if session is None:
             return None
-        if session.heard_at < self.log_at - SILENT_CLIENT_MICROSECONDS:
+        if session.heard_at < self.log_at - SESSION_TIMEOUT_MICROSECONDS:
             self._forget(client)
             return None
         self._sessions[client] = session
@@ -139,7 +139,7 @@ class Sessions:
                 )
         silent = self._connection.execute(
             "SELECT client FROM raft_clients WHERE heard_at < ? LIMIT ?",
-            (self.log_at - SILENT_CLIENT_MICROSECONDS, _PURGED_AT_ONCE),
+            (self.log_at - SESSION_TIMEOUT_MICROSECONDS, _PURGED_AT_ONCE),
         ).fetchall()
         for (client,) in silent:
             self._forget(client)

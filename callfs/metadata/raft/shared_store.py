@@ -90,7 +90,7 @@ class SharedMembership:
 
     def _propose(self, data: bytes) -> Deferred[bytes]:
         version, needs_room = _PROPOSAL.unpack_from(data)
-        proposed = self._replicator.propose(data[_PROPOSAL.size :], version, needs_room=needs_room)
+        proposed = self._replicator.propose(data[_PROPOSAL.size :], version, needs_space=needs_room)
         return proposed.addCallbacks(self._applied, self._refused)
 
     def _applied(self, applied: Applied) -> bytes:
@@ -181,13 +181,13 @@ class SharedState:
     def _learn_version(self, answer: bytes) -> None:
         self._version = max(_decode(answer).version, self._version)
 
-    def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
         """
         See :meth:`callfs.cluster.interfaces.IReplicator.propose`.
 
         Unlike that method, this one returns a failure as the command's result, encoded as a rejection.
         """
-        return self._ask("propose", _PROPOSAL.pack(version, needs_room) + command).addCallback(self._applied)
+        return self._ask("propose", _PROPOSAL.pack(version, needs_space) + command).addCallback(self._applied)
 
     def _applied(self, answer: bytes) -> Applied:
         index, version = _RESULT.unpack_from(answer)

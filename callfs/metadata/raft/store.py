@@ -43,7 +43,7 @@ The commands that add data. All others are accepted on a full disk, because they
 class Replicator(Protocol):
     """The subset of :class:`callfs.cluster.interfaces.IReplicator` that the store needs."""
 
-    def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
         """Propose a command to be applied on all nodes."""
 
     def read_barrier(self) -> Deferred[int]:
@@ -183,7 +183,7 @@ class ReplicatedStore(StoreReads):
 
     def _propose(self, command: Command[R]) -> Deferred[R]:
         proposed = self._replicator.propose(
-            METADATA + encode_command(command), version_of(command), needs_room=isinstance(command, _ADDING)
+            METADATA + encode_command(command), version_of(command), needs_space=isinstance(command, _ADDING)
         )
 
         def answer(applied: Applied) -> R:

@@ -21,7 +21,7 @@ WAL_NAME = FILE_NAME + "-wal"
 def commit(file: LogFile, index: int) -> None:
     """Make one entry durable, in a commit of its own."""
     file.connection.execute("BEGIN IMMEDIATE")
-    file.carry_out(Write(number=index, entries=(Entry(index, 1, EntryKind.COMMAND, b"%d" % index * 50),)))
+    file.apply_write(Write(number=index, entries=(Entry(index, 1, EntryKind.COMMAND, b"%d" % index * 50),)))
     file.connection.execute("COMMIT")
 
 

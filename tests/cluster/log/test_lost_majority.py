@@ -30,7 +30,7 @@ def recovery_of(place: Place) -> Recovery:
 
 def recover(place: Place) -> Membership:
     """Make a stopped node the only voter."""
-    return recovery_of(place).carry_out(
+    return recovery_of(place).execute(
         raft_address=place.address, api_endpoint=f"http://{place.node_id}", version=place.command_version
     )
 
@@ -51,7 +51,7 @@ class RecoveredClusterTests(ClusterCase):
     async def test_everything_acknowledged_survives(self) -> None:
         """The survivor leads alone, with all that its log has, and takes new commands."""
         values, cluster_id, (survivor, *_) = await self.lost()
-        assert recovery_of(survivor).examine().belongs
+        assert recovery_of(survivor).examine().is_voter
         membership = recover(survivor)
         assert membership.voters == ("n1",)
         assert membership.cluster_id != cluster_id
@@ -116,7 +116,7 @@ class RecoveredClusterTests(ClusterCase):
         with pytest.raises(LogUnusable, match="in use by another process"):
             recovery.examine()
         with pytest.raises(LogUnusable, match="in use by another process"):
-            recovery.carry_out(raft_address="127.0.0.1:1", api_endpoint="", version=1)
+            recovery.execute(raft_address="127.0.0.1:1", api_endpoint="", version=1)
         await cluster["n1"].node.propose(b"undisturbed")
 
 
@@ -139,7 +139,7 @@ class LogCase(TestCase):
         if cluster_id:
             log.put_fact("cluster", cluster_id)
         for write in writes:
-            log.carry_out(write)
+            log.apply_write(write)
         log.connection.execute("COMMIT")
         log.close()
         return self.stored()
@@ -158,7 +158,7 @@ class LogCase(TestCase):
 
     def recovered(self, state: SnapshotMeta = NOTHING) -> StoredLog:
         """The log after it."""
-        self.recovery(state).carry_out(raft_address="127.0.0.1:7001", api_endpoint="http://n1", version=2)
+        self.recovery(state).execute(raft_address="127.0.0.1:7001", api_endpoint="http://n1", version=2)
         return self.stored()
 
 
@@ -200,7 +200,7 @@ class RecoveredLogTests(LogCase):
     def test_the_address_of_today_counts(self) -> None:
         """The new membership has the addresses that were given, not those of the old one."""
         self.write(first_write(self.membership))
-        self.recovery().carry_out(raft_address="10.0.0.9:7000", api_endpoint="http://new", version=1)
+        self.recovery().execute(raft_address="10.0.0.9:7000", api_endpoint="http://new", version=1)
         (member,) = self.recovery_membership(self.stored().saved.entries[-1]).members
         assert (member.raft_address, member.api_endpoint) == ("10.0.0.9:7000", "http://new")
 
@@ -220,7 +220,7 @@ class RecoveredLogTests(LogCase):
         """Without a log the state is what there is; looking doesn't make a log."""
         state = SnapshotMeta(50, 4, self.membership)
         survivor = self.recovery(state).examine()
-        assert (survivor.log_lost, survivor.belongs, survivor.last_index) == (True, False, 50)
+        assert (survivor.log_lost, survivor.is_voter, survivor.last_index) == (True, False, 50)
         assert not (self.folder / FILE_NAME).exists()
         assert self.recovered(state).saved.point == state
 
@@ -232,7 +232,7 @@ class RecoveredLogTests(LogCase):
             raise OSError(f"the power failed at {step}")
 
         with pytest.raises(OSError, match=r"recovery\.before_commit"):
-            self.recovery().carry_out(raft_address="127.0.0.1:7001", api_endpoint="", version=1, failpoint=fail)
+            self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="", version=1, failpoint=fail)
         assert self.stored() == before
 
     def test_twice(self) -> None:
@@ -240,7 +240,7 @@ class RecoveredLogTests(LogCase):
         self.write(first_write(self.membership))
         after = self.recovered()
         with pytest.raises(NothingToRecover, match="only voter of its cluster already"):
-            self.recovery().carry_out(raft_address="127.0.0.1:7001", api_endpoint="", version=1)
+            self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="", version=1)
         assert self.stored() == after
 
 
@@ -280,4 +280,4 @@ class RefusedTests(LogCase):
         """It may be all that is left, but isn't counted as a member."""
         others = Membership(self.membership.cluster_id, self.membership.members[1:])
         self.write(first_write(others))
-        assert not self.recovery().examine().belongs
+        assert not self.recovery().examine().is_voter

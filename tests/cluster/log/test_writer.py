@@ -60,7 +60,7 @@ class Events:
 
 
 def make(folder: Path, node_id: str = "n1") -> DiskLog:
-    return DiskLog(folder, node_id, reactor=reactor, token_bytes=secrets.token_bytes, seconds=time.monotonic)
+    return DiskLog(folder, node_id, reactor=reactor, token_bytes=secrets.token_bytes, monotonic=time.monotonic)
 
 
 def stored(folder: Path, node_id: str = "n1") -> StoredLog:
@@ -234,7 +234,7 @@ class WritingTests(TestCase):
         """It is durable when the call returns, the cluster's id with it."""
         log = make(self.folder)
         log.open()
-        log.begin("c1", Write(number=0, entries=entries(1, 1), hard_state=HardState(1, None, 1)))
+        log.bootstrap("c1", Write(number=0, entries=entries(1, 1), hard_state=HardState(1, None, 1)))
         await log.close()
         found = stored(self.folder)
         assert found.cluster_id == "c1"
@@ -266,7 +266,7 @@ class RefusingTests(TestCase):
         file.open(secrets.token_bytes)
         file.connection.execute("BEGIN")
         for number, (first, last) in enumerate(((1, 4), (5, 5), (6, 8), (9, 10)), 1):
-            file.carry_out(Write(number=number, entries=entries(first, last), hard_state=HardState(1, "n1", 4)))
+            file.apply_write(Write(number=number, entries=entries(first, last), hard_state=HardState(1, "n1", 4)))
         file.connection.execute("COMMIT")
         file.close()
 

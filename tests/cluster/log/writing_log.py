@@ -88,7 +88,7 @@ def main(folder: str, total: str, kill_at: str, largest_file: str = "") -> None:
         "n1",
         reactor=reactor,
         token_bytes=secrets.token_bytes,
-        seconds=time.monotonic,
+        monotonic=time.monotonic,
         failpoint=reached,
     )
     log.open()

@@ -13,10 +13,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.cluster.interfaces import SnapshotMeta
 from callfs.cluster.rpc_messages import CHUNK_BYTES, Chunk, Install, Offer, Wanted, decode_rpc_request, encode
-from callfs.cluster.snapshots.receiver import INCOMING, SnapshotReceiver
+from callfs.cluster.snapshots.receiver import INCOMING_DIRECTORY, SnapshotReceiver
 from callfs.cluster.snapshots.sender import SnapshotSender, chunk_checksum
-from callfs.cluster.transport.connection import DeclinedQuestion
-from callfs.cluster.transport.link import DeclinedByPeer, Unanswered
+from callfs.cluster.transport.connection import RequestDeclined
+from callfs.cluster.transport.link import DeclinedByPeer, NoResponse
 from callfs.raft.membership import NO_MEMBERSHIP
 from tests.cluster.nodes import temporary_folder
 from tests.support.disk_calls import DiskCalls
@@ -63,10 +63,10 @@ class ReceivingTests(SynchronousTestCase):
         return succeed(True)
 
     def offer(self) -> Wanted:
-        return self.successResultOf(self.receiving.offered(Offer(META, len(STATE), SHA256)))
+        return self.successResultOf(self.receiving.handle_offer(Offer(META, len(STATE), SHA256)))
 
     def came(self, piece: Chunk) -> Wanted:
-        return self.successResultOf(self.receiving.came(piece))
+        return self.successResultOf(self.receiving.handle_chunk(piece))
 
     def all_came(self) -> None:
         offset = self.offer().offset
@@ -74,10 +74,10 @@ class ReceivingTests(SynchronousTestCase):
             offset = self.came(chunk(offset)).offset
 
     def complete(self) -> Wanted:
-        return self.successResultOf(self.receiving.complete(Install(SHA256)))
+        return self.successResultOf(self.receiving.handle_install(Install(SHA256)))
 
     def left(self) -> list[Path]:
-        folder = self.folder / INCOMING
+        folder = self.folder / INCOMING_DIRECTORY
         return list(folder.iterdir()) if folder.exists() else []
 
     def test_a_whole_state_is_installed(self) -> None:
@@ -93,7 +93,7 @@ class ReceivingTests(SynchronousTestCase):
         self.all_came()
         with DiskCalls(self.folder) as calls:
             self.complete()
-        path = f"{INCOMING}/{SHA256.hex()}"
+        path = f"{INCOMING_DIRECTORY}/{SHA256.hex()}"
         assert calls.seen == [("fsync", path), ("unlink", path)]
 
     def test_a_state_that_is_of_no_use_is_declined(self) -> None:
@@ -126,10 +126,10 @@ class ReceivingTests(SynchronousTestCase):
     def test_pieces_that_do_not_fit_are_declined(self) -> None:
         """Empty ones, and those that would be longer than what was offered."""
         small = Offer(META, 10, SHA256)
-        self.successResultOf(self.receiving.offered(small))
+        self.successResultOf(self.receiving.handle_offer(small))
         for data in (b"", b"x" * 11):
             piece = Chunk(SHA256, 0, data, chunk_checksum(data))
-            self.failureResultOf(self.receiving.came(piece), DeclinedQuestion)
+            self.failureResultOf(self.receiving.handle_chunk(piece), RequestDeclined)
 
     def test_a_state_with_another_digest_is_fetched_anew(self) -> None:
         """What is on disk isn't trusted: the digest is that of the whole file."""
@@ -147,11 +147,11 @@ class ReceivingTests(SynchronousTestCase):
             self.folder,
             in_thread=at_once,
             wants=lambda _: True,
-            install=lambda file, meta: fail(DeclinedQuestion("install")),
+            install=lambda file, meta: fail(RequestDeclined("install")),
             observer=self.observer,
         )
         self.all_came()
-        self.failureResultOf(self.receiving.complete(Install(SHA256)), DeclinedQuestion)
+        self.failureResultOf(self.receiving.handle_install(Install(SHA256)), RequestDeclined)
         assert self.left() == []
         assert self.observer.snapshots == []
 
@@ -162,22 +162,22 @@ class ReceivingTests(SynchronousTestCase):
 
     def test_what_was_not_offered_is_declined(self) -> None:
         """Pieces and installations of an unknown state."""
-        self.failureResultOf(self.receiving.came(chunk(0)), DeclinedQuestion)
-        self.failureResultOf(self.receiving.complete(Install(SHA256)), DeclinedQuestion)
+        self.failureResultOf(self.receiving.handle_chunk(chunk(0)), RequestDeclined)
+        self.failureResultOf(self.receiving.handle_install(Install(SHA256)), RequestDeclined)
 
     def test_a_newer_state_takes_the_place_of_the_one_that_was_coming(self) -> None:
         """Only one is kept on disk."""
         self.offer()
         self.came(chunk(0))
         other = Offer(META, 10, hashlib.sha256(b"other").digest())
-        assert self.successResultOf(self.receiving.offered(other)) == Wanted(0, False)
+        assert self.successResultOf(self.receiving.handle_offer(other)) == Wanted(0, False)
         assert self.left() == []
 
     def test_a_disk_that_takes_nothing_declines(self) -> None:
         """The sender is told, and tries again later."""
         self.offer()
-        (self.folder / INCOMING).rmdir()
-        self.failureResultOf(self.receiving.came(chunk(0)), DeclinedQuestion)
+        (self.folder / INCOMING_DIRECTORY).rmdir()
+        self.failureResultOf(self.receiving.handle_chunk(chunk(0)), RequestDeclined)
 
     def test_a_state_that_cannot_be_made_durable_is_fetched_anew(self) -> None:
         """What a failed fsync left behind is never taken for stored."""
@@ -185,7 +185,7 @@ class ReceivingTests(SynchronousTestCase):
         (arriving,) = self.left()
         arriving.unlink()
         arriving.symlink_to("/dev/null")  # can be read and written, and not synchronised
-        failure = self.failureResultOf(self.receiving.complete(Install(SHA256)), DeclinedQuestion)
+        failure = self.failureResultOf(self.receiving.handle_install(Install(SHA256)), RequestDeclined)
         assert failure.value.reason == "disk"
         assert self.left() == []
         self.all_came()
@@ -194,7 +194,7 @@ class ReceivingTests(SynchronousTestCase):
 
     def test_a_digest_of_another_length_is_declined(self) -> None:
         """It would be the name of a file."""
-        self.failureResultOf(self.receiving.offered(Offer(META, 1, b"../x")), DeclinedQuestion)
+        self.failureResultOf(self.receiving.handle_offer(Offer(META, 1, b"../x")), RequestDeclined)
 
 
 class SendingTests(SynchronousTestCase):
@@ -215,8 +215,8 @@ class SendingTests(SynchronousTestCase):
             self.clock,
             take=self.take,
             is_current=lambda _: self.current,
-            sent=lambda node_id, index: self.sent.append((node_id, index)),
-            failed=self.failed.append,
+            on_sent=lambda node_id, index: self.sent.append((node_id, index)),
+            on_failed=self.failed.append,
             observer=self.observer,
         )
 
@@ -247,7 +247,7 @@ class SendingTests(SynchronousTestCase):
 
     def test_a_broken_way_is_tried_again(self) -> None:
         """After a pause it goes on from where the peer is."""
-        self.broken = [Unanswered("lost")]
+        self.broken = [NoResponse("lost")]
         self.sending.send("n2")
         assert self.sent == []
         self.clock.advance(1)
@@ -255,7 +255,7 @@ class SendingTests(SynchronousTestCase):
 
     def test_a_peer_that_stays_away_is_given_up(self) -> None:
         """The core is told, and asks again when it hears of the peer."""
-        self.broken = [Unanswered("lost")] * 100
+        self.broken = [NoResponse("lost")] * 100
         self.sending.send("n2")
         for _ in range(20):
             self.clock.advance(1)
@@ -309,8 +309,8 @@ class SendingTests(SynchronousTestCase):
             self.clock,
             take=lambda: self.take(),
             is_current=lambda _: True,
-            sent=lambda node_id, index: self.sent.append((node_id, index)),
-            failed=self.failed.append,
+            on_sent=lambda node_id, index: self.sent.append((node_id, index)),
+            on_failed=self.failed.append,
             observer=self.observer,
         )
         self.sending.send("n2")
@@ -318,7 +318,7 @@ class SendingTests(SynchronousTestCase):
 
     def test_stopping_breaks_off_and_lets_go(self) -> None:
         """Nothing goes on after the end."""
-        self.broken = [Unanswered("lost")] * 100
+        self.broken = [NoResponse("lost")] * 100
         self.sending.send("n2")
         self.successResultOf(self.sending.stop())
         assert self.taken[0].closed

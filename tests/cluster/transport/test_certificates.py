@@ -11,7 +11,12 @@ from cryptography import x509
 from twisted.internet.threads import deferToThread
 
 from callfs.cluster.interfaces import ChangeRefused
-from callfs.cluster.transport.certificates import MAX_TOLD, CertificateVerifier, CertifiedNames, expected
+from callfs.cluster.transport.certificates import (
+    MAX_LOGGED_PEERS,
+    CertificateVerifier,
+    SubjectAltNames,
+    expected_names,
+)
 from callfs.cluster.transport.handshake import HandshakeRefused
 from callfs.cluster.transport.tls import PeerTLS, TLSUnusable
 from tests.cluster.nodes import Cluster, Place, logged, temporary_folder, until
@@ -29,10 +34,10 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("authority"), "authority")
 
 
-def names_of(authority: Authority, *names: str) -> CertifiedNames:
+def names_of(authority: Authority, *names: str) -> SubjectAltNames:
     """What is read from a certificate for these names."""
     file, _ = authority.certificate("somebody", *names)
-    return CertifiedNames.of(x509.load_pem_x509_certificate(file.read_bytes()))
+    return SubjectAltNames.from_certificate(x509.load_pem_x509_certificate(file.read_bytes()))
 
 
 @pytest.mark.parametrize(
@@ -52,7 +57,7 @@ def test_a_certificate_names_a_node_by_its_id_or_its_host(
     authority: Authority, names: list[str], address: str
 ) -> None:
     """One of the names is enough; hosts are compared as hosts are."""
-    assert names_of(authority, *names).fit("n1", [address])
+    assert names_of(authority, *names).matches("n1", [address])
 
 
 @pytest.mark.parametrize(
@@ -78,7 +83,7 @@ def test_a_certificate_that_names_somebody_else_does_not_do(
     authority: Authority, names: list[str], address: str
 ) -> None:
     """Not another id or host, not a wildcard, not the common name, and an address only as an address."""
-    assert not names_of(authority, *names).fit("n1", [address])
+    assert not names_of(authority, *names).matches("n1", [address])
 
 
 def test_what_a_certificate_says_and_what_was_expected_can_be_read(authority: Authority) -> None:
@@ -86,7 +91,7 @@ def test_what_a_certificate_says_and_what_was_expected_can_be_read(authority: Au
     assert str(names_of(authority, "DNS:x", "IP:10.0.0.9", "URI:callfs:y")) == "DNS:x, IP:10.0.0.9, URI:callfs:y"
     assert str(names_of(authority)) == "nobody"
     assert str(names_of(authority, *(f"DNS:h{number}" for number in range(20)))).endswith("DNS:h11, and 8 more")
-    assert expected("n1", ["10.0.0.1:1", "n1:2", "h.:3"]) == "DNS:n1 or URI:callfs:n1 or IP:10.0.0.1 or DNS:h"
+    assert expected_names("n1", ["10.0.0.1:1", "n1:2", "h.:3"]) == "DNS:n1 or URI:callfs:n1 or IP:10.0.0.1 or DNS:h"
 
 
 def test_a_refusal_is_told_once(authority: Authority) -> None:
@@ -94,16 +99,16 @@ def test_a_refusal_is_told_once(authority: Authority) -> None:
     verifier, names = CertificateVerifier(), names_of(authority, "DNS:x")
     with logged("raft_certificate_refused") as lines:
         for _ in range(3):
-            assert verifier.met(names, "n1", "10.0.0.1:7000") == "certificate"
-        assert verifier.met(names_of(authority, "DNS:z"), "n1", "10.0.0.1:7000") == "certificate"
-        for number in range(3 * MAX_TOLD):
-            verifier.met(names, f"stranger-{number}", "10.0.0.1:7000")
+            assert verifier.verify_peer(names, "n1", "10.0.0.1:7000") == "certificate"
+        assert verifier.verify_peer(names_of(authority, "DNS:z"), "n1", "10.0.0.1:7000") == "certificate"
+        for number in range(3 * MAX_LOGGED_PEERS):
+            verifier.verify_peer(names, f"stranger-{number}", "10.0.0.1:7000")
     assert lines[:2] == [
         f"refused a raft connection with n1: its certificate is for {found}, and has to be for "
         "DNS:n1 or URI:callfs:n1 or IP:10.0.0.1"
         for found in ("DNS:x", "DNS:z")
     ]
-    assert len(lines) == 2 + 3 * MAX_TOLD
+    assert len(lines) == 2 + 3 * MAX_LOGGED_PEERS
 
 
 def test_a_node_whose_own_certificate_names_another_does_not_start(authority: Authority) -> None:
@@ -139,7 +144,7 @@ class BoundTests(PeerCase):
         a, b = await self.pair(["DNS:a"], ["URI:callfs:b"])
         await a.knows(b)
         await b.knows(a)
-        assert await a.transport.ask("b", b"this", 5) == b"answer to this"
+        assert await a.transport.request("b", b"this", 5) == b"answer to this"
 
     async def test_the_commands_of_the_guide_make_certificates_that_open(self) -> None:
         """As they are written there."""
@@ -169,7 +174,7 @@ class BoundTests(PeerCase):
             a, b = await self.pair(["DNS:a"], names)
             with logged("raft_certificate_refused") as lines:
                 error = await self.refused(a, b)
-            assert not error.told
+            assert not error.by_peer
             assert lines == [
                 f"refused a raft connection with b: its certificate is for {', '.join(names)}, and has to be for "
                 "DNS:b or URI:callfs:b or IP:127.0.0.1"
@@ -181,7 +186,7 @@ class BoundTests(PeerCase):
         a, b = await self.pair(["DNS:c", "IP:127.0.0.9"], ["DNS:b"], a_is="c")
         with logged("raft_certificate_refused") as lines:
             error = await self.refused(a, b)
-        assert error.told
+        assert error.by_peer
         assert str(error) == "the other side refused the raft handshake: certificate"
         assert lines == [
             "refused a raft connection with a: its certificate is for DNS:c, IP:127.0.0.9, and has to be for "
@@ -194,7 +199,7 @@ class BoundTests(PeerCase):
         """Whoever has a certificate for some host could say otherwise that the member has moved there."""
         a, b = await self.pair(["IP:127.0.0.1", "IP:127.0.0.9"], ["DNS:b"])
         b.transport.set_peers({}, {"a": ["127.0.0.2:7000"]})
-        assert (await self.refused(a, b)).told
+        assert (await self.refused(a, b)).by_peer
         b.transport.set_peers({}, {"a": ["127.0.0.2:7000", a.address]})
         await a.knows(b)
         a.transport.set_peers({"b": b.address}, {"b": ["127.0.0.2:7000"]})
@@ -213,7 +218,7 @@ class BoundTests(PeerCase):
         """A member that asks to be known elsewhere with one for the old place would be lost to the others there."""
         a, b = await self.pair(["DNS:a"], ["IP:127.0.0.9"])
         a.transport.set_peers({}, {"b": ["127.0.0.9:7000"]})
-        assert not (await self.refused(a, b)).told
+        assert not (await self.refused(a, b)).by_peer
 
     async def test_who_turns_out_to_be_another_is_dropped(self) -> None:
         """A connection of a stranger ends when the membership says that the name is somebody else's."""

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from callfs.cluster.command_envelope import NotARequest, Request, decode_request
+from callfs.cluster.command_envelope import MalformedRequest, Request, decode_request
 from callfs.cluster.rpc_messages import (
     Changed,
     Chunk,
     Forward,
     Join,
-    NotUnderstood,
+    MalformedRpc,
     Offer,
     Place,
     Places,
@@ -30,11 +30,11 @@ from callfs.cluster.transport.frames import (
     Declined,
     FrameBuffer,
     FrameTooLong,
-    Malformed,
+    MalformedFrame,
     Ping,
     Question,
+    add_length_prefix,
     decode,
-    framed,
 )
 from callfs.raft.membership import Member, Membership
 from callfs.raft.types import SnapshotMeta
@@ -43,7 +43,7 @@ from callfs.raft.types import SnapshotMeta
 @given(st.lists(st.binary(max_size=200), max_size=10), st.lists(st.integers(1, 50)))
 def test_frames_come_out_as_they_went_in_whatever_the_pieces(bodies: list[bytes], cuts: list[int]) -> None:
     """However the stream is cut, the frames are the same."""
-    stream = b"".join(framed(body) for body in bodies)
+    stream = b"".join(add_length_prefix(body) for body in bodies)
     buffer, out = FrameBuffer(), []
     for size in [*cuts, len(stream)]:
         piece, stream = stream[:size], stream[size:]
@@ -62,7 +62,7 @@ def test_the_limit_may_change_between_two_frames() -> None:
     """What a frame changes holds for the next, even of the same piece."""
     buffer = FrameBuffer(4)
     seen = []
-    for body in buffer.feed(framed(b"tiny") + framed(b"longer than four")):
+    for body in buffer.feed(add_length_prefix(b"tiny") + add_length_prefix(b"longer than four")):
         seen.append(body)
         buffer.limit_bytes = 100
     assert seen == [b"tiny", b"longer than four"]
@@ -71,22 +71,22 @@ def test_the_limit_may_change_between_two_frames() -> None:
 def test_no_frame_is_made_that_nobody_would_read() -> None:
     """The sender refuses what the receiver would."""
     with pytest.raises(FrameTooLong):
-        framed(bytes(MAX_FRAME_BYTES + 1))
+        add_length_prefix(bytes(MAX_FRAME_BYTES + 1))
 
 
 MEMBERSHIP = Membership("c1", (Member("n1", "d1", "n1:1", "http://n1", True, 3),))
 GOOD: Sequence[tuple[Callable[[bytes], object], type[Exception], object]] = (
-    (decode, Malformed, Ping()),
-    (decode, Malformed, Question(7, b"question")),
-    (decode, Malformed, Declined(7, "busy")),
-    (decode_rpc_request, NotUnderstood, Forward((b"1", b"2"))),
-    (decode_rpc_request, NotUnderstood, Join("n1", "n1:1", "http://n1")),
-    (decode_rpc_request, NotUnderstood, Offer(SnapshotMeta(9, 2, MEMBERSHIP), 5, bytes(32))),
-    (decode_rpc_request, NotUnderstood, Chunk(bytes(32), 5, b"data", bytes(8))),
-    (decode_rpc_response, NotUnderstood, Places((Place(1, 2), Refused("BUSY")))),
-    (decode_rpc_response, NotUnderstood, Changed(MEMBERSHIP)),
-    (decode_rpc_response, NotUnderstood, Wanted(5, False)),
-    (decode_request, NotARequest, Request(1, 2, 1, 5, 1, b"command")),
+    (decode, MalformedFrame, Ping()),
+    (decode, MalformedFrame, Question(7, b"question")),
+    (decode, MalformedFrame, Declined(7, "busy")),
+    (decode_rpc_request, MalformedRpc, Forward((b"1", b"2"))),
+    (decode_rpc_request, MalformedRpc, Join("n1", "n1:1", "http://n1")),
+    (decode_rpc_request, MalformedRpc, Offer(SnapshotMeta(9, 2, MEMBERSHIP), 5, bytes(32))),
+    (decode_rpc_request, MalformedRpc, Chunk(bytes(32), 5, b"data", bytes(8))),
+    (decode_rpc_response, MalformedRpc, Places((Place(1, 2), Refused("BUSY")))),
+    (decode_rpc_response, MalformedRpc, Changed(MEMBERSHIP)),
+    (decode_rpc_response, MalformedRpc, Wanted(5, False)),
+    (decode_request, MalformedRequest, Request(1, 2, 1, 5, 1, b"command")),
 )
 """Parsers, what each refuses with, and what it understands."""
 
@@ -117,9 +117,9 @@ def test_what_was_changed_on_the_way_is_either_understood_or_refused(
 def test_deep_nesting_is_refused(depth: int) -> None:
     """Arrays in arrays don't exhaust the stack."""
     data = b"\x91" * depth
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedFrame):
         decode(data)
-    with pytest.raises(NotUnderstood):
+    with pytest.raises(MalformedRpc):
         decode_rpc_request(data)
-    with pytest.raises(NotARequest):
+    with pytest.raises(MalformedRequest):
         decode_request(data)

@@ -19,7 +19,7 @@ from callfs.cluster.transport.handshake import (
     HandshakeRefused,
     Hello,
     Proof,
-    refusal,
+    encode_refusal,
 )
 
 OLD, NEW = b"the old secret", b"the new secret"
@@ -47,14 +47,14 @@ def acceptor(own: PeerIdentity = B, secrets: tuple[bytes, ...] = (OLD,), nonce: 
 
 def meet(one: Dialer, other: Acceptor) -> None:
     """Let them talk to the end."""
-    proof = one.received(other.received(one.first()))
+    proof = one.received(other.received(one.hello()))
     assert proof is not None
     assert one.received(other.received(proof)) is None
 
 
 def acceptors_reason(one: Dialer, other: Acceptor) -> str:
     """Why the acceptor refuses a dialer that has proven that it knows the secret, or hasn't."""
-    proof = one.received(other.received(one.first()))
+    proof = one.received(other.received(one.hello()))
     assert proof is not None
     with pytest.raises(HandshakeRefused) as caught:
         other.received(proof)
@@ -66,7 +66,7 @@ def dialers_reason(one: Dialer, accepts: PeerIdentity) -> str:
     """Why the dialer refuses an acceptor that knows the secret and lets everybody in."""
     challenge = encode(Challenge(HIGHEST_VERSION, accepts, bytes(NONCE_BYTES)))
     one.received(challenge)
-    transcript = len(one.first()).to_bytes(4, "big") + one.first() + challenge
+    transcript = len(one.hello()).to_bytes(4, "big") + one.hello() + challenge
     with pytest.raises(HandshakeRefused) as caught:
         one.received(encode(Proof(hmac.digest(OLD, b"callfs raft acceptor\0" + transcript, "sha256"))))
     assert one.peer is None
@@ -88,7 +88,7 @@ def test_without_the_secret_nobody_gets_in() -> None:
 def test_an_acceptor_without_the_secret_is_found_out() -> None:
     """A dialer refuses who can't prove itself in turn."""
     one, other = dialer(), acceptor()
-    one.received(other.received(one.first()))
+    one.received(other.received(one.hello()))
     with pytest.raises(HandshakeRefused, match="secret"):
         one.received(encode(Proof(bytes(32))))
 
@@ -96,7 +96,7 @@ def test_an_acceptor_without_the_secret_is_found_out() -> None:
 def test_a_proof_sent_back_to_its_maker_is_worth_nothing() -> None:
     """Reflection: the dialer's own proof isn't an acceptor's."""
     one, other = dialer(), acceptor()
-    proof = one.received(other.received(one.first()))
+    proof = one.received(other.received(one.hello()))
     assert proof is not None
     with pytest.raises(HandshakeRefused, match="secret"):
         one.received(proof)
@@ -105,10 +105,10 @@ def test_a_proof_sent_back_to_its_maker_is_worth_nothing() -> None:
 def test_a_proof_of_another_conversation_is_worth_nothing() -> None:
     """Replay: other nonces, other proof."""
     one, other = dialer(), acceptor()
-    old_proof = one.received(other.received(one.first()))
+    old_proof = one.received(other.received(one.hello()))
     assert old_proof is not None
     later = acceptor(nonce=3)
-    later.received(dialer().first())
+    later.received(dialer().hello())
     with pytest.raises(HandshakeRefused, match="secret"):
         later.received(old_proof)
 
@@ -117,7 +117,7 @@ def test_a_proof_of_another_conversation_is_worth_nothing() -> None:
 def test_every_part_of_an_identity_is_bound_to_the_proof(change: str) -> None:
     """Somebody in between can't change what a dialer says of itself."""
     one, other = dialer(), acceptor()
-    hello = msgspec.msgpack.decode(one.first(), type=Hello)
+    hello = msgspec.msgpack.decode(one.hello(), type=Hello)
     forged = msgspec.structs.replace(hello, identity=msgspec.structs.replace(hello.identity, **{change: "another"}))
     proof = one.received(other.received(encode(forged)))
     assert proof is not None
@@ -128,7 +128,7 @@ def test_every_part_of_an_identity_is_bound_to_the_proof(change: str) -> None:
 def test_the_acceptors_identity_is_bound_to_its_proof() -> None:
     """Somebody in between can't change what an acceptor says of itself."""
     one, other = dialer(), acceptor()
-    challenge = msgspec.msgpack.decode(other.received(one.first()), type=Challenge)
+    challenge = msgspec.msgpack.decode(other.received(one.hello()), type=Challenge)
     forged = msgspec.structs.replace(challenge, identity=identity("c"))
     proof = one.received(encode(forged))
     assert proof is not None
@@ -185,19 +185,19 @@ def test_who_is_not_admitted_is_told_why() -> None:
     """Both sides may refuse whom they have recognised."""
     one = Dialer(A, "b", (OLD,), bytes(NONCE_BYTES), anyone)
     other = Acceptor(B, (OLD,), bytes(NONCE_BYTES), lambda _: "stopped")
-    proof = one.received(other.received(one.first()))
+    proof = one.received(other.received(one.hello()))
     assert proof is not None
     with pytest.raises(HandshakeRefused) as caught:
         other.received(proof)
     with pytest.raises(HandshakeRefused, match="stopped") as told:
-        one.received(refusal(caught.value))
-    assert told.value.told
+        one.received(encode_refusal(caught.value))
+    assert told.value.by_peer
 
 
 def test_versions_that_do_not_meet_are_refused() -> None:
     """A program that is too new or too old for the other is told so before anything else."""
     one, other = dialer(), acceptor()
-    hello = msgspec.msgpack.decode(one.first(), type=Hello)
+    hello = msgspec.msgpack.decode(one.hello(), type=Hello)
     newer = msgspec.structs.replace(hello, lowest_version=HIGHEST_VERSION + 1, highest_version=HIGHEST_VERSION + 1)
     with pytest.raises(HandshakeRefused, match="version"):
         other.received(encode(newer))
@@ -209,13 +209,13 @@ def test_a_version_that_no_membership_can_carry_is_refused() -> None:
     """It would be in the log for ever, and nobody could read it there."""
     own = msgspec.structs.replace(A, command_version=2**63)
     with pytest.raises(HandshakeRefused, match="malformed"):
-        acceptor().received(dialer(own).first())
+        acceptor().received(dialer(own).hello())
 
 
 def test_a_newer_program_is_spoken_to_in_the_older_way() -> None:
     """The highest version that both know is used."""
     one, other = dialer(), acceptor()
-    hello = msgspec.msgpack.decode(one.first(), type=Hello)
+    hello = msgspec.msgpack.decode(one.hello(), type=Hello)
     newer = msgspec.structs.replace(hello, highest_version=HIGHEST_VERSION + 5)
     challenge = msgspec.msgpack.decode(other.received(encode(newer)), type=Challenge)
     assert challenge.version == HIGHEST_VERSION
@@ -261,7 +261,7 @@ def test_any_flipped_bit_ends_the_handshake(position: int, bit: int, which: int)
         return bytes(changed)
 
     def talk() -> None:
-        challenge = other.received(passed(0, one.first()))
+        challenge = other.received(passed(0, one.hello()))
         proof = one.received(passed(1, challenge))
         assert proof is not None
         one.received(passed(3, other.received(passed(2, proof))))

@@ -17,7 +17,7 @@ def test_frames_come_out_in_their_order() -> None:
 
 def test_no_more_than_so_many_wait() -> None:
     """A frame over the number is refused."""
-    outbox = SendQueue(most=2)
+    outbox = SendQueue(max_frames=2)
     assert outbox.put(Message(b"1"))
     assert outbox.put(Message(b"2"))
     assert not outbox.put(Message(b"3"))
@@ -27,7 +27,7 @@ def test_no_more_than_so_many_wait() -> None:
 
 def test_no_more_than_so_many_bytes_wait() -> None:
     """A frame over the bytes is refused, unless it would wait alone."""
-    outbox = SendQueue(most_bytes=10)
+    outbox = SendQueue(max_bytes=10)
     assert outbox.put(Message(bytes(20)))
     assert not outbox.put(Message(b"x"))
     outbox.take()
@@ -37,7 +37,7 @@ def test_no_more_than_so_many_bytes_wait() -> None:
 
 def test_a_question_can_be_taken_back_until_it_is_sent() -> None:
     """Withdrawn, it certainly wasn't sent, and makes room."""
-    outbox = SendQueue(most=1)
+    outbox = SendQueue(max_frames=1)
     outbox.put(Question(7, b"x"))
     assert outbox.withdraw(7)
     assert not outbox.withdraw(7)

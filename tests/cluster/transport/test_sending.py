@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import TestCase
 
 from callfs.cluster.transport.connection import PeerConnection
-from callfs.cluster.transport.frames import Frame, Ping, Pong, encode, framed
+from callfs.cluster.transport.frames import Frame, Ping, Pong, add_length_prefix, encode
 
 reactor: Any = global_reactor
 
@@ -54,7 +54,7 @@ class TestSending(TestCase):
 
     async def test_at_once(self) -> None:
         """A frame leaves with the call, though the reactor doesn't get a turn; so does the next, behind it."""
-        expected = framed(encode(Ping())) + framed(encode(Pong()))
+        expected = add_length_prefix(encode(Ping())) + add_length_prefix(encode(Pong()))
         self.connection.ping(Ping())
         self.connection.ping(Pong())
         assert self.peer.recv(len(expected), socket.MSG_WAITALL) == expected

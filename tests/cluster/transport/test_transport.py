@@ -16,12 +16,12 @@ from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
 from callfs.cluster.interfaces import PeerIdentity
-from callfs.cluster.transport.connection import DeclinedQuestion
-from callfs.cluster.transport.frames import MAX_FRAME_BYTES, Answer, Malformed, encode, framed
+from callfs.cluster.transport.connection import RequestDeclined
+from callfs.cluster.transport.frames import MAX_FRAME_BYTES, Answer, MalformedFrame, add_length_prefix, encode
 from callfs.cluster.transport.handshake import NONCE_BYTES, Dialer, HandshakeRefused
-from callfs.cluster.transport.link import MAX_PAYLOAD_BYTES, DeclinedByPeer, LinkTiming, Unanswered, Unsent
+from callfs.cluster.transport.link import MAX_PAYLOAD_BYTES, DeclinedByPeer, LinkTiming, NoResponse, RequestNotSent
 from callfs.cluster.transport.tls import PeerTLS, TLSUnusable
-from callfs.cluster.transport.transport import MAX_UNPROVEN, PeerTransport
+from callfs.cluster.transport.transport import MAX_UNAUTHENTICATED, PeerTransport
 from tests.cluster.nodes import SECRET, logged, reactor, temporary_folder, turns, until
 from tests.cluster.transport.certificates import Authority
 from tests.cluster.transport.proxy import TcpProxy
@@ -56,7 +56,7 @@ class Peer:
             token_bytes=secrets.token_bytes,
             random=random.random,
             observer=self.observer,
-            timing=LinkTiming(connect_seconds=1.0, idle_seconds=idle_seconds, longest_retry_seconds=0.1),
+            timing=LinkTiming(connect_seconds=1.0, idle_seconds=idle_seconds, max_retry_seconds=0.1),
             tls=tls,
         )
 
@@ -67,18 +67,18 @@ class Peer:
         self.judged.append(peer.node_id)
         return self.refusal
 
-    def opened(self, peer: PeerIdentity) -> None:
+    def on_outgoing_connection(self, peer: PeerIdentity) -> None:
         pass
 
-    def reached_by(self, peer: PeerIdentity) -> None:
+    def on_incoming_connection(self, peer: PeerIdentity) -> None:
         self.reached.append(peer.node_id)
 
-    def message(self, peer: PeerIdentity, payload: bytes) -> None:
+    def handle_message(self, peer: PeerIdentity, payload: bytes) -> None:
         if payload == b"nonsense":
-            raise Malformed("nonsense")
+            raise MalformedFrame("nonsense")
         self.messages.append((peer.node_id, payload))
 
-    def asked(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
+    def handle_request(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
         return self.answer(payload)
 
     async def knows(self, *others: Peer, through: str | None = None) -> None:
@@ -139,13 +139,13 @@ class TalkingTests(PeerCase):
         """An answer, a refusal with its reason, and a failure are told apart."""
         a, b = await self.peer("a"), await self.peer("b")
         await a.knows(b)
-        assert await a.transport.ask("b", b"this", 5) == b"answer to this"
-        b.answer = lambda _: fail(DeclinedQuestion("not_leader"))
-        declined = await error_of(a.transport.ask("b", b"this", 5))
+        assert await a.transport.request("b", b"this", 5) == b"answer to this"
+        b.answer = lambda _: fail(RequestDeclined("not_leader"))
+        declined = await error_of(a.transport.request("b", b"this", 5))
         assert isinstance(declined, DeclinedByPeer)
         assert declined.reason == "not_leader"
         b.answer = lambda _: fail(RuntimeError("broken"))
-        broken = await error_of(a.transport.ask("b", b"this", 5))
+        broken = await error_of(a.transport.request("b", b"this", 5))
         assert isinstance(broken, DeclinedByPeer)
         assert broken.reason == "failed"
 
@@ -154,18 +154,18 @@ class TalkingTests(PeerCase):
         a, b = await self.peer("a"), await self.peer("b")
         await a.knows(b)
         b.answer = lambda _: Deferred()
-        assert isinstance(await error_of(a.transport.ask("b", b"this", 0.1)), Unanswered)
+        assert isinstance(await error_of(a.transport.request("b", b"this", 0.1)), NoResponse)
 
     async def test_without_a_way_a_question_is_certainly_not_sent(self) -> None:
         """Unknown peers, unreachable ones, and questions that are too long."""
         # Who sends the longest answer there can be doesn't listen meanwhile, for longer where much else runs.
         a, b = await self.peer("a", idle_seconds=8.0), await self.peer("b", idle_seconds=8.0)
-        assert isinstance(await error_of(a.transport.ask("b", b"this", 1)), Unsent)
+        assert isinstance(await error_of(a.transport.request("b", b"this", 1)), RequestNotSent)
         a.transport.set_peers({"c": "127.0.0.1:1"})
-        assert isinstance(await error_of(a.transport.ask("c", b"this", 1)), Unsent)
+        assert isinstance(await error_of(a.transport.request("c", b"this", 1)), RequestNotSent)
         await a.knows(b)
-        assert isinstance(await error_of(a.transport.ask("b", bytes(MAX_PAYLOAD_BYTES + 1), 1)), Unsent)
-        answered = await a.transport.ask("b", bytes(MAX_PAYLOAD_BYTES - 10), 10)
+        assert isinstance(await error_of(a.transport.request("b", bytes(MAX_PAYLOAD_BYTES + 1), 1)), RequestNotSent)
+        answered = await a.transport.request("b", bytes(MAX_PAYLOAD_BYTES - 10), 10)
         assert len(answered) == MAX_PAYLOAD_BYTES
 
     async def test_a_broken_way_fails_what_was_asked(self) -> None:
@@ -174,10 +174,10 @@ class TalkingTests(PeerCase):
         proxy = self.proxy(b)
         await a.knows(b, through=proxy.address)
         b.answer = lambda _: Deferred()
-        asking = a.transport.ask("b", b"this", 5)
+        asking = a.transport.request("b", b"this", 5)
         await until(lambda: len(proxy.sides) == 2, "a connection")
         proxy.cut()
-        assert isinstance(await error_of(asking), Unanswered)
+        assert isinstance(await error_of(asking), NoResponse)
         await until(lambda: a.transport.connected() == ("b",), "a new connection")
 
     async def test_a_peer_that_starts_later_is_found(self) -> None:
@@ -252,9 +252,9 @@ class StrangersTests(PeerCase):
         for address, node_id, wanted in (
             (b.address, "c", HandshakeRefused),
             (a.address, "", HandshakeRefused),
-            ("127.0.0.1:1", "", Unsent),
-            ("no address", "", Unsent),
-            (":1", "", Unsent),
+            ("127.0.0.1:1", "", RequestNotSent),
+            ("no address", "", RequestNotSent),
+            (":1", "", RequestNotSent),
         ):
             assert isinstance(await error_of(a.transport.probe(address, node_id, 5)), wanted), address
 
@@ -263,9 +263,9 @@ class StrangersTests(PeerCase):
         a, b = await self.peer("a"), await self.peer("b")
         await a.knows(b)
         b.answer = lambda _: Deferred()
-        asking = a.transport.ask("b", b"this", 1.0)
+        asking = a.transport.request("b", b"this", 1.0)
         assert await a.transport.probe(b.address, "b", 5) == b.identity()
-        assert isinstance(await error_of(asking), Unanswered)
+        assert isinstance(await error_of(asking), NoResponse)
         assert a.observer.connected == {"b": True}
         assert b.observer.refused == []
 
@@ -274,7 +274,7 @@ class StrangersTests(PeerCase):
         a = await self.peer("a")
         with socket.create_server(("127.0.0.1", 0)) as silent:
             error = await error_of(a.transport.probe(f"127.0.0.1:{silent.getsockname()[1]}", "", 0.2))
-        assert isinstance(error, Unsent)
+        assert isinstance(error, RequestNotSent)
 
     async def raw(self, peer: Peer, data: bytes) -> bytes:
         """Send bytes to a peer, and read until it closes the connection."""
@@ -294,7 +294,7 @@ class StrangersTests(PeerCase):
     async def test_garbage_is_dropped_and_counted(self) -> None:
         """Bytes that are no handshake end the connection, and nothing else."""
         b = await self.peer("b")
-        await self.raw(b, framed(b"garbage"))
+        await self.raw(b, add_length_prefix(b"garbage"))
         assert b.observer.refused == ["malformed"]
         await self.raw(b, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert b.observer.refused == ["malformed", "too_long"]
@@ -315,10 +315,10 @@ class StrangersTests(PeerCase):
         """Only so many connections may be unproven at a time; peers that are in stay."""
         a, b = await self.peer("a"), await self.peer("b")
         await a.knows(b)
-        crowd = [socket.create_connection(("127.0.0.1", b.transport.port)) for _ in range(MAX_UNPROVEN + 5)]
+        crowd = [socket.create_connection(("127.0.0.1", b.transport.port)) for _ in range(MAX_UNAUTHENTICATED + 5)]
         try:
             await until(lambda: b.observer.refused.count("crowded") >= 5, "refusals")
-            assert await a.transport.ask("b", b"still", 5) == b"answer to still"
+            assert await a.transport.request("b", b"still", 5) == b"answer to still"
         finally:
             for each in crowd:
                 each.close()
@@ -326,7 +326,7 @@ class StrangersTests(PeerCase):
     async def test_a_silent_crowd_does_not_keep_a_peer_out(self) -> None:
         """Whoever has been silent for longest makes room for who comes."""
         a, b = await self.peer("a"), await self.peer("b")
-        crowd = [socket.create_connection(("127.0.0.1", b.transport.port)) for _ in range(MAX_UNPROVEN)]
+        crowd = [socket.create_connection(("127.0.0.1", b.transport.port)) for _ in range(MAX_UNAUTHENTICATED)]
         try:
             await a.knows(b)
             assert b.observer.refused == ["crowded"]
@@ -342,10 +342,10 @@ class StrangersTests(PeerCase):
             identity = PeerIdentity("a", "c1", "disk of a", 1, "127.0.0.1:1", "")
             dialer = Dialer(identity, "b", [SECRET], bytes(NONCE_BYTES), lambda _: None)
             with socket.create_connection(("127.0.0.1", b.transport.port), timeout=10) as connection:
-                connection.sendall(framed(dialer.first()))
+                connection.sendall(add_length_prefix(dialer.hello()))
                 proof = dialer.received(_frame(connection))
                 assert proof is not None
-                connection.sendall(framed(proof))
+                connection.sendall(add_length_prefix(proof))
                 assert dialer.received(_frame(connection)) is None
                 with contextlib.suppress(ConnectionError):
                     for each in frames:
@@ -358,9 +358,9 @@ class StrangersTests(PeerCase):
     async def test_a_proven_peer_that_talks_nonsense_is_dropped(self) -> None:
         """The secret is no licence: what isn't understood ends the connection."""
         b = await self.peer("b")
-        await self.proven(b, framed(b"\xc1"))
-        await self.proven(b, framed(encode(Answer(1, b"nobody asked"))))
-        await self.proven(b, framed(msgspec.msgpack.encode([2, b"nonsense"])))
+        await self.proven(b, add_length_prefix(b"\xc1"))
+        await self.proven(b, add_length_prefix(encode(Answer(1, b"nobody asked"))))
+        await self.proven(b, add_length_prefix(msgspec.msgpack.encode([2, b"nonsense"])))
         assert b.observer.refused == ["malformed"] * 3
 
     async def test_a_frame_over_the_limit_is_refused_before_it_is_read(self) -> None:
@@ -374,12 +374,12 @@ class StrangersTests(PeerCase):
         a, b = await self.peer("a"), await self.peer("b")
         chance = random.Random(5)
         for _ in range(30):
-            await self.raw(b, framed(chance.randbytes(chance.randrange(1, 200))))
+            await self.raw(b, add_length_prefix(chance.randbytes(chance.randrange(1, 200))))
         for _ in range(30):
-            frames = [framed(chance.randbytes(chance.randrange(1, 200))) for _ in range(3)]
-            await self.proven(b, *frames, framed(b"\xc1"))
+            frames = [add_length_prefix(chance.randbytes(chance.randrange(1, 200))) for _ in range(3)]
+            await self.proven(b, *frames, add_length_prefix(b"\xc1"))
         await a.knows(b)
-        assert await a.transport.ask("b", b"well", 5) == b"answer to well"
+        assert await a.transport.request("b", b"well", 5) == b"answer to well"
 
     async def test_a_copy_of_a_peer_is_refused_while_that_is_heard(self) -> None:
         """Two processes with one name and one disk would be taken for one; a node that moved is gone elsewhere."""
@@ -484,15 +484,15 @@ class TLSTests(PeerCase):
         a, b = await self.peer("a", tls=authority.tls("a")), await self.peer("b", tls=authority.tls("b"))
         await a.knows(b)
         await b.knows(a)
-        assert await a.transport.ask("b", b"this", 5) == b"answer to this"
-        assert await b.transport.ask("a", b"that", 5) == b"answer to that"
+        assert await a.transport.request("b", b"this", 5) == b"answer to this"
+        assert await b.transport.request("a", b"that", 5) == b"answer to that"
 
     async def test_a_peer_with_a_foreign_certificate_is_refused(self) -> None:
         """Another authority's certificate opens nothing, even with the secret."""
         ours, theirs = self.authority("ours"), self.authority("theirs")
         a, b = await self.peer("a", tls=theirs.tls("a", trusts=ours)), await self.peer("b", tls=ours.tls("b"))
         a.transport.set_peers({"b": b.address})
-        assert isinstance(await error_of(a.transport.probe(b.address, "b", 2)), Unsent)
+        assert isinstance(await error_of(a.transport.probe(b.address, "b", 2)), RequestNotSent)
         assert a.transport.connected() == ()
 
     async def test_an_expired_certificate_is_named(self) -> None:
@@ -541,8 +541,8 @@ class TLSTests(PeerCase):
         """Whoever isn't configured for TLS can't talk to who is, in either direction."""
         authority = self.authority()
         a, b = await self.peer("a"), await self.peer("b", tls=authority.tls("b"))
-        assert isinstance(await error_of(a.transport.probe(b.address, "b", 1)), Unsent)
-        assert isinstance(await error_of(b.transport.probe(a.address, "a", 1)), Unsent)
+        assert isinstance(await error_of(a.transport.probe(b.address, "b", 1)), RequestNotSent)
+        assert isinstance(await error_of(b.transport.probe(a.address, "a", 1)), RequestNotSent)
 
     def test_files_that_do_not_fit_are_refused(self) -> None:
         """Missing files, files that are no certificates, and keys of others are told from the start."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.cluster.command_envelope import SILENT_CLIENT_MICROSECONDS, Request
+from callfs.cluster.command_envelope import SESSION_TIMEOUT_MICROSECONDS, Request
 from callfs.cluster.interfaces import Outcome, SnapshotMeta, Step
 from callfs.errors import FileAlreadyExists
 from callfs.locks.raft.service import LOCKS
@@ -189,7 +189,7 @@ def made_up_log(chance: random.Random, count: int) -> list[Step]:
         )
         again = chance.random() < 0.1 and sequence > 1
         sequence += not again
-        at = START + index + (SILENT_CLIENT_MICROSECONDS + 1 if index > count - 5 else 0)
+        at = START + index + (SESSION_TIMEOUT_MICROSECONDS + 1 if index > count - 5 else 0)
         data = METADATA + encode_command(command)
         client = CLIENT if chance.random() < 0.95 else 1
         lowest = max(1, sequence - chance.randrange(0, 4))

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from twisted.trial.unittest import TestCase
 
-from callfs.cluster.command_envelope import SILENT_CLIENT_MICROSECONDS, Request
-from callfs.cluster.interfaces import ClientForgotten, Membership, Outcome, SnapshotMeta, StateUnusable, Step
+from callfs.cluster.command_envelope import SESSION_TIMEOUT_MICROSECONDS, Request
+from callfs.cluster.interfaces import Membership, Outcome, SessionExpired, SnapshotMeta, StateUnusable, Step
 from callfs.errors import FileAlreadyExists, PermissionDenied
 from callfs.metadata.commands import Command
 from callfs.metadata.raft.codec import decode_answer, encode_command
@@ -122,19 +122,19 @@ class TestApplying(StateCase):
                 step(4, 1, self.make.create("/one"), lowest=1),
             ]
         )
-        assert outcomes[1] == ClientForgotten()
+        assert outcomes[1] == SessionExpired()
         assert await self.paths() == ["/two"]
 
     async def test_unknown_client(self) -> None:
         """A client that never registered is refused."""
         request = Request(1, 1, 1, START, 1, METADATA + encode_command(self.make.create("/f")))
-        assert await self.current.apply([Step(3, 1, request)]) == [ClientForgotten()]
+        assert await self.current.apply([Step(3, 1, request)]) == [SessionExpired()]
         assert await self.paths() == []
 
     async def test_silent_client(self) -> None:
         """A client that the log hasn't heard for an hour of its time is refused, and may register anew."""
         await self.current.apply([step(3, 1, self.make.create("/f"))])
-        later = START + SILENT_CLIENT_MICROSECONDS + 1
+        later = START + SESSION_TIMEOUT_MICROSECONDS + 1
         outcomes = await self.current.apply(
             [
                 Step(4, 1, Request(0, 0, 0, later, 1, b"nonce")),
@@ -143,12 +143,12 @@ class TestApplying(StateCase):
                 Step(7, 1, Request(4, 1, 1, later, 1, METADATA + encode_command(self.make.create("/h")))),
             ]
         )
-        assert outcomes[1:3] == [ClientForgotten(), ClientForgotten()]
+        assert outcomes[1:3] == [SessionExpired(), SessionExpired()]
         assert await self.paths() == ["/f", "/h"]
 
     async def test_batches_do_not_matter(self) -> None:
         """The same log gives the same state and the same results, however it is cut into batches."""
-        later = START + SILENT_CLIENT_MICROSECONDS + 1
+        later = START + SESSION_TIMEOUT_MICROSECONDS + 1
         log = [
             step(3, 1, self.make.create("/a")),
             step(4, 1, self.make.create("/a")),

@@ -74,7 +74,7 @@ class Part:
         self.raft = core_status()
         self.open = True
 
-    def propose(self, command: bytes, version: int = 1, needs_room: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
         """See :class:`IReplicator`."""
         return fail(MetadataUnavailable("no majority"))
 
