@@ -10,7 +10,7 @@ from typing import Any
 from twisted.application.service import IService
 from twisted.python import usage
 
-from callfs.config.loader import Loaded, load
+from callfs.config.loader import LoadedConfig, load
 from callfs.config.sources import ConfigurationError
 from callfs.daemon.workers.fork_server import forked_early
 from callfs.errors import StartupError
@@ -39,7 +39,7 @@ def makeService(options: Options) -> IService:
     path = None if options["config"] is None else Path(options["config"])
     folder = Path.cwd()
 
-    def read() -> Loaded:
+    def read() -> LoadedConfig:
         return load(path, os.environ, folder)
 
     try:

@@ -17,7 +17,7 @@ import pytest
 
 import callfs
 from callfs.cli import main
-from callfs.config.schema import KINDS
+from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin
 from callfs.web import resources
 from callfs.web.openapi.document import DESCRIBED
@@ -67,8 +67,8 @@ def test_configuration(key: str) -> None:
     """Each option is still there, and takes the words that it took."""
     for word in RELEASED["configuration"][key]:
         given = word.replace("empty", "")
-        assert KINDS[key].check(key, given, Origin("config.yaml", Path("/"), Path.read_text)) in (given, None)
-    assert key in KINDS
+        assert VALUE_TYPES[key].check(key, given, Origin("config.yaml", Path("/"), Path.read_text)) in (given, None)
+    assert key in VALUE_TYPES
 
 
 @pytest.mark.parametrize("name", list(RELEASED["commands"]))

@@ -13,8 +13,8 @@ from pathlib import Path
 import click
 
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.config.display import shown
-from callfs.config.rules import workers_of
+from callfs.config.display import render_config
+from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO
 from callfs.config.sources import DEFAULT
 from callfs.runtime.cores import usable_cores
@@ -148,7 +148,7 @@ def validate() -> None:
     """
     loaded = load_configuration(config_path())
     click.echo("Configuration is valid")
-    click.echo(shown(loaded.config), nl=False)
+    click.echo(render_config(loaded.config), nl=False)
 
 
 @config.command()
@@ -158,6 +158,6 @@ def show() -> None:
     loaded = load_configuration(config_path())
     sources = dict(loaded.sources)
     if loaded.config.server.workers == AUTO:
-        count = workers_of(loaded.config, usable_cores())
+        count = worker_count(loaded.config, usable_cores())
         sources["server.workers"] = f"{sources.get('server.workers', DEFAULT)}; {count} on this machine"
-    click.echo(shown(loaded.config, sources), nl=False)
+    click.echo(render_config(loaded.config, sources), nl=False)

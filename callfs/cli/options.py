@@ -49,7 +49,7 @@ def load_configuration(path: Path | None, *, warn: bool = True) -> Any:
 
     :param path: the value of :func:`config_path`.
     :param warn: whether to print warnings on standard error. The daemon logs them instead.
-    :return: a :class:`callfs.config.loader.Loaded`.
+    :return: a :class:`callfs.config.loader.LoadedConfig`.
     """
     from callfs.config.loader import load
     from callfs.config.sources import ConfigurationError

@@ -11,7 +11,7 @@ ENDPOINT_NAMES = frozenset(("tcp", "tcp6", "ssl", "unix", "systemd", "stdio", "h
 BACKLOG = 1024
 """The listen backlog. Twisted's default of 50 is too small when a thousand clients connect simultaneously."""
 
-_LAST_PORT = 65535
+_MAX_PORT = 65535
 _ENDPOINT = re.compile(r"([a-z][a-z0-9_]*):(.+)", re.DOTALL)
 _HOST_PORT = re.compile(r"(?:\[(?P<v6>[^\[\]]*)\]|(?P<host>[^\[\]:/\s]*)):(?P<port>[0-9]{1,5})")
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_][A-Za-z0-9_-]{0,62})*\.?")
@@ -36,7 +36,7 @@ class HostPort:
 def parse_host_port(text: str) -> HostPort | None:
     """Parse ``host:port``, ``:port`` or ``[v6]:port``. Return ``None`` for anything else."""
     match = _HOST_PORT.fullmatch(text)
-    if match is None or int(match["port"]) > _LAST_PORT:
+    if match is None or int(match["port"]) > _MAX_PORT:
         return None
     if match["v6"] is not None:
         return HostPort(match["v6"], int(match["port"])) if _is_v6(match["v6"]) else None
@@ -87,7 +87,7 @@ def is_listen_address(text: str) -> bool:
         name, _, rest = text.partition(":")
         if name in ("tcp", "tcp6"):
             match = re.fullmatch(r"([0-9]{1,5})(:.+)?", rest)
-            return match is not None and int(match[1]) <= _LAST_PORT
+            return match is not None and int(match[1]) <= _MAX_PORT
         # Plugin endpoints cannot be validated. One without any structure is more likely a mistyped port.
         return name in ENDPOINT_NAMES or (re.search(r"[:=/]", rest) is not None and not rest.startswith("//"))
     return parse_host_port(text) is not None
@@ -110,8 +110,8 @@ def endpoint_description(listen_addr: str, dual_stack: bool) -> str:
     if address is None:
         raise ValueError("not a valid listen address")
     if address.host == "":
-        where = f"tcp6:{address.port}:interface=\\:\\:" if dual_stack else f"tcp:{address.port}"
-        return f"{where}:backlog={BACKLOG}"
+        endpoint = f"tcp6:{address.port}:interface=\\:\\:" if dual_stack else f"tcp:{address.port}"
+        return f"{endpoint}:backlog={BACKLOG}"
     family = "tcp6" if ":" in address.host else "tcp"
     return f"{family}:{address.port}:interface={address.host.replace(':', chr(92) + ':')}:backlog={BACKLOG}"
 
@@ -155,7 +155,7 @@ def default_base_url(listen_addr: str, scheme: str) -> str:
     return f"{scheme}://{HostPort(host, address.port)}"
 
 
-def exclude_each_other(first: str, second: str) -> bool:
+def addresses_conflict(first: str, second: str) -> bool:
     """Return whether two listen addresses definitely conflict: same port, and same or wildcard host."""
     one, other = _tcp_address(first), _tcp_address(second)
     if one is None or other is None:

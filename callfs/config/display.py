@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from callfs.config.scalars import Duration, Size, text_from_bytes, text_from_seconds
-from callfs.config.schema import KINDS, Config
+from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.secret import MASK, Secret
 from callfs.config.sources import DEFAULT
 from callfs.config.types import Optional, ValueType
 
 
-def shown(config: Config, sources: Mapping[str, str] | None = None) -> str:
+def render_config(config: Config, sources: Mapping[str, str] | None = None) -> str:
     """
     Render the configuration as YAML that can be loaded again, except for its masked secrets.
 
@@ -35,7 +35,7 @@ def _lines(config: Config, sources: Mapping[str, str] | None) -> Iterator[str]:
             for entry, content in value.items():
                 yield f"    {json.dumps(entry)}: {_text(content)}{_comment(f'{key}.{entry}', sources)}"
         else:
-            yield f"  {name}: {_text(_written(KINDS[key], value))}{_comment(key, sources)}"
+            yield f"  {name}: {_text(_with_units(VALUE_TYPES[key], value))}{_comment(key, sources)}"
 
 
 def _comment(key: str, sources: Mapping[str, str] | None) -> str:
@@ -45,7 +45,7 @@ def _comment(key: str, sources: Mapping[str, str] | None) -> str:
     return f"  # {source if source.isprintable() else json.dumps(source)}"
 
 
-def _written(kind: ValueType, value: Any) -> Any:
+def _with_units(kind: ValueType, value: Any) -> Any:
     """Format durations and sizes with units, as an operator would write them."""
     if isinstance(kind, Optional):
         kind = kind.kind

@@ -35,14 +35,14 @@ def with_value(text: str, is_json: bool, section: str, name: str, value: Value) 
     lines = text.splitlines()
     if isinstance(before, Mapping) and isinstance(value, Mapping) and before and value:
         starts = {numbers[section, name, key] - 1: key for key in before if (section, name, key) in numbers}
-        if _is(changed := _with_entries(lines, starts, before, value), expected):
+        if _parses_to(changed := _with_entries(lines, starts, before, value), expected):
             return changed
-    if _is(changed := _edited(lines, section, name, value), expected):
+    if _parses_to(changed := _replace_setting(lines, section, name, value), expected):
         return changed
     raise CannotEdit(f"{section}.{name} is written in a form that cannot be edited automatically")
 
 
-def _is(text: str, expected: Mapping[str, Any]) -> bool:
+def _parses_to(text: str, expected: Mapping[str, Any]) -> bool:
     try:
         return bool(parse_yaml(text)[0] == expected)
     except InvalidYaml:
@@ -76,10 +76,10 @@ def _with_entries(
     return "\n".join(changed) + "\n"
 
 
-def _edited(lines: list[str], section: str, name: str, value: Value) -> str:
+def _replace_setting(lines: list[str], section: str, name: str, value: Value) -> str:
     start = _find(lines, 0, len(lines), "", section)
     if start is None:
-        return "\n".join([*lines, f"{section}:", *_written("  ", name, value)]) + "\n"
+        return "\n".join([*lines, f"{section}:", *_setting_lines("  ", name, value)]) + "\n"
     end = _end(lines, start, "")
     inner = next((re.match(" *", line)[0] for line in lines[start + 1 : end] if _is_entry(line)), "  ")  # type: ignore[index]
     first = _find(lines, start + 1, end, inner, name)
@@ -87,10 +87,10 @@ def _edited(lines: list[str], section: str, name: str, value: Value) -> str:
         first = last = start + 1
     else:
         last = _end(lines, first, inner)
-    return "\n".join([*lines[:first], *_written(inner, name, value), *lines[last:]]) + "\n"
+    return "\n".join([*lines[:first], *_setting_lines(inner, name, value), *lines[last:]]) + "\n"
 
 
-def _written(indent: str, name: str, value: Value) -> list[str]:
+def _setting_lines(indent: str, name: str, value: Value) -> list[str]:
     if isinstance(value, Mapping) and value:
         return [f"{indent}{name}:", *(_entry(f"{indent}  ", key, each) for key, each in value.items())]
     return [f"{indent}{name}: {json.dumps(value)}"]

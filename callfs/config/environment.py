@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from callfs.config.schema import KINDS
-from callfs.config.sources import Given, Origin, RawText
+from callfs.config.schema import VALUE_TYPES
+from callfs.config.sources import Origin, RawText, RawValue
 from callfs.config.types import MapOf
 from callfs.config.unknown_keys import unknown_variable
 
 PREFIX = "CALLFS_"
-FOREIGN_PREFIXES = ("CALLFS_TEST_", "CALLFS_CLIENT_")
+IGNORED_PREFIXES = ("CALLFS_TEST_", "CALLFS_CLIENT_")
 FILE_SUFFIX = "__FILE"
 
 
@@ -26,8 +26,8 @@ class EnvironmentValues:
     :param warnings: warnings about variables that have the CallFS prefix but match no key.
     """
 
-    values: Mapping[str, Given]
-    entries: Mapping[str, Mapping[str, Given]]
+    values: Mapping[str, RawValue]
+    entries: Mapping[str, Mapping[str, RawValue]]
     warnings: tuple[str, ...]
 
 
@@ -41,10 +41,10 @@ def read_environment(environ: Mapping[str, str], base: Path, read_text: Callable
 
     :param base: the directory against which relative paths are resolved.
     """
-    values: dict[str, Given] = {}
-    entries: dict[str, dict[str, Given]] = {}
+    values: dict[str, RawValue] = {}
+    entries: dict[str, dict[str, RawValue]] = {}
     warnings = []
-    for variable in sorted(_ours(environ), key=lambda name: (name.endswith(FILE_SUFFIX), name)):
+    for variable in sorted(_callfs_variables(environ), key=lambda name: (name.endswith(FILE_SUFFIX), name)):
         stem = variable.removesuffix(FILE_SUFFIX)
         target = _target(stem)
         if target is None:
@@ -52,25 +52,25 @@ def read_environment(environ: Mapping[str, str], base: Path, read_text: Callable
             continue
         text = RawText(environ[variable])
         value = {"file": text} if variable != stem else text
-        given = Given(value, Origin(f"environment {variable}", base, read_text))
+        raw = RawValue(value, Origin(f"environment {variable}", base, read_text))
         key, name = target
         if name is None:
-            values[key] = given
+            values[key] = raw
         else:
-            entries.setdefault(key, {})[name] = given
+            entries.setdefault(key, {})[name] = raw
     return EnvironmentValues(values, entries, tuple(warnings))
 
 
-def _ours(environ: Mapping[str, str]) -> Iterator[str]:
-    return (name for name in environ if name.startswith(PREFIX) and not name.startswith(FOREIGN_PREFIXES))
+def _callfs_variables(environ: Mapping[str, str]) -> Iterator[str]:
+    return (name for name in environ if name.startswith(PREFIX) and not name.startswith(IGNORED_PREFIXES))
 
 
-def variable_of(key: str) -> str:
+def variable_name(key: str) -> str:
     """Return the name of the environment variable of a full key."""
     return PREFIX + key.upper().replace(".", "__")
 
 
-_BY_VARIABLE = {variable_of(key): key for key in KINDS}
+_BY_VARIABLE = {variable_name(key): key for key in VALUE_TYPES}
 
 
 def _target(stem: str) -> tuple[str, str | None] | None:
@@ -79,6 +79,6 @@ def _target(stem: str) -> tuple[str, str | None] | None:
         return key, None
     for variable, key in _BY_VARIABLE.items():
         name = stem.removeprefix(variable + "__")
-        if isinstance(KINDS[key], MapOf) and name not in (stem, ""):
+        if isinstance(VALUE_TYPES[key], MapOf) and name not in (stem, ""):
             return key, name.lower()
     return None

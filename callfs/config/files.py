@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from callfs.config.parsers import InvalidJson, InvalidYaml, Steps, parse_json, parse_yaml
+from callfs.config.parsers import InvalidJson, InvalidYaml, KeyPath, parse_json, parse_yaml
 from callfs.config.sources import ConfigurationError, Problem, UnreadableFile, type_name
 
-NAMES = ("config.yaml", "config.yml", "config.json")
+DEFAULT_FILE_NAMES = ("config.yaml", "config.yml", "config.json")
 SYSTEM_FILE = Path("/etc/callfs/config.yaml")
-LARGEST_BYTES = 1024 * 1024
+MAX_FILE_BYTES = 1024 * 1024
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ class ConfigFile:
 
     path: Path
     tree: Mapping[Any, Any]
-    lines: Mapping[Steps, int] = field(default_factory=dict)
+    lines: Mapping[KeyPath, int] = field(default_factory=dict)
 
 
 def find_file(given: Path | None, cwd: Path, system_file: Path = SYSTEM_FILE) -> Path | None:
@@ -40,10 +40,12 @@ def find_file(given: Path | None, cwd: Path, system_file: Path = SYSTEM_FILE) ->
     """
     if given is not None:
         return cwd / given
-    return next((path for path in (*(cwd / name for name in NAMES), system_file) if _is_there(path)), None)
+    return next(
+        (path for path in (*(cwd / name for name in DEFAULT_FILE_NAMES), system_file) if _may_exist(path)), None
+    )
 
 
-def _is_there(path: Path) -> bool:
+def _may_exist(path: Path) -> bool:
     """Return whether ``path`` exists. A path in an inaccessible directory is assumed to exist."""
     try:
         os.lstat(path)
@@ -66,8 +68,8 @@ def read_file(path: Path) -> ConfigFile:
     except UnreadableFile as error:
         raise ConfigurationError([Problem("", f"the configuration can't be read: {error}", str(path))]) from None
     except InvalidYaml as error:
-        where = f"{path}, line {error.line}" if error.line else str(path)
-        raise ConfigurationError([Problem("", f"invalid YAML: {error}", where)]) from None
+        location = f"{path}, line {error.line}" if error.line else str(path)
+        raise ConfigurationError([Problem("", f"invalid YAML: {error}", location)]) from None
     except InvalidJson as error:
         raise ConfigurationError([Problem("", f"invalid JSON: {error}", str(path))]) from None
     if tree is None:
@@ -78,7 +80,7 @@ def read_file(path: Path) -> ConfigFile:
     return ConfigFile(path, tree, lines)
 
 
-def _parse_json(path: Path, text: str) -> tuple[Any, dict[Steps, int]]:
+def _parse_json(path: Path, text: str) -> tuple[Any, dict[KeyPath, int]]:
     if path.suffix.lower() != ".json":
         raise UnreadableFile("its name must end in .yaml, .yml or .json")
     return (parse_json(text) if text.strip() else None), {}
@@ -93,11 +95,11 @@ def read_text(path: Path) -> str:
     """
     try:
         with open(path, "rb") as file:
-            content = file.read(LARGEST_BYTES + 1)
+            content = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
         raise UnreadableFile(_reason(error)) from None
-    if len(content) > LARGEST_BYTES:
-        raise UnreadableFile(f"it is larger than {LARGEST_BYTES} bytes")
+    if len(content) > MAX_FILE_BYTES:
+        raise UnreadableFile(f"it is larger than {MAX_FILE_BYTES} bytes")
     try:
         if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             return content.decode("utf-16")

@@ -7,17 +7,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from callfs.config.environment import read_environment
-from callfs.config.files import NAMES, SYSTEM_FILE, find_file, read_file, read_text, read_value
-from callfs.config.merge import assemble, values_of_tree, with_implied
+from callfs.config.files import DEFAULT_FILE_NAMES, SYSTEM_FILE, find_file, read_file, read_text, read_value
+from callfs.config.merge import assemble, flatten_tree, with_implied
 from callfs.config.rules import rule_problems, rule_warnings, unsupported_options
 from callfs.config.scalars import FilePath
-from callfs.config.schema import KINDS, Config
-from callfs.config.sources import ConfigurationError, Given, Origin, Problem, UnreadableFile
+from callfs.config.schema import VALUE_TYPES, Config
+from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue, UnreadableFile
 from callfs.config.types import Optional
 
 
 @dataclass(frozen=True)
-class Loaded:
+class LoadedConfig:
     """
     A validated configuration.
 
@@ -35,7 +35,7 @@ class Loaded:
 
 def load(
     config_path: Path | None, environ: Mapping[str, str], cwd: Path, system_file: Path = SYSTEM_FILE
-) -> Loaded:
+) -> LoadedConfig:
     """
     Load and validate the configuration. This does blocking file I/O.
 
@@ -46,30 +46,34 @@ def load(
     :raises callfs.config.sources.ConfigurationError: the configuration is invalid. The error lists all problems.
     """
     path = find_file(config_path, cwd, system_file)
-    in_file, unusable = _given_in_file(path)
+    in_file, file_problems = _values_in_file(path)
     environment = read_environment(environ, cwd, read_value)
     config, sources, problems = assemble(in_file or {}, environment, cwd)
-    problems = [*unusable, *problems]
+    problems = [*file_problems, *problems]
     if in_file is not None:
-        refused = {problem.key for problem in problems}
+        rejected = {problem.key for problem in problems}
         found = [*rule_problems(config), *unsupported_options(config, sources), *_missing_files(config)]
-        problems += [_with_source(problem, sources) for problem in found if not _follows(problem.key, refused)]
+        problems += [
+            _with_source(problem, sources) for problem in found if not _is_consequence(problem.key, rejected)
+        ]
     if problems:
         given = {*environment.values, *environment.entries}
         if path is None and not any(key.startswith("auth.") for key in given):
             # If nothing was configured at all, the other problems only say that everything is missing.
-            problems = [_no_file(cwd, system_file), *(problems if given else ())]
+            problems = [_no_file_problem(cwd, system_file), *(problems if given else ())]
         raise ConfigurationError(dict.fromkeys(problems))
     config, sources = with_implied(config, sources)
-    return Loaded(config, sources, (*environment.warnings, *rule_warnings(config)), path)
+    return LoadedConfig(config, sources, (*environment.warnings, *rule_warnings(config)), path)
 
 
-def _no_file(cwd: Path, system_file: Path) -> Problem:
-    looked_for = f"no configuration was found, neither {' nor '.join(NAMES)} in {cwd}, nor {system_file}"
+def _no_file_problem(cwd: Path, system_file: Path) -> Problem:
+    looked_for = (
+        f"no configuration was found, neither {' nor '.join(DEFAULT_FILE_NAMES)} in {cwd}, nor {system_file}"
+    )
     return Problem("", f"{looked_for}: create one with 'callfs config init', or specify yours with -c")
 
 
-def _given_in_file(path: Path | None) -> tuple[dict[str, Given] | None, tuple[Problem, ...]]:
+def _values_in_file(path: Path | None) -> tuple[dict[str, RawValue] | None, tuple[Problem, ...]]:
     """Return the file's values and problems. The values are ``None`` if it is unreadable, so no rule applies."""
     if path is None:
         return {}, ()
@@ -77,18 +81,18 @@ def _given_in_file(path: Path | None) -> tuple[dict[str, Given] | None, tuple[Pr
         file = read_file(path)
     except ConfigurationError as error:
         return None, error.problems
-    values, problems = values_of_tree(file.tree, Origin(str(path), path.parent, read_value, file.lines))
+    values, problems = flatten_tree(file.tree, Origin(str(path), path.parent, read_value, file.lines))
     return values, tuple(problems)
 
 
-def _follows(key: str, refused: set[str]) -> bool:
+def _is_consequence(key: str, rejected: set[str]) -> bool:
     """Return whether a rule violation is only a consequence of values that were already rejected."""
-    return any(other == key or other.startswith((f"{key}.", f"{key}[", f"{key} ")) for other in refused if other)
+    return any(other == key or other.startswith((f"{key}.", f"{key}[", f"{key} ")) for other in rejected if other)
 
 
 def _missing_files(config: Config) -> Iterator[Problem]:
     for key, value in config.items():
-        kind = KINDS[key]
+        kind = VALUE_TYPES[key]
         needed = isinstance(kind, Optional) and isinstance(kind.kind, FilePath) and kind.kind.must_exist
         if not needed or value is None:
             continue

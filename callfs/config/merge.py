@@ -8,40 +8,42 @@ from pathlib import Path
 from typing import Any
 
 from callfs.config.environment import EnvironmentValues
-from callfs.config.schema import KINDS, SECTIONS, Config
-from callfs.config.sources import ConfigurationError, Given, Origin, Problem, type_name
+from callfs.config.schema import SECTIONS, VALUE_TYPES, Config
+from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue, type_name
 from callfs.config.types import MapOf
 from callfs.config.unknown_keys import unknown_key
 
 Sources = dict[str, str]
 
 
-def values_of_tree(tree: Mapping[Any, Any], origin: Origin) -> tuple[dict[str, Given], list[Problem]]:
+def flatten_tree(tree: Mapping[Any, Any], origin: Origin) -> tuple[dict[str, RawValue], list[Problem]]:
     """
     Return a file's values by full key, and the problems for unknown keys and malformed sections.
 
     :param origin: the origin of the file's top level.
     """
-    values: dict[str, Given] = {}
+    values: dict[str, RawValue] = {}
     problems = []
     for section, content in tree.items():
-        where = origin.inside(section)
+        section_origin = origin.child(section)
         if section not in SECTIONS:
-            problems.append(unknown_key(str(section), SECTIONS, where))
+            problems.append(unknown_key(str(section), SECTIONS, section_origin))
         elif content is not None and not isinstance(content, dict):
-            problems.append(Problem(section, f"{type_name(content)} given, allowed: a map of keys", str(where)))
+            problems.append(
+                Problem(section, f"{type_name(content)} given, allowed: a map of keys", str(section_origin))
+            )
         else:
             for name, value in (content or {}).items():
                 key = f"{section}.{name}"
-                if key in KINDS and isinstance(name, str):
-                    values[key] = Given(value, where.inside(name))
+                if key in VALUE_TYPES and isinstance(name, str):
+                    values[key] = RawValue(value, section_origin.child(name))
                 else:
-                    problems.append(unknown_key(key, KINDS, where.inside(name)))
+                    problems.append(unknown_key(key, VALUE_TYPES, section_origin.child(name)))
     return values, problems
 
 
 def assemble(
-    in_file: Mapping[str, Given], environment: EnvironmentValues, base: Path
+    in_file: Mapping[str, RawValue], environment: EnvironmentValues, base: Path
 ) -> tuple[Config, Sources, list[Problem]]:
     """
     Parse all raw values. The environment overrides the file, and its map entries are merged into the maps.
@@ -50,10 +52,10 @@ def assemble(
     :return: the configuration, the sources and the problems. Invalid values are replaced by their defaults. The
         sources list each key that was set, and each map entry as ``key.name``.
     """
-    read: dict[str, Any] = {}
+    parsed: dict[str, Any] = {}
     sources: Sources = {}
     problems: list[Problem] = []
-    for key, kind in KINDS.items():
+    for key, kind in VALUE_TYPES.items():
         whole = environment.values.get(key) or in_file.get(key)
         entries = environment.entries.get(key, {})
         if whole is None and not entries:
@@ -61,13 +63,13 @@ def assemble(
         sources[key] = str(whole.origin if whole else next(iter(entries.values())).origin)
         try:
             if isinstance(kind, MapOf):
-                read[key], refused = _read_map(key, kind, whole, entries, sources)
-                problems += refused
+                parsed[key], map_problems = _read_map(key, kind, whole, entries, sources)
+                problems += map_problems
             elif whole is not None:
-                read[key] = kind.read(key, whole.value, whole.origin)
+                parsed[key] = kind.read(key, whole.value, whole.origin)
         except ConfigurationError as error:
             problems += error.problems
-    return _built(read, base), sources, problems
+    return _build_config(parsed, base), sources, problems
 
 
 def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, Sources]:
@@ -87,31 +89,31 @@ def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, So
 
 
 def _read_map(
-    key: str, kind: MapOf, whole: Given | None, entries: Mapping[str, Given], sources: Sources
+    key: str, kind: MapOf, whole: RawValue | None, entries: Mapping[str, RawValue], sources: Sources
 ) -> tuple[dict[str, Any], list[Problem]]:
     """Parse a map, with individual entries overriding those of the whole map. Also return the problems."""
-    given: dict[Any, Given] = {}
+    given: dict[Any, RawValue] = {}
     if whole is not None:
-        plain = kind.entries(key, kind.plain(key, whole.value, whole.origin), whole.origin)
-        given = {name: Given(value, whole.origin.inside(name)) for name, value in plain.items()}
+        plain = kind.entries(key, kind.resolve(key, whole.value, whole.origin), whole.origin)
+        given = {name: RawValue(value, whole.origin.child(name)) for name, value in plain.items()}
     given.update(entries)
-    read: dict[str, Any] = {}
+    parsed: dict[str, Any] = {}
     problems: list[Problem] = []
-    for given_name, entry in given.items():
+    for raw_name, entry in given.items():
         try:
-            name, value = kind.read_entry(key, given_name, entry.value, entry.origin)
+            name, value = kind.read_entry(key, raw_name, entry.value, entry.origin)
         except ConfigurationError as error:
             problems += error.problems
         else:
-            read[name] = value
+            parsed[name] = value
             sources[f"{key}.{name}"] = str(entry.origin)
-    return read, problems
+    return parsed, problems
 
 
-def _built(read: Mapping[str, Any], base: Path) -> Config:
+def _build_config(parsed: Mapping[str, Any], base: Path) -> Config:
     sections = {}
     for section, cls in SECTIONS.items():
-        given = {key.partition(".")[2]: value for key, value in read.items() if key.startswith(section + ".")}
+        given = {key.partition(".")[2]: value for key, value in parsed.items() if key.startswith(section + ".")}
         sections[section] = cls(**{**_absolute_defaults(cls(), base), **given})
     return Config(**sections)
 

@@ -9,12 +9,12 @@ from typing import Any, NoReturn
 
 import yaml
 
-Steps = tuple[str | int, ...]
+KeyPath = tuple[str | int, ...]
 # Line numbers are needed down to four levels: section, key, map entry and list item.
-_DEEPEST = 4
+_MAX_LINE_DEPTH = 4
 
 
-_ODD_BLANK = re.compile(r"(?:^[ \t-]*|: *)([\u00a0\u2000-\u200b\u202f\u205f\u3000\ufeff])", re.MULTILINE)
+_UNICODE_SPACE = re.compile(r"(?:^[ \t-]*|: *)([\u00a0\u2000-\u200b\u202f\u205f\u3000\ufeff])", re.MULTILINE)
 """A Unicode space where YAML requires an ASCII space: before a key or after its colon."""
 
 
@@ -47,26 +47,28 @@ class InvalidYaml(Exception):
         self.line = line
 
 
-def parse_yaml(text: str) -> tuple[Any, dict[Steps, int]]:
+def parse_yaml(text: str) -> tuple[Any, dict[KeyPath, int]]:
     """
     Parse a single YAML document. Anchors, aliases and merge keys are allowed.
 
     :return: the value (``None`` for empty text), and the 1-based line number of each element by its key path.
     :raises InvalidYaml: the text is not YAML, or has a duplicate key, a custom tag or a misplaced Unicode space.
     """
-    if odd := _ODD_BLANK.search(text):
-        line = text.count("\n", 0, odd.start(1)) + 1
-        raise InvalidYaml(f"non-ASCII space character (U+{ord(odd[1]):04X}): replace it with a regular space", line)
+    if match := _UNICODE_SPACE.search(text):
+        line = text.count("\n", 0, match.start(1)) + 1
+        raise InvalidYaml(
+            f"non-ASCII space character (U+{ord(match[1]):04X}): replace it with a regular space", line
+        )
     try:
         loader = _Loader(text)
         node = loader.get_single_node()
         if node is None:
             return None, {}
-        _refuse_repeated_names(node)
+        _reject_duplicate_keys(node)
         value = loader.construct_document(node)
         return value, dict(_lines(node, ()))
     except yaml.MarkedYAMLError as error:
-        raise InvalidYaml(_described(error), _line(error.problem_mark or error.context_mark)) from None
+        raise InvalidYaml(_error_message(error), _line(error.problem_mark or error.context_mark)) from None
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         raise InvalidYaml(f"the character U+{ord(text[error.position]):04X} isn't allowed", line) from None
@@ -77,7 +79,7 @@ def parse_yaml(text: str) -> tuple[Any, dict[Steps, int]]:
         raise InvalidYaml("invalid number or date; if it is meant as text, put it in quotes") from None
 
 
-def _described(error: yaml.MarkedYAMLError) -> str:
+def _error_message(error: yaml.MarkedYAMLError) -> str:
     problem = error.problem or error.context or "syntax error"
     if "'\\t'" in problem:
         return "a tab where only spaces are allowed: indent with spaces"
@@ -90,22 +92,22 @@ def _line(mark: Any) -> int:
     return 0 if mark is None else mark.line + 1
 
 
-def _refuse_repeated_names(top: yaml.Node) -> None:
+def _reject_duplicate_keys(top: yaml.Node) -> None:
     """Reject duplicate keys. This runs before merge keys are resolved, so merged entries may be overridden."""
-    open_nodes, seen = [top], set()
-    while open_nodes:
-        node = open_nodes.pop()
+    pending, seen = [top], set()
+    while pending:
+        node = pending.pop()
         if id(node) in seen or not isinstance(node, yaml.CollectionNode):
             continue
         seen.add(id(node))
         if isinstance(node, yaml.MappingNode):
-            _refuse_repeated_names_in(node)
-            open_nodes += [value for _, value in node.value]
+            _reject_duplicate_keys_in(node)
+            pending += [value for _, value in node.value]
         else:
-            open_nodes += node.value
+            pending += node.value
 
 
-def _refuse_repeated_names_in(node: yaml.MappingNode) -> None:
+def _reject_duplicate_keys_in(node: yaml.MappingNode) -> None:
     lines: dict[tuple[str, str], int] = {}
     for key, _ in node.value:
         if not isinstance(key, yaml.ScalarNode):
@@ -115,18 +117,18 @@ def _refuse_repeated_names_in(node: yaml.MappingNode) -> None:
         lines[key.tag, key.value] = _line(key.start_mark)
 
 
-def _lines(node: yaml.Node, steps: Steps) -> Iterator[tuple[Steps, int]]:
+def _lines(node: yaml.Node, key_path: KeyPath) -> Iterator[tuple[KeyPath, int]]:
     """Yield each element's key path and line. Merged entries come first, so a map's own entries override them."""
-    if len(steps) >= _DEEPEST:
+    if len(key_path) >= _MAX_LINE_DEPTH:
         return
     if isinstance(node, yaml.MappingNode):
         for key, value in node.value:
-            yield (*steps, key.value), _line(key.start_mark)
-            yield from _lines(value, (*steps, key.value))
+            yield (*key_path, key.value), _line(key.start_mark)
+            yield from _lines(value, (*key_path, key.value))
     elif isinstance(node, yaml.SequenceNode):
         for i, value in enumerate(node.value):
-            yield (*steps, i), _line(value.start_mark)
-            yield from _lines(value, (*steps, i))
+            yield (*key_path, i), _line(value.start_mark)
+            yield from _lines(value, (*key_path, i))
 
 
 class InvalidJson(Exception):
@@ -140,7 +142,7 @@ def parse_json(text: str) -> Any:
     :raises InvalidJson: the text is not JSON, has a duplicate key, or is nested too deeply.
     """
     try:
-        return json.loads(text, object_pairs_hook=_unique, parse_constant=_refuse_constant)
+        return json.loads(text, object_pairs_hook=_unique, parse_constant=_reject_constant)
     except json.JSONDecodeError as error:
         raise InvalidJson(f"{error.msg} at line {error.lineno}, column {error.colno}") from None
     except RecursionError:
@@ -158,5 +160,5 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return result
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise InvalidJson(f"{name} is not a valid JSON number")

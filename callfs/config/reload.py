@@ -6,14 +6,14 @@ from dataclasses import dataclass, replace
 
 from callfs.config.schema import Config
 
-CERTIFICATE = ("server.cert_file", "server.key_file")
-AT_ONCE = (
+CERTIFICATE_KEYS = ("server.cert_file", "server.key_file")
+RELOADABLE_KEYS = (
     "auth.",
     "log.level",
     "log.format",
     "log.slow_request",
     "limits.",
-    *CERTIFICATE,
+    *CERTIFICATE_KEYS,
 )
 """Keys and key prefixes that take effect on SIGHUP. All other keys require a restart."""
 
@@ -27,7 +27,7 @@ class Changes:
     :param after_restart: the keys that require a restart, which must be reported to the operator.
     """
 
-    at_once: tuple[str, ...]
+    reloadable: tuple[str, ...]
     after_restart: tuple[str, ...]
 
 
@@ -36,14 +36,18 @@ def reloadable_changes(old: Config, new: Config) -> Changes:
     before = dict(old.items())
     changed = [key for key, value in new.items() if value != before[key]]
     # A listening port cannot switch between HTTP and HTTPS.
-    at_once = AT_ONCE if old.tls == new.tls else tuple(name for name in AT_ONCE if name not in CERTIFICATE)
+    reloadable = (
+        RELOADABLE_KEYS
+        if old.tls == new.tls
+        else tuple(name for name in RELOADABLE_KEYS if name not in CERTIFICATE_KEYS)
+    )
     return Changes(
-        tuple(key for key in changed if key.startswith(at_once)),
-        tuple(key for key in changed if not key.startswith(at_once)),
+        tuple(key for key in changed if key.startswith(reloadable)),
+        tuple(key for key in changed if not key.startswith(reloadable)),
     )
 
 
-def taken_over(old: Config, new: Config) -> Config:
+def apply_reload(old: Config, new: Config) -> Config:
     """Return the effective configuration after a reload. Keys that require a restart keep their old values."""
     server = old.server
     if new.tls == old.tls:

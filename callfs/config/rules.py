@@ -6,20 +6,20 @@ import hmac
 import re
 from collections.abc import Callable, Iterator, Mapping
 
-from callfs.config.addresses import exclude_each_other
+from callfs.config.addresses import addresses_conflict
 from callfs.config.schema import AUTO, Config
 from callfs.config.secret import Secret
 from callfs.config.sources import Problem
 from callfs.model import INTERNAL_USER, MOST_INLINE_BYTES, MOST_SHARDS, ROOT_USER
 
-_LISTENING = ("server.listen_addr", "metrics.listen_addr")
-SHORTEST_KEY = 16
-REFUSED_KEYS = frozenset(("default-api-key",))
-REFUSED_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
-REFUSED_LINK_SECRETS = frozenset(("change-me-link-secret",))
-MOST_BY_ITSELF = 8
+_LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr")
+MIN_SECRET_LENGTH = 16
+EXAMPLE_API_KEYS = frozenset(("default-api-key",))
+EXAMPLE_INTERNAL_SECRETS = frozenset(("change-me-internal-secret",))
+EXAMPLE_LINK_SECRETS = frozenset(("change-me-link-secret",))
+MAX_AUTO_WORKERS = 8
 """The maximum number of workers with ``workers: auto``. It is capped because all writes go through one process."""
-_ON_SERVER = ("postgres", "redis")
+_SERVER_STORE_TYPES = ("postgres", "redis")
 RESERVED_USERS = frozenset((ROOT_USER, INTERNAL_USER))
 _LEGACY_USER = re.compile(r"api-user-[0-9]+")
 _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
@@ -49,7 +49,7 @@ _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
 }
 """The condition under which each key or key prefix has an effect. The first match applies."""
 
-_WITHOUT_EFFECT = ("raft.data_dir", "erasure.shard_path")
+_EXEMPT_FROM_UNUSED_WARNING = ("raft.data_dir", "erasure.shard_path")
 """
 Keys that are exempt from the unused-option warning. The first is only a location, and its default is relative to a
 directory that is not known here. The second has its own warning.
@@ -60,7 +60,7 @@ def unused_option_warnings(config: Config) -> Iterator[str]:
     """Yield a warning for each key that differs from its default but has no effect."""
     defaults = dict(Config().items())
     for key, value in config.items():
-        if key in _WITHOUT_EFFECT or value == defaults[key]:
+        if key in _EXEMPT_FROM_UNUSED_WARNING or value == defaults[key]:
             continue
         condition, used = next((found for start, found in _USED_WHEN.items() if key.startswith(start)), ("", None))
         if used is not None and not used(config):
@@ -75,7 +75,7 @@ def unsupported_options(config: Config, sources: Mapping[str, str]) -> list[Prob
     """
     problems = []
     for key, value in config.items():
-        if key in sources and key in _LISTENING and str(value).startswith("ssl:"):
+        if key in sources and key in _LISTEN_KEYS and str(value).startswith("ssl:"):
             message = "use an address without ssl: here, and set the certificate in server.cert_file and key_file"
             problems.append(Problem(key, message, sources[key]))
     return problems
@@ -99,14 +99,14 @@ def rule_warnings(config: Config) -> list[str]:
     warnings += [
         f"auth.admins[{i}]: this user has no key" for i, user in enumerate(config.auth.admins) if user not in known
     ]
-    if config.is_url_guessed and _has_neighbours(config):
+    if config.is_url_guessed and _has_peers(config):
         warnings.append(guessed_url_warning(config))
     if config.erasure.shard_path is not None:
         warnings.append("erasure.shard_path: has no effect: shards are stored alongside the other blobs")
     return [*warnings, *unused_option_warnings(config)]
 
 
-def _has_neighbours(config: Config) -> bool:
+def _has_peers(config: Config) -> bool:
     """Return whether the configuration indicates that there are, or will be, other nodes."""
     named = config.instance_discovery.peer_endpoints.keys() - {config.instance_discovery.instance_id}
     return config.raft_metadata or bool(named) or config.dlm.type == "redis"
@@ -142,7 +142,7 @@ def _named_keys(config: Config) -> Iterator[tuple[str, Secret]]:
 def _api_keys(config: Config) -> Iterator[Problem]:
     first: dict[Secret, str] = {}
     for name, key in _named_keys(config):
-        yield from _strength(name, key, REFUSED_KEYS)
+        yield from _strength(name, key, EXAMPLE_API_KEYS)
         if key in first:
             yield Problem(name, f"the same key as {first[key]}: every key must be unique")
         first.setdefault(key, name)
@@ -153,14 +153,14 @@ def _api_keys(config: Config) -> Iterator[Problem]:
 
 
 def _secrets(config: Config) -> Iterator[Problem]:
-    for key, secrets, refused in (
-        ("auth.internal_proxy_secret", config.auth.internal_proxy_secret, REFUSED_INTERNAL_SECRETS),
-        ("auth.single_use_link_secret", config.auth.single_use_link_secret, REFUSED_LINK_SECRETS),
+    for key, secrets, examples in (
+        ("auth.internal_proxy_secret", config.auth.internal_proxy_secret, EXAMPLE_INTERNAL_SECRETS),
+        ("auth.single_use_link_secret", config.auth.single_use_link_secret, EXAMPLE_LINK_SECRETS),
     ):
         if not secrets:
-            yield Problem(key, f"missing: a secret of at least {SHORTEST_KEY} characters is needed")
+            yield Problem(key, f"missing: a secret of at least {MIN_SECRET_LENGTH} characters is needed")
         for i, secret in enumerate(secrets):
-            yield from _strength(f"{key}[{i}]" if len(secrets) > 1 else key, secret, refused)
+            yield from _strength(f"{key}[{i}]" if len(secrets) > 1 else key, secret, examples)
     keys = {key: name for name, key in _named_keys(config)}
     for secret in config.auth.internal_proxy_secret:
         if secret in keys:
@@ -169,11 +169,11 @@ def _secrets(config: Config) -> Iterator[Problem]:
             )
 
 
-def _strength(name: str, secret: Secret, refused: frozenset[str]) -> Iterator[Problem]:
-    if any(hmac.compare_digest(secret.reveal().encode(), known.encode()) for known in refused):
+def _strength(name: str, secret: Secret, examples: frozenset[str]) -> Iterator[Problem]:
+    if any(hmac.compare_digest(secret.reveal().encode(), known.encode()) for known in examples):
         yield Problem(name, "a publicly known example value from the documentation: choose your own secret")
-    elif len(secret) < SHORTEST_KEY:
-        yield Problem(name, f"too short: at least {SHORTEST_KEY} characters are needed")
+    elif len(secret) < MIN_SECRET_LENGTH:
+        yield Problem(name, f"too short: at least {MIN_SECRET_LENGTH} characters are needed")
 
 
 def _certificates(config: Config) -> Iterator[Problem]:
@@ -203,10 +203,10 @@ def _raft_certificates(config: Config) -> Iterator[Problem]:
                 yield Problem(f"raft.tls_{name}_file", "missing: mutual TLS needs certificate, key and CA")
 
 
-def _listening(config: Config) -> Iterator[Problem]:
+def _listen_addresses(config: Config) -> Iterator[Problem]:
     """Check that the metrics listener does not conflict with the server's."""
     metrics = config.metrics.listen_addr
-    if metrics and exclude_each_other(config.server.listen_addr, metrics):
+    if metrics and addresses_conflict(config.server.listen_addr, metrics):
         yield Problem(
             "metrics.listen_addr", "conflicts with server.listen_addr: choose another port, or leave it empty"
         )
@@ -230,7 +230,7 @@ def _backends(config: Config) -> Iterator[Problem]:
         yield Problem("backend.s3_kms_key_id", "needs backend.s3_server_side_encryption: aws:kms")
 
 
-def _small_files(config: Config) -> Iterator[Problem]:
+def _inline_size(config: Config) -> Iterator[Problem]:
     if config.backend.inline_max_size > MOST_INLINE_BYTES:
         yield Problem(
             "backend.inline_max_size", "exceeds the maximum of 64KiB: larger files must be stored on a backend"
@@ -262,7 +262,7 @@ def _stores(config: Config) -> Iterator[Problem]:
         yield Problem("dlm.type", "raft needs metadata_store.type: raft")
 
 
-def workers_of(config: Config, cores: int) -> int:
+def worker_count(config: Config, cores: int) -> int:
     """
     Return the number of processes that serve a node's clients.
 
@@ -270,18 +270,18 @@ def workers_of(config: Config, cores: int) -> int:
     """
     if config.server.workers != AUTO:
         return int(config.server.workers)
-    most = min(cores, MOST_BY_ITSELF)
-    if config.metadata_store.type in _ON_SERVER:
-        others = config.further_processes(most) - most + 1
-        most = min(most, config.metadata_store.pool_size - others)
-    return max(1, most)
+    count = min(cores, MAX_AUTO_WORKERS)
+    if config.metadata_store.type in _SERVER_STORE_TYPES:
+        others = config.child_process_count(count) - count + 1
+        count = min(count, config.metadata_store.pool_size - others)
+    return max(1, count)
 
 
 def _workers(config: Config) -> Iterator[Problem]:
     store, workers = config.metadata_store, config.server.workers
-    if store.type not in _ON_SERVER or workers in (1, AUTO):
+    if store.type not in _SERVER_STORE_TYPES or workers in (1, AUTO):
         return
-    others = config.further_processes(int(workers)) - int(workers) + 1
+    others = config.child_process_count(int(workers)) - int(workers) + 1
     if int(workers) + others > store.pool_size:
         message = "each worker and the main process need one of the connections in metadata_store.pool_size"
         yield Problem(
@@ -315,9 +315,9 @@ _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _secrets,
     _certificates,
     _raft_certificates,
-    _listening,
+    _listen_addresses,
     _backends,
-    _small_files,
+    _inline_size,
     _replication,
     _stores,
     _workers,

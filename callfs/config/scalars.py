@@ -18,8 +18,8 @@ from callfs.config.secret import Secret
 from callfs.config.sources import Origin, RawText
 from callfs.config.types import ValueType
 
-LONGEST_SECONDS = 366 * 86400.0
-LARGEST_INTEGER = 2**63 - 1
+MAX_DURATION_SECONDS = 366 * 86400.0
+MAX_INTEGER = 2**63 - 1
 _INTEGER = re.compile(r"[+-]?[0-9]{1,20}")
 _DECIMAL = re.compile(r"[+-]?[0-9]{1,20}(\.[0-9]{1,20})?")
 _BOOLEANS = {
@@ -108,40 +108,40 @@ class Boolean(ValueType):
 
     allowed = "true or false"
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        return _BOOLEANS.get(outside.text.strip().lower(), outside.text)
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        return _BOOLEANS.get(raw.text.strip().lower(), raw.text)
 
     def check(self, key: str, value: object, origin: Origin) -> bool:
         if not isinstance(value, bool):
             hint = "; without quotes" if isinstance(value, str) and value.lower() in _BOOLEANS else ""
-            self.refuse(key, value, origin, self.allowed + hint)
+            self.reject(key, value, origin, self.allowed + hint)
         return value
 
 
 class Integer(ValueType):
     """A whole number."""
 
-    def __init__(self, least: int = 0, most: int = LARGEST_INTEGER) -> None:
-        self._least = least
-        self._most = most
-        limits = f"from {least} to {most}" if most < LARGEST_INTEGER else f"of at least {least}"
+    def __init__(self, minimum: int = 0, maximum: int = MAX_INTEGER) -> None:
+        self._minimum = minimum
+        self._maximum = maximum
+        limits = f"from {minimum} to {maximum}" if maximum < MAX_INTEGER else f"of at least {minimum}"
         self.allowed = f"a whole number {limits}"
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        text = outside.text.strip()
-        return int(text) if _INTEGER.fullmatch(text) else outside.text
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        text = raw.text.strip()
+        return int(text) if _INTEGER.fullmatch(text) else raw.text
 
     def check(self, key: str, value: object, origin: Origin) -> int:
-        if isinstance(value, bool) or not isinstance(value, int) or not self._least <= value <= self._most:
-            self.refuse(key, value, origin)
+        if isinstance(value, bool) or not isinstance(value, int) or not self._minimum <= value <= self._maximum:
+            self.reject(key, value, origin)
         return value
 
 
 class IntegerOr(Integer):
     """A whole number or a keyword."""
 
-    def __init__(self, word: str, least: int = 0, most: int = LARGEST_INTEGER) -> None:
-        super().__init__(least, most)
+    def __init__(self, word: str, minimum: int = 0, maximum: int = MAX_INTEGER) -> None:
+        super().__init__(minimum, maximum)
         self._word = word
         self.allowed += f"; or {word}"
 
@@ -154,27 +154,27 @@ class Rate(ValueType):
 
     allowed = "a number above 0"
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        text = outside.text.strip()
-        return float(text) if _DECIMAL.fullmatch(text) else outside.text
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        text = raw.text.strip()
+        return float(text) if _DECIMAL.fullmatch(text) else raw.text
 
     def check(self, key: str, value: object, origin: Origin) -> float:
         if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < 1e9:
-            self.refuse(key, value, origin)
+            self.reject(key, value, origin)
         return float(value)
 
 
 class Duration(ValueType):
     """A duration, in seconds when parsed."""
 
-    def __init__(self, zero: bool = False) -> None:
+    def __init__(self, allow_zero: bool = False) -> None:
         """
         Create the type.
 
         :param allow_zero: whether 0 is allowed.
         """
-        self._zero = zero
-        limit = "at least 0" if zero else "above 0"
+        self._allow_zero = allow_zero
+        limit = "at least 0" if allow_zero else "above 0"
         self.allowed = f"a number of seconds or text like 250ms, 30s, 5m, 1h; {limit}, at most 366d"
 
     def check(self, key: str, value: object, origin: Origin) -> float:
@@ -184,9 +184,9 @@ class Duration(ValueType):
             or not isinstance(seconds, int | float)
             or not math.isfinite(_bounded(seconds))
         ):
-            self.refuse(key, value, origin)
-        if not 0 <= seconds <= LONGEST_SECONDS or (seconds == 0 and not self._zero):
-            self.refuse(key, value, origin)
+            self.reject(key, value, origin)
+        if not 0 <= seconds <= MAX_DURATION_SECONDS or (seconds == 0 and not self._allow_zero):
+            self.reject(key, value, origin)
         return float(seconds)
 
 
@@ -198,14 +198,14 @@ def _bounded(number: int | float) -> float:
 class Size(ValueType):
     """A number of bytes."""
 
-    def __init__(self, least: int = 0) -> None:
-        self._least = least
-        self.allowed = f"a number of bytes or text like 64KiB, 10GiB; at least {least}"
+    def __init__(self, minimum: int = 0) -> None:
+        self._minimum = minimum
+        self.allowed = f"a number of bytes or text like 64KiB, 10GiB; at least {minimum}"
 
     def check(self, key: str, value: object, origin: Origin) -> int:
         size = bytes_from_text(value) if isinstance(value, str) else value
-        if isinstance(size, bool) or not isinstance(size, int) or not self._least <= size <= LARGEST_INTEGER:
-            self.refuse(key, value, origin)
+        if isinstance(size, bool) or not isinstance(size, int) or not self._minimum <= size <= MAX_INTEGER:
+            self.reject(key, value, origin)
         return size
 
 
@@ -230,15 +230,15 @@ class Text(ValueType):
 
     def check(self, key: str, value: object, origin: Origin) -> str:
         if not isinstance(value, str):
-            self.refuse(key, value, origin, self.allowed + _quotes_needed(value))
+            self.reject(key, value, origin, self.allowed + _quoting_hint(value))
         if _CONTROL.search(value):
-            self.refuse(key, value, origin, f"{self.allowed}; the value contains control characters or isn't UTF-8")
+            self.reject(key, value, origin, f"{self.allowed}; the value contains control characters or isn't UTF-8")
         if not (self._accepts(value) if value else self._empty):
-            self.refuse(key, value, origin)
+            self.reject(key, value, origin)
         return value
 
 
-def _quotes_needed(value: object) -> str:
+def _quoting_hint(value: object) -> str:
     if isinstance(value, bool):
         return "; YAML reads yes, no, on, off, true and false as booleans: put text in quotes"
     if isinstance(value, int | float):
@@ -304,11 +304,11 @@ class FilePath(ValueType):
             # holds data.
             return origin.base / text
         if text.startswith("$"):
-            self.refuse(key, value, origin, "a full path: variables such as $HOME aren't expanded")
+            self.reject(key, value, origin, "a full path: variables such as $HOME aren't expanded")
         try:
             return origin.base / Path(text).expanduser()
         except RuntimeError:
-            self.refuse(key, value, origin, "a full path: the home directory is unknown")
+            self.reject(key, value, origin, "a full path: the home directory is unknown")
 
 
 class ListenAddress(Text):
@@ -351,6 +351,6 @@ class NetworkAddress(ValueType):
     def check(self, key: str, value: object, origin: Origin) -> Network:
         try:
             # ip_network would accept a bare integer as an address.
-            return ipaddress.ip_network(value) if isinstance(value, str) else self.refuse(key, value, origin)
+            return ipaddress.ip_network(value) if isinstance(value, str) else self.reject(key, value, origin)
         except ValueError:
-            self.refuse(key, value, origin)
+            self.reject(key, value, origin)

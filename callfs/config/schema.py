@@ -78,11 +78,11 @@ class ServerConfig:
     write_timeout: Seconds = 30.0
     file_op_timeout: Seconds = 10.0
     metadata_op_timeout: Seconds = 5.0
-    shutdown_timeout: Annotated[float, Duration(zero=True)] = 30.0
+    shutdown_timeout: Annotated[float, Duration(allow_zero=True)] = 30.0
     trusted_proxies: Annotated[tuple[Network, ...], ListOf(NetworkAddress())] = ()
     min_free_bytes: Annotated[int, Size()] = GIB
-    max_upload_bytes: Annotated[int, Size(least=1)] = 10 * GIB
-    max_websocket_upload_bytes: Annotated[int, Size(least=1)] = 100 * MIB
+    max_upload_bytes: Annotated[int, Size(minimum=1)] = 10 * GIB
+    max_websocket_upload_bytes: Annotated[int, Size(minimum=1)] = 100 * MIB
     page: Flag = True
     upload_expiry: Seconds = 7 * 86400.0
     basic_over_http: Flag = False
@@ -102,8 +102,8 @@ class AuthConfig:
     )
     admins: Annotated[tuple[str, ...], ListOf(USER_ID)] = ()
     api_keys: Annotated[Keys, ListOf(SecretText(bearer=True))] = ()
-    internal_proxy_secret: Annotated[Keys, Optional(OneOrMore(SecretText(bearer=True)), nothing=())] = ()
-    single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), nothing=())] = ()
+    internal_proxy_secret: Annotated[Keys, Optional(OneOrMore(SecretText(bearer=True)), empty_value=())] = ()
+    single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
 
     def keys_by_user(self) -> dict[str, Keys]:
         """Return all API keys by user. Key n of the legacy list, counting from 0, belongs to ``api-user-<n>``."""
@@ -117,7 +117,7 @@ class LogConfig:
 
     level: Annotated[str, Choice("debug", "info", "warn", "error")] = "info"
     format: Annotated[str, Choice("json", "console")] = "json"
-    slow_request: Annotated[float, Duration(zero=True)] = 10.0
+    slow_request: Annotated[float, Duration(allow_zero=True)] = 10.0
     audit_path: Annotated[Path | None, Optional(FilePath())] = None
 
 
@@ -135,7 +135,7 @@ class BackendConfig:
     default_backend: BackendName = "localfs"
     localfs_root_path: Annotated[Path | None, Optional(FilePath())] = Path("/var/lib/callfs")
     inline_max_size: Annotated[int, Size()] = 0
-    garbage_delay: Annotated[float, Duration(zero=True)] = 3600.0
+    garbage_delay: Annotated[float, Duration(allow_zero=True)] = 3600.0
     s3_bucket_name: OptionalText = None
     s3_key_prefix: Annotated[str, Text(empty=True)] = ""
     s3_addressing: Annotated[str, Choice("auto", "path", "virtual")] = "auto"
@@ -233,9 +233,9 @@ class ErasureConfig:
     shard_backend: BackendName = "localfs"
     shard_path: Annotated[Path | None, Optional(FilePath())] = None
     write_parity: Annotated[int | None, Optional(Integer(1, 255))] = None
-    chunk_size: Annotated[int, Size(least=1)] = 256 * KIB
+    chunk_size: Annotated[int, Size(minimum=1)] = 256 * KIB
     repair_delay: Seconds = 900.0
-    scrub_rate: Annotated[int, Size(least=1)] = 32 * MIB
+    scrub_rate: Annotated[int, Size(minimum=1)] = 32 * MIB
     scrub_interval: Seconds = 86400.0
 
     def write_parity_of(self, parity_shards: int) -> int:
@@ -280,7 +280,7 @@ class Config:
         has_both = server.cert_file is not None and server.key_file is not None
         return server.protocol == "https" or (server.protocol == "auto" and has_both)
 
-    def further_processes(self, workers: int) -> int:
+    def child_process_count(self, workers: int) -> int:
         """Return the number of processes besides the main one: the workers, plus one for HTTP/3 if enabled."""
         return 0 if workers == 1 else workers + (self.server.enable_quic and self.tls)
 
@@ -366,11 +366,11 @@ def _secrets_in(value: object) -> Iterator[Secret]:
 SECTIONS: Mapping[str, type] = get_type_hints(Config)
 
 
-def _kinds() -> Iterator[tuple[str, ValueType]]:
+def _value_types() -> Iterator[tuple[str, ValueType]]:
     for section, cls in SECTIONS.items():
         for name, hint in get_type_hints(cls, include_extras=True).items():
             yield f"{section}.{name}", next(extra for extra in hint.__metadata__ if isinstance(extra, ValueType))
 
 
-KINDS: Mapping[str, ValueType] = dict(_kinds())
+VALUE_TYPES: Mapping[str, ValueType] = dict(_value_types())
 """The value type of every full key, in the order of the configuration reference."""

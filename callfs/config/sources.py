@@ -26,8 +26,8 @@ class Problem:
     source: str = ""
 
     def __str__(self) -> str:
-        where = f" ({self.source})" if self.source else ""
-        return f"{self.key}: {self.message}{where}" if self.key else f"{self.message}{where}"
+        location = f" ({self.source})" if self.source else ""
+        return f"{self.key}: {self.message}{location}" if self.key else f"{self.message}{location}"
 
 
 class ConfigurationError(Exception):
@@ -43,7 +43,7 @@ class ConfigurationError(Exception):
 
 
 DEFAULT = "default"
-_SHOWN_CHARACTERS = 60
+_MAX_VALUE_CHARACTERS = 60
 _REDACTION = Redaction()
 """Masks the password in a URL that was given for a key that does not allow one."""
 
@@ -79,7 +79,7 @@ class Origin:
     lines: Mapping[tuple[str | int, ...], int] = field(default_factory=dict)
     path: tuple[str | int, ...] = ()
 
-    def inside(self, step: str | int) -> Origin:
+    def child(self, step: str | int) -> Origin:
         """Return the origin of an entry within this value."""
         return replace(self, path=(*self.path, step))
 
@@ -91,7 +91,7 @@ class Origin:
 
 
 @dataclass(frozen=True)
-class Given:
+class RawValue:
     """An unparsed value and its origin."""
 
     value: object
@@ -102,7 +102,7 @@ class UnreadableFile(Exception):
     """A file cannot be read. The message gives the reason but not the path."""
 
 
-def refuse(key: str, value: object, allowed: str, origin: Origin, secret: bool = False) -> NoReturn:
+def reject(key: str, value: object, allowed: str, origin: Origin, secret: bool = False) -> NoReturn:
     """
     Reject a value.
 
@@ -110,10 +110,12 @@ def refuse(key: str, value: object, allowed: str, origin: Origin, secret: bool =
     :param secret: if true, report only the value's type.
     :raises callfs.config.sources.ConfigurationError: always.
     """
-    raise ConfigurationError([Problem(key, f"{described(value, secret)} given, allowed: {allowed}", str(origin))])
+    raise ConfigurationError(
+        [Problem(key, f"{describe_value(value, secret)} given, allowed: {allowed}", str(origin))]
+    )
 
 
-def described(value: object, secret: bool = False) -> str:
+def describe_value(value: object, secret: bool = False) -> str:
     """Describe a value by its type, followed by the value itself if it is a scalar and not a secret."""
     if isinstance(value, RawText):
         value = value.text
@@ -123,7 +125,7 @@ def described(value: object, secret: bool = False) -> str:
     if isinstance(value, str):
         value = _without_password(value)
     shown = _REDACTION.text(json.dumps(value)) if isinstance(value, str | bool) else _number_text(value)
-    return f"{kind} {shown if len(shown) <= _SHOWN_CHARACTERS else shown[:_SHOWN_CHARACTERS] + '...'}"
+    return f"{kind} {shown if len(shown) <= _MAX_VALUE_CHARACTERS else shown[:_MAX_VALUE_CHARACTERS] + '...'}"
 
 
 def _without_password(text: str) -> str:

@@ -18,8 +18,8 @@ from callfs.config.sources import (
     Problem,
     RawText,
     UnreadableFile,
-    described,
-    refuse,
+    describe_value,
+    reject,
 )
 
 
@@ -36,25 +36,25 @@ class ValueType:
         :param key: the full key, for error messages.
         :raises callfs.config.sources.ConfigurationError: the value is invalid. The error lists all problems in it.
         """
-        return self.check(key, self.plain(key, value, origin), origin)
+        return self.check(key, self.resolve(key, value, origin), origin)
 
-    def plain(self, key: str, value: object, origin: Origin) -> object:
+    def resolve(self, key: str, value: object, origin: Origin) -> object:
         """Resolve a file reference and convert raw text, returning a plain value."""
         if is_file_reference(value):
             value = _content(key, value["file"], origin, self.secret)
         return self.from_text(key, value, origin) if isinstance(value, RawText) else value
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
         """Convert text from the environment or a file to a plain value. By default, the text is returned as is."""
-        return outside.text
+        return raw.text
 
     def check(self, key: str, value: object, origin: Origin) -> Any:
         """Validate a plain value and return its parsed form."""
         raise NotImplementedError
 
-    def refuse(self, key: str, value: object, origin: Origin, allowed: str | None = None) -> NoReturn:
+    def reject(self, key: str, value: object, origin: Origin, allowed: str | None = None) -> NoReturn:
         """Raise an error that describes the value and the allowed values."""
-        refuse(key, value, self.allowed if allowed is None else allowed, origin, self.secret)
+        reject(key, value, self.allowed if allowed is None else allowed, origin, self.secret)
 
 
 def is_file_reference(value: object) -> TypeGuard[dict[str, str | RawText]]:
@@ -65,7 +65,7 @@ def is_file_reference(value: object) -> TypeGuard[dict[str, str | RawText]]:
 def _content(key: str, path: str | RawText, origin: Origin, secret: bool) -> RawText:
     name = path.text if isinstance(path, RawText) else path
     # Someone may have entered the secret itself instead of the path of its file.
-    shown = "its file" if secret and "/" not in name else f"the file {described(name)[5:]}"
+    shown = "its file" if secret and "/" not in name else f"the file {describe_value(name)[5:]}"
     try:
         return RawText(origin.read_text(origin.base / name), from_file=True)
     except (UnreadableFile, ValueError) as error:
@@ -75,22 +75,22 @@ def _content(key: str, path: str | RawText, origin: Origin, secret: bool) -> Raw
 class Optional(ValueType):
     """A value of another type that may also be null or empty text."""
 
-    def __init__(self, kind: ValueType, nothing: Any = None) -> None:
+    def __init__(self, kind: ValueType, empty_value: Any = None) -> None:
         """
         Wrap the type ``kind``.
 
         :param empty_value: the parsed value for null or empty text.
         """
         self.kind = kind
-        self._nothing = nothing
+        self._empty_value = empty_value
         self.allowed = f"{kind.allowed}; or nothing"
         self.secret = kind.secret
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        return self.kind.from_text(key, outside, origin) if outside.text else None
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        return self.kind.from_text(key, raw, origin) if raw.text else None
 
     def check(self, key: str, value: object, origin: Origin) -> Any:
-        return self._nothing if value is None or value == "" else self.kind.check(key, value, origin)
+        return self._empty_value if value is None or value == "" else self.kind.check(key, value, origin)
 
 
 class ListOf(ValueType):
@@ -101,21 +101,21 @@ class ListOf(ValueType):
         self.secret = item.secret
         self.allowed = f"a list, each entry {item.allowed}"
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        text = outside.text.strip()
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        text = raw.text.strip()
         if text.startswith("["):
             return _json(key, text, origin, self.allowed)
-        return [RawText(part.strip(), outside.from_file) for part in text.split(",")] if text else []
+        return [RawText(part.strip(), raw.from_file) for part in text.split(",")] if text else []
 
     def check(self, key: str, value: object, origin: Origin) -> tuple[Any, ...]:
         if value is None:
             return ()
         if not isinstance(value, list):
-            self.refuse(key, value, origin)
+            self.reject(key, value, origin)
         return tuple(_read_all(partial(self._read_item, key, i, entry, origin) for i, entry in enumerate(value)))
 
     def _read_item(self, key: str, i: int, entry: object, origin: Origin) -> Any:
-        return self.item.read(f"{key}[{i}]", entry, origin.inside(i))
+        return self.item.read(f"{key}[{i}]", entry, origin.child(i))
 
 
 class OneOrMore(ListOf):
@@ -125,14 +125,14 @@ class OneOrMore(ListOf):
         super().__init__(item)
         self.allowed = f"{item.allowed}; or a list of these"
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        if outside.from_file:
-            return [RawText(line, from_file=True) for line in outside.text.splitlines()] or ""
-        return super().from_text(key, outside, origin) or ""
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        if raw.from_file:
+            return [RawText(line, from_file=True) for line in raw.text.splitlines()] or ""
+        return super().from_text(key, raw, origin) or ""
 
     def check(self, key: str, value: object, origin: Origin) -> tuple[Any, ...]:
         if isinstance(value, list):
-            return super().check(key, value, origin) if value else self.refuse(key, "", origin)
+            return super().check(key, value, origin) if value else self.reject(key, "", origin)
         return (self.item.check(key, value, origin),)
 
 
@@ -145,20 +145,20 @@ class MapOf(ValueType):
         self.secret = item.secret
         self.allowed = f"a map, name: {name.allowed}; value: {item.allowed}"
 
-    def from_text(self, key: str, outside: RawText, origin: Origin) -> object:
-        text = outside.text.strip()
+    def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
+        text = raw.text.strip()
         return _json(key, text, origin, "a JSON object") if text else {}
 
     def check(self, key: str, value: object, origin: Origin) -> dict[str, Any]:
         entries = self.entries(key, value, origin)
-        return dict(_read_all(partial(self.read_entry, key, n, v, origin.inside(n)) for n, v in entries.items()))
+        return dict(_read_all(partial(self.read_entry, key, n, v, origin.child(n)) for n, v in entries.items()))
 
     def entries(self, key: str, value: object, origin: Origin) -> dict[Any, object]:
         """Return the unparsed entries of a map."""
         if value is None:
             return {}
         if not isinstance(value, dict):
-            self.refuse(key, value, origin)
+            self.reject(key, value, origin)
         return value
 
     def read_entry(self, key: str, name: object, value: object, origin: Origin) -> tuple[str, Any]:
@@ -175,13 +175,13 @@ def _json(key: str, text: str, origin: Origin, allowed: str) -> object:
         raise ConfigurationError([Problem(key, message, str(origin))]) from None
 
 
-def _read_all(readings: Iterable[Callable[[], Any]]) -> list[Any]:
+def _read_all(parsers: Iterable[Callable[[], Any]]) -> list[Any]:
     """Call every parser and return all results, or raise one error with all of their problems."""
     results: list[Any] = []
     problems: list[Problem] = []
-    for reading in readings:
+    for parse in parsers:
         try:
-            results.append(reading())
+            results.append(parse())
         except ConfigurationError as error:
             problems += error.problems
     if problems:

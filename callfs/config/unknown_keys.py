@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from typing import Any
 
-from callfs.config.schema import KINDS
+from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin, Problem
 
 
@@ -16,7 +16,7 @@ def unknown_key(key: str, known: Mapping[str, Any], origin: Origin) -> Problem:
 
     :param known: all keys or sections that could have been meant.
     """
-    if inside := [other for other in KINDS if "." not in key and other.partition(".")[2] == key]:
+    if inside := [other for other in VALUE_TYPES if "." not in key and other.partition(".")[2] == key]:
         return Problem(key, f"unknown here; indent it below its section: {inside[0]}", str(origin))
     near = _nearest(key, known)
     return Problem(key, f"unknown; the closest known key is {near}" if near else "unknown", str(origin))

@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
 from callfs.config.addresses import parse_host_port
-from callfs.config.rules import workers_of
+from callfs.config.rules import worker_count
 from callfs.config.schema import Config
 from callfs.daemon.listen import listen_for_datagrams
 from callfs.daemon.tls.certificates import Certificates
@@ -52,7 +52,7 @@ def serve_http_3(config: Config, reactor: Any, node: ServedNode) -> IListeningPo
     protocol = node.processes.datagrams(lambda: node.site.datagrams(lambda: tls.credentials))
     port = listen_for_datagrams(reactor, protocol, address, _KEY)
     _log.info("listening on {address} for HTTP/3", event="listening", address=address, setting=_KEY)
-    is_alone = workers_of(config, usable_cores()) == 1
+    is_alone = worker_count(config, usable_cores()) == 1
     _log.info(
         "HTTP/3 uses about one CPU second per 10 to 15 MB and runs in {where}",
         event="http3_cost",

@@ -16,8 +16,8 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs import __version__
-from callfs.config.loader import Loaded
-from callfs.config.reload import Changes, reloadable_changes, taken_over
+from callfs.config.loader import LoadedConfig
+from callfs.config.reload import Changes, apply_reload, reloadable_changes
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
 from callfs.daemon.http3 import serve_http_3
@@ -81,11 +81,11 @@ class NodeService(Service):
 
     def __init__(
         self,
-        loaded: Loaded,
+        loaded: LoadedConfig,
         reactor: Any,
         *,
         observer: LogObserver,
-        reload: Callable[[], Loaded],
+        reload: Callable[[], LoadedConfig],
         failpoint: Failpoint = no_failpoint,
         fork_server: ForkServer | None = None,
     ) -> None:
@@ -331,13 +331,13 @@ class NodeService(Service):
         for warning in loaded.warnings:
             self._log.warn("{warning}", event="configuration_warning", warning=warning)
         self._use_log_settings(loaded.config)
-        self._config = taken_over(self._config, loaded.config)
+        self._config = apply_reload(self._config, loaded.config)
         take_over(self._node, self._config)
         self._node.processes.reload(self._config).addCallback(lambda _: self._reloaded(changes))
 
     def _reloaded(self, changes: Changes) -> None:
         self._supervisor.reloaded("serving")
-        self._log.info("configuration reloaded", event="reloaded", changed=list(changes.at_once))
+        self._log.info("configuration reloaded", event="reloaded", changed=list(changes.reloadable))
         if changes.after_restart:
             self._log.warn(
                 "these settings take effect after a restart: {settings}",

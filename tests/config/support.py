@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.config.loader import Loaded, load
+from callfs.config.loader import LoadedConfig, load
 from callfs.config.sources import ConfigurationError
 
 ALICE = "alice-key-0123456789"
@@ -34,7 +34,9 @@ class Folder:
         path.write_bytes(content if isinstance(content, bytes) else content.encode())
         return path
 
-    def load(self, yaml: str | None = None, auth: bool = True, given: Path | None = None, **environ: str) -> Loaded:
+    def load(
+        self, yaml: str | None = None, auth: bool = True, given: Path | None = None, **environ: str
+    ) -> LoadedConfig:
         """Load a ``config.yaml`` of this content with this environment."""
         if yaml is not None:
             self.write("config.yaml", yaml)

@@ -12,9 +12,9 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from callfs.config.environment import variable_of
+from callfs.config.environment import variable_name
 from callfs.config.loader import load
-from callfs.config.schema import KINDS
+from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import ConfigurationError
 from tests.config.support import AUTH
 from tests.support.examples import examples
@@ -30,7 +30,7 @@ values = st.recursive(
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS | st.just("file"), inner, max_size=3),
     max_leaves=6,
 )
-settings = st.dictionaries(st.sampled_from(sorted(KINDS)), values, max_size=6)
+settings = st.dictionaries(st.sampled_from(sorted(VALUE_TYPES)), values, max_size=6)
 
 
 @pytest.fixture(scope="module")
@@ -62,10 +62,10 @@ def as_tree(given: dict[str, Any]) -> dict[str, Any]:
 
 
 @examples(200)
-@given(settings, st.dictionaries(st.sampled_from(sorted(KINDS)), TEXTS.filter(lambda text: "\0" not in text)))
+@given(settings, st.dictionaries(st.sampled_from(sorted(VALUE_TYPES)), TEXTS.filter(lambda text: "\0" not in text)))
 def test_any_values(folder: Path, in_file: dict[str, Any], in_environment: dict[str, str]) -> None:
     """Whatever a known key is set to, in the file or the environment."""
-    environ = {variable_of(key): text for key, text in in_environment.items()}
+    environ = {variable_name(key): text for key, text in in_environment.items()}
     tree = as_tree(in_file)
     with contextlib.suppress(yaml.YAMLError):
         loaded_or_refused(folder, "config.yaml", yaml.safe_dump(tree, allow_unicode=True).encode(), environ)

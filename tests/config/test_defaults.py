@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import yaml
 
-from callfs.config.display import shown
+from callfs.config.display import render_config
 from tests.config.support import Folder
 
 PROMISED = """
@@ -35,7 +35,7 @@ limits: {link_generate_rate: 100, link_generate_burst: 20, download_rate: 10, do
 
 def test_defaults(folder: Folder) -> None:
     """What isn't configured has the documented value."""
-    values = yaml.safe_load(shown(folder.load().config))
+    values = yaml.safe_load(render_config(folder.load().config))
     promised = yaml.safe_load(PROMISED)
     found = {section: {name: values[section][name] for name in keys} for section, keys in promised.items()}
     assert found == promised

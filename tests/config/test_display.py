@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from callfs.config.display import shown
-from callfs.config.environment import variable_of
+from callfs.config.display import render_config
+from callfs.config.environment import variable_name
 from callfs.config.files import read_value
-from callfs.config.schema import KINDS, Config
+from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.sources import Origin
 from tests.config.support import AUTH, Folder
 
@@ -22,15 +22,15 @@ REFERENCE = Path(__file__).parents[2] / "docs/configuration.rst"
 class TestShown:
     def test_every_key(self, folder: Folder) -> None:
         """Every key is shown, as YAML, with its value."""
-        tree = yaml.safe_load(shown(folder.load(CALLFS_SERVER__READ_TIMEOUT="90").config))
-        assert {f"{section}.{name}" for section, keys in tree.items() for name in keys} == set(KINDS)
+        tree = yaml.safe_load(render_config(folder.load(CALLFS_SERVER__READ_TIMEOUT="90").config))
+        assert {f"{section}.{name}" for section, keys in tree.items() for name in keys} == set(VALUE_TYPES)
         assert tree["server"]["read_timeout"] == "90s"
         assert tree["server"]["max_upload_bytes"] == "10GiB"
 
     def test_sources(self, folder: Folder) -> None:
         """Each value has its source behind it: default, file and line, or variable."""
         loaded = folder.load("log:\n  level: debug\n", CALLFS_LOG__FORMAT="console")
-        lines = shown(loaded.config, loaded.sources).splitlines()
+        lines = render_config(loaded.config, loaded.sources).splitlines()
         assert f'  level: "debug"  # {folder.path}/config.yaml, line 2' in lines
         assert '  format: "console"  # environment CALLFS_LOG__FORMAT' in lines
         assert '  listen_addr: ":8443"  # default' in lines
@@ -47,9 +47,9 @@ class TestShown:
     def test_implied(self, folder: Folder, given: str, implied: str, by: str) -> None:
         """That raft keeps the metadata is shown in both keys that say it, whichever of them was given."""
         loaded = folder.load(given)
-        tree = yaml.safe_load(shown(loaded.config))
+        tree = yaml.safe_load(render_config(loaded.config))
         assert (tree["raft"]["enabled"], tree["metadata_store"]["type"]) == (True, "raft")
-        assert f"{implied}  # implied by {by}" in shown(loaded.config, loaded.sources).splitlines()
+        assert f"{implied}  # implied by {by}" in render_config(loaded.config, loaded.sources).splitlines()
         assert not folder.load("metadata_store: {type: sqlite}\n").config.raft.enabled
 
     def test_no_secret(self, folder: Folder) -> None:
@@ -58,7 +58,7 @@ class TestShown:
             "auth:\n  api_keys: [legacy-key-0123456789]\n"
             "  api_key_users: {bob: [one-key-0123456789, two-key-0123456789]}\n"
         )
-        text = shown(loaded.config, loaded.sources)
+        text = render_config(loaded.config, loaded.sources)
         for secret in loaded.config.secrets():
             assert secret not in text
         assert len(loaded.config.secrets()) == 6
@@ -72,7 +72,7 @@ class TestShown:
     def test_reads_back(self, folder: Folder) -> None:
         """What is shown of a configuration, secrets put in, is a configuration with the same values."""
         config = folder.load().config
-        tree = yaml.safe_load(shown(config))
+        tree = yaml.safe_load(render_config(config))
         for section in ("raft", "ha", "erasure"):
             del tree[section]
         for name in [name for name in tree["backend"] if name.startswith(("s3_", "garbage", "internal"))]:
@@ -106,15 +106,15 @@ class TestSample:
     def test_has_every_key_with_its_default(self) -> None:
         """Every key is there, and what it says of the default is true."""
         tree = yaml.safe_load(re.sub(r"^( *)#(\w+:)", r"\1\2", SAMPLE.read_text(), flags=re.MULTILINE))
-        assert [f"{section}.{name}" for section, keys in tree.items() for name in keys] == list(KINDS)
+        assert [f"{section}.{name}" for section, keys in tree.items() for name in keys] == list(VALUE_TYPES)
         sampled = {f"{section}.{name}": value for section, keys in tree.items() for name, value in keys.items()}
         default = dict(Config().items())
         for key, value in sampled.items():
-            parsed = KINDS[key].read(key, value, Origin("sample", Path(), read_value))
+            parsed = VALUE_TYPES[key].read(key, value, Origin("sample", Path(), read_value))
             assert parsed == default[key] or (parsed is None and not default[key]), key
 
 
-@pytest.mark.parametrize("key", list(KINDS))
+@pytest.mark.parametrize("key", list(VALUE_TYPES))
 def test_reference_has_every_key(key: str) -> None:
     """The operator's reference says something about every key, under its section's heading."""
     section, _, name = key.partition(".")
@@ -125,4 +125,4 @@ def test_reference_has_every_key(key: str) -> None:
 
 def test_variables_of_the_secrets() -> None:
     """The variables that the tests set are those of the keys."""
-    assert variable_of("auth.internal_proxy_secret") in AUTH
+    assert variable_name("auth.internal_proxy_secret") in AUTH

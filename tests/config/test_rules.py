@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from callfs.config.reload import Changes, reloadable_changes, taken_over
-from callfs.config.rules import rule_problems, unsupported_options, workers_of
+from callfs.config.reload import Changes, apply_reload, reloadable_changes
+from callfs.config.rules import rule_problems, unsupported_options, worker_count
 from callfs.config.schema import SECTIONS, Config
 from callfs.config.secret import Secret
 
@@ -192,7 +192,7 @@ class TestWorkers:
     )
     def test_by_itself(self, sections: dict[str, Any], cores: int, count: int) -> None:
         """As many as there are cores, 8 at most; each process has a connection to a server, that of HTTP/3, too."""
-        assert workers_of(config(**sections), cores) == count
+        assert worker_count(config(**sections), cores) == count
 
 
 class TestUnsupported:
@@ -218,7 +218,7 @@ class TestReload:
             backend={"localfs_root_path": "/x"},
         )
         changes = reloadable_changes(config(), new)
-        assert changes.at_once == (
+        assert changes.reloadable == (
             "server.cert_file",
             "auth.admins",
             "auth.single_use_link_secret",
@@ -237,7 +237,7 @@ class TestReload:
             limits={"max_connections": 1},
             server={"cert_file": "/c", "read_timeout": 1.0},
         )
-        left = reloadable_changes(taken_over(config(), new), new)
+        left = reloadable_changes(apply_reload(config(), new), new)
         assert left == Changes((), ("server.read_timeout", "log.audit_path"))
 
     def test_first_certificate(self) -> None:

@@ -13,9 +13,16 @@ from twisted.internet.endpoints import serverFromString
 from twisted.internet.testing import MemoryReactorClock
 
 from callfs.config.addresses import base_url, default_base_url, endpoint_description, is_listen_address
-from callfs.config.environment import variable_of
+from callfs.config.environment import variable_name
 from callfs.config.scalars import bytes_from_text, seconds_from_text, text_from_bytes, text_from_seconds
-from callfs.config.schema import KINDS, Config, ErasureConfig, InstanceDiscoveryConfig, RaftConfig, ServerConfig
+from callfs.config.schema import (
+    VALUE_TYPES,
+    Config,
+    ErasureConfig,
+    InstanceDiscoveryConfig,
+    RaftConfig,
+    ServerConfig,
+)
 from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError, Problem
 from tests.config.support import Folder
@@ -315,7 +322,7 @@ ODD = [
 ]
 
 
-@pytest.mark.parametrize("key", list(KINDS))
+@pytest.mark.parametrize("key", list(VALUE_TYPES))
 @pytest.mark.parametrize("form", ["file", "environment"])
 def test_odd_values(key: str, form: str, folder: Folder) -> None:
     """Whatever a key is given it is used or refused with that key, and nothing else happens."""
@@ -325,7 +332,7 @@ def test_odd_values(key: str, form: str, folder: Folder) -> None:
         if form == "file":
             folder.write("config.yaml", yaml.safe_dump({section: {name: value}}))
         else:
-            environ[variable_of(key)] = json.dumps(value) if isinstance(value, list | dict) else str(value)
+            environ[variable_name(key)] = json.dumps(value) if isinstance(value, list | dict) else str(value)
         problems: tuple[Problem, ...] = ()
         try:
             # Without the usual secrets in the environment, which would win over the file.

@@ -20,7 +20,7 @@ from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import table
 from callfs.config.edit import CannotEdit, with_value
 from callfs.config.files import read_file, read_text
-from callfs.config.loader import Loaded, load
+from callfs.config.loader import LoadedConfig, load
 from callfs.config.sources import ConfigurationError
 from callfs.config.types import is_file_reference
 from callfs.runtime.durable_files import sync_folder
@@ -40,7 +40,7 @@ class UserFile:
     :raises UserChangeError: the configuration does not come from a file.
     """
 
-    def __init__(self, loaded: Loaded) -> None:
+    def __init__(self, loaded: LoadedConfig) -> None:
         if loaded.path is None:
             raise UserChangeError("the configuration comes only from environment variables; change the users there")
         self._loaded = loaded

@@ -12,7 +12,7 @@ from twisted.internet.protocol import DatagramProtocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.config.rules import workers_of
+from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO, Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.workers.answers import AnsweringProcess
@@ -72,7 +72,7 @@ class Crew(AnsweringProcess):
         super().__init__(reactor)
         self._config = config
         self._size = size
-        self._store_connections = Connections(config.metadata_store.pool_size, config.further_processes(size))
+        self._store_connections = Connections(config.metadata_store.pool_size, config.child_process_count(size))
         log_files = shared_files()
         observer.share(log_files)
         self._output = observer.descriptor
@@ -229,7 +229,7 @@ def processes_of(
 
     :param fork_server: see :func:`callfs.daemon.workers.fork_server.prefork`.
     """
-    size = workers_of(config, usable_cores())
+    size = worker_count(config, usable_cores())
     if size == 1:
         return Processes()
     return Crew(size, config, reactor, observer, fork_server or ForkServer(modules_of(config)))

@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from callfs.config.rules import workers_of
+from callfs.config.rules import worker_count
 from callfs.config.schema import Config
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.imports import kept_for_good
@@ -184,7 +184,7 @@ def forked_early(config: Config) -> ForkServer | None:
     :return: the server, or ``None`` if none is needed or if it must run in a separate interpreter.
     """
     is_early = _REACTOR not in sys.modules and threading.active_count() == 1
-    if not is_early or workers_of(config, usable_cores()) == 1:
+    if not is_early or worker_count(config, usable_cores()) == 1:
         return None
     modules = modules_of(config)
     _import_all(modules)
