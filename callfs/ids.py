@@ -15,7 +15,7 @@ _DIGIT_OF_BYTE = _CROCKFORD.encode() * 8
 _RANDOM_DIGITS = 16
 _RANDOM_BYTES = 10
 _BLOB_ID_LENGTH = 26
-_COMMON_LENGTH = 18
+_UPLOAD_PREFIX_LENGTH = 18
 _BLOB_ID = re.compile(rf"[{_CROCKFORD}]{{{_BLOB_ID_LENGTH}}}")
 
 
@@ -53,7 +53,7 @@ def new_blob_id(now: int, token_bytes: TokenBytes) -> str:
 
     :param now: the current timestamp, by which the IDs sort. This keeps new blobs adjacent in listings.
     """
-    return _beginning(_milliseconds(now)) + token_bytes(_RANDOM_DIGITS).translate(_DIGIT_OF_BYTE).decode()
+    return _time_prefix(_milliseconds(now)) + token_bytes(_RANDOM_DIGITS).translate(_DIGIT_OF_BYTE).decode()
 
 
 def new_small_blob_id(now: int, token_bytes: TokenBytes) -> str:
@@ -66,7 +66,7 @@ def new_small_blob_id(now: int, token_bytes: TokenBytes) -> str:
 
 
 @lru_cache(maxsize=2)
-def _beginning(milliseconds: int) -> str:
+def _time_prefix(milliseconds: int) -> str:
     """Return the prefix shared by all blob IDs of the given millisecond."""
     return "".join([_PAIRS[(milliseconds >> shift) & 1023] for shift in range(40, -1, -10)])
 
@@ -83,7 +83,9 @@ def new_shard_ids(now: int, token_bytes: TokenBytes, count: int) -> list[str]:
     first = new_blob_id(now, token_bytes)
     ids: dict[str, None] = {}
     while len(ids) < count:
-        ids[first[:_COMMON_LENGTH] + new_blob_id(now, token_bytes)[_COMMON_LENGTH:-2] + first[-2:]] = None
+        ids[
+            first[:_UPLOAD_PREFIX_LENGTH] + new_blob_id(now, token_bytes)[_UPLOAD_PREFIX_LENGTH:-2] + first[-2:]
+        ] = None
     return list(ids)
 
 
@@ -104,9 +106,9 @@ def blob_created_at(blob_id: str) -> int:
     return (number >> 80) * 1000
 
 
-def common_part(blob_id: str) -> str:
+def upload_prefix(blob_id: str) -> str:
     """Return the ID prefix shared by all shards of one upload."""
-    return blob_id[:_COMMON_LENGTH]
+    return blob_id[:_UPLOAD_PREFIX_LENGTH]
 
 
 class UploadCount:
@@ -118,11 +120,11 @@ class UploadCount:
 
     def __init__(self) -> None:
         self.uploads = 0
-        self._common = ""
+        self._last_prefix = ""
 
     def add(self, blob_ids: Iterable[str]) -> None:
         """Count more blobs. They must be sorted by ID or be in the order of a backend's listing."""
         for blob_id in blob_ids:
-            if blob_id[:_COMMON_LENGTH] != self._common:
-                self._common = blob_id[:_COMMON_LENGTH]
+            if blob_id[:_UPLOAD_PREFIX_LENGTH] != self._last_prefix:
+                self._last_prefix = blob_id[:_UPLOAD_PREFIX_LENGTH]
                 self.uploads += 1

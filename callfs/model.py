@@ -68,10 +68,10 @@ class ErasurePlacement(msgspec.Struct, frozen=True, tag="erasure", tag_field="ki
         return CHECKSUM_BYTES * self.total_shards * stripes
 
 
-MOST_SHARDS = 256
+MAX_SHARDS = 256
 """Maximum number of data and parity shards per file. The erasure code does not support more."""
 CHECKSUM_BYTES = 4
-MOST_CHECKSUM_BYTES = 512 * 1024
+MAX_CHECKSUM_BYTES = 512 * 1024
 """Maximum total length of the chunk checksums of one file."""
 
 BlobPlacement = LocalPlacement | S3Placement
@@ -79,7 +79,7 @@ BlobPlacement = LocalPlacement | S3Placement
 Placement = LocalPlacement | S3Placement | InlinePlacement | ErasurePlacement
 
 INLINE = InlinePlacement()
-MOST_INLINE_BYTES = 64 * 1024
+MAX_INLINE_BYTES = 64 * 1024
 """Maximum size of inline content."""
 
 
@@ -124,7 +124,7 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
         """Return the complete copies: this blob and its replicas. Erasure-coded content has none."""
         return () if isinstance(self.placement, ErasurePlacement) else (self, *self.replicas)
 
-    def stored(self) -> tuple[BlobRef, ...]:
+    def stored_blobs(self) -> tuple[BlobRef, ...]:
         """
         Return a reference to each blob that a backend stores for this content.
 
@@ -148,7 +148,7 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
         return (self.id, *(replica.id for replica in self.replicas), *(shard.id for shard in self.shards))
 
     @property
-    def kept_bytes(self) -> int | None:
+    def metadata_bytes(self) -> int | None:
         """
         The number of bytes that the metadata store holds under this ID, or ``None`` if it holds none.
 
@@ -260,8 +260,8 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
 NO_PRECONDITIONS = Preconditions()
 
 
-MOST_USES = 10_000
-MOST_CLAIMS = 100
+MAX_LINK_USES = 10_000
+MAX_LINK_CLAIMS = 100
 """Maximum number of concurrent transfers per link, regardless of its number of uses."""
 
 
@@ -308,7 +308,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.kind is LinkKind.FILE and self.max_uses == 1 and self.password is None
 
 
-PLAIN = LinkTerms()
+DEFAULT_LINK_TERMS = LinkTerms()
 
 
 class Link(msgspec.Struct, frozen=True, kw_only=True):
@@ -332,11 +332,11 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def terms(self) -> LinkTerms:
         """The link's terms, including the claims of its in-flight transfers."""
-        return PLAIN if isinstance(self.more, msgspec.UnsetType) else self.more
+        return DEFAULT_LINK_TERMS if isinstance(self.more, msgspec.UnsetType) else self.more
 
     def with_terms(self, terms: LinkTerms) -> Link:
         """Return a copy of this link with the given terms."""
-        return msgspec.structs.replace(self, more=msgspec.UNSET if terms == PLAIN else terms)
+        return msgspec.structs.replace(self, more=msgspec.UNSET if terms == DEFAULT_LINK_TERMS else terms)
 
 
 class Garbage(msgspec.Struct, frozen=True):

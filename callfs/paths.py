@@ -19,9 +19,9 @@ from callfs.errors import InvalidPath
 ROOT = "/"
 MAX_SEGMENT_BYTES = 255
 MAX_PATH_BYTES = 4096
-MOST_STEPS = 4096
+MAX_ANCESTOR_DEPTH = 4096
 """Maximum number of levels to walk up from an inode: twice the depth of any path that a request can specify."""
-CUT = "..."
+ELLIPSIS = "..."
 
 _FORBIDDEN = frozenset(
     [chr(code) for code in range(0x20)]
@@ -30,11 +30,11 @@ _FORBIDDEN = frozenset(
     + [chr(code) for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))]
 )
 
-_PLAIN = re.compile(rb"[\w-][\w.-]*(?:/[\w-][\w.-]*)*")
+_SIMPLE_PATH = re.compile(rb"[\w-][\w.-]*(?:/[\w-][\w.-]*)*")
 """Matches the common case of a path that needs no decoding, validation or normalization."""
 
 
-def canonical(raw: str, longest_bytes: int = MAX_PATH_BYTES) -> str:
+def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
     """
     Return the canonical form of a decoded path.
 
@@ -55,10 +55,10 @@ def canonical(raw: str, longest_bytes: int = MAX_PATH_BYTES) -> str:
             segments.pop()
         elif segment not in ("", "."):
             segments.append(segment)
-    return _checked(segments, longest_bytes)
+    return _join_checked(segments, max_bytes)
 
 
-def _checked(segments: list[str], longest_bytes: int) -> str:
+def _join_checked(segments: list[str], max_bytes: int) -> str:
     path = "/" + "/".join(segments)
     try:
         sizes = [len(segment.encode("utf-8")) for segment in segments]
@@ -66,8 +66,8 @@ def _checked(segments: list[str], longest_bytes: int) -> str:
         raise InvalidPath("the path isn't valid UTF-8") from None
     if any(size > MAX_SEGMENT_BYTES for size in sizes):
         raise InvalidPath(f"a name in the path is longer than {MAX_SEGMENT_BYTES} bytes")
-    if sum(sizes) + len(sizes) > longest_bytes:
-        raise InvalidPath(f"the path is longer than {longest_bytes} bytes")
+    if sum(sizes) + len(sizes) > max_bytes:
+        raise InvalidPath(f"the path is longer than {max_bytes} bytes")
     return path
 
 
@@ -80,17 +80,17 @@ def from_url(encoded: bytes) -> tuple[str, bool]:
         and the root always indicate a directory.
     :raises InvalidPath: as for :func:`canonical`, or the path is not valid UTF-8.
     """
-    if len(encoded) <= MAX_SEGMENT_BYTES and _PLAIN.fullmatch(encoded):
+    if len(encoded) <= MAX_SEGMENT_BYTES and _SIMPLE_PATH.fullmatch(encoded):
         return "/" + encoded.decode(), False
     try:
         decoded = unquote_to_bytes(encoded).decode("utf-8")
     except UnicodeDecodeError:
         raise InvalidPath("the path isn't valid UTF-8") from None
     path = canonical(decoded)
-    return path, path == ROOT or says_directory(decoded)
+    return path, path == ROOT or indicates_directory(decoded)
 
 
-def says_directory(raw: str) -> bool:
+def indicates_directory(raw: str) -> bool:
     """Return whether the last segment of a decoded, non-canonical path indicates a directory."""
     return raw.rpartition("/")[2] in ("", ".", "..")
 
@@ -138,7 +138,7 @@ def is_within(path: str, directory: str) -> bool:
     return path == directory or path.startswith(subtree_start(directory))
 
 
-def is_nameable(path: str) -> bool:
+def is_addressable(path: str) -> bool:
     """Return whether a path returned by a store can be used in a request."""
     return path.startswith("/") and not is_too_long(path)
 
@@ -150,7 +150,7 @@ def is_too_long(path: str) -> bool:
 
 def from_names(names: Sequence[str], from_root: bool) -> str:
     """Join names, outermost first, into a path. Unless ``from_root`` is true, mark the path as truncated."""
-    return ("/" if from_root else f"{CUT}/") + "/".join(names)
+    return ("/" if from_root else f"{ELLIPSIS}/") + "/".join(names)
 
 
 def shortened(path: str) -> str:
@@ -158,7 +158,7 @@ def shortened(path: str) -> str:
     if not is_too_long(path):
         return path
     end = path.encode()[-MAX_PATH_BYTES:]
-    return CUT + end[end.index(b"/") :].decode()
+    return ELLIPSIS + end[end.index(b"/") :].decode()
 
 
 def depth(path: str) -> int:

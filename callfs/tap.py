@@ -18,7 +18,7 @@ from callfs.runtime.imports import kept_for_good
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import observer_on, standard_output
 
-_PROCESS_AS_IT_IS = {"uid": None, "gid": None, "chroot": None, "umask": None, "rundir": "."}
+_PROCESS_OPTION_DEFAULTS = {"uid": None, "gid": None, "chroot": None, "umask": None, "rundir": "."}
 """Defaults of the twistd options that, like daemonizing, alter the process after the service is created."""
 
 
@@ -37,10 +37,10 @@ def makeService(options: Options) -> IService:
     :raises SystemExit: the configuration or a certificate is unusable. The problems are written to standard error.
     """
     path = None if options["config"] is None else Path(options["config"])
-    folder = Path.cwd()
+    directory = Path.cwd()
 
     def read() -> LoadedConfig:
-        return load(path, os.environ, folder)
+        return load(path, os.environ, directory)
 
     try:
         loaded = read()
@@ -48,8 +48,10 @@ def makeService(options: Options) -> IService:
         sys.stderr.write(f"{error}\n")
         raise SystemExit(2) from None
     twistd: Any = options.parent or {}
-    stays = twistd.get("nodaemon") and all(twistd.get(name) == it for name, it in _PROCESS_AS_IT_IS.items())
-    fork_server = forked_early(loaded.config) if stays else None
+    is_process_unchanged = twistd.get("nodaemon") and all(
+        twistd.get(name) == default for name, default in _PROCESS_OPTION_DEFAULTS.items()
+    )
+    fork_server = forked_early(loaded.config) if is_process_unchanged else None
     with kept_for_good():
         from twisted.internet import reactor
 

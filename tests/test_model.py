@@ -22,12 +22,12 @@ def test_whole_copies_are_the_first_one_and_its_replicas() -> None:
 
 def test_what_backends_have_is_each_copy_and_each_shard_by_itself() -> None:
     """Neither the coding of the content nor bytes in the metadata store are blobs of a backend."""
-    assert WITH_REPLICA.stored() == (BlobRef("first", 3, DIGEST, HERE), REPLICA)
-    assert CODED.stored() == (
+    assert WITH_REPLICA.stored_blobs() == (BlobRef("first", 3, DIGEST, HERE), REPLICA)
+    assert CODED.stored_blobs() == (
         BlobRef("shard-0", 2, b"0" * 32, HERE),
         BlobRef("shard-2", 2, b"2" * 32, S3Placement()),
     )
-    assert BlobRef("small", 3, DIGEST, INLINE).stored() == ()
+    assert BlobRef("small", 3, DIGEST, INLINE).stored_blobs() == ()
 
 
 def test_a_blob_without_shards_says_nothing_of_them() -> None:

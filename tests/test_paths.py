@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from callfs import paths
 from callfs.errors import InvalidPath
-from callfs.paths import canonical, from_url, is_within, join, name, parent, says_directory, valid_name
+from callfs.paths import canonical, from_url, indicates_directory, is_within, join, name, parent, valid_name
 
 OVERRIDES = "\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
 legal = st.characters(codec="utf-8", categories=(), include_characters="aZ0 +@%.~_-!'\u00e9\U0001f600\uff0f:*[?")
@@ -120,12 +120,12 @@ class TestCutPaths:
         """What is too long loses whole names at its beginning, and only as many as it must."""
         path = paths.from_names(names, from_root=True)
         shown = paths.shortened(path)
-        assert paths.is_nameable(path) is (shown == path) is (len(path.encode()) <= paths.MAX_PATH_BYTES)
+        assert paths.is_addressable(path) is (shown == path) is (len(path.encode()) <= paths.MAX_PATH_BYTES)
         if shown != path:
-            kept = shown.removeprefix(paths.CUT)
+            kept = shown.removeprefix(paths.ELLIPSIS)
             assert path.endswith(kept)
             assert len(kept.encode()) <= paths.MAX_PATH_BYTES < len(kept.encode()) + 256
-            assert not paths.is_nameable(shown)
+            assert not paths.is_addressable(shown)
 
 
 class TestParts:
@@ -164,7 +164,7 @@ class TestParts:
     )
     def test_what_says_directory(self, raw: str, says: bool) -> None:
         """A last segment that is empty or dots."""
-        assert says_directory(raw) is says
+        assert indicates_directory(raw) is says
 
 
 @given(st.text("aZ0_-./\n\\ ", max_size=12) | st.integers(250, 260).map("a".__mul__))

@@ -10,7 +10,7 @@ from callfs.config.addresses import addresses_conflict
 from callfs.config.schema import AUTO, Config
 from callfs.config.secret import Secret
 from callfs.config.sources import Problem
-from callfs.model import INTERNAL_USER, MOST_INLINE_BYTES, MOST_SHARDS, ROOT_USER
+from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_SHARDS, ROOT_USER
 
 _LISTEN_KEYS = ("server.listen_addr", "metrics.listen_addr")
 MIN_SECRET_LENGTH = 16
@@ -231,7 +231,7 @@ def _backends(config: Config) -> Iterator[Problem]:
 
 
 def _inline_size(config: Config) -> Iterator[Problem]:
-    if config.backend.inline_max_size > MOST_INLINE_BYTES:
+    if config.backend.inline_max_size > MAX_INLINE_BYTES:
         yield Problem(
             "backend.inline_max_size", "exceeds the maximum of 64KiB: larger files must be stored on a backend"
         )
@@ -302,8 +302,8 @@ def _raft(config: Config) -> Iterator[Problem]:
 
 def _erasure(config: Config) -> Iterator[Problem]:
     erasure = config.erasure
-    if erasure.data_shards + erasure.parity_shards > MOST_SHARDS:
-        message = f"together with erasure.parity_shards, exceeds the maximum of {MOST_SHARDS}"
+    if erasure.data_shards + erasure.parity_shards > MAX_SHARDS:
+        message = f"together with erasure.parity_shards, exceeds the maximum of {MAX_SHARDS}"
         yield Problem("erasure.data_shards", message)
     if erasure.automatic and not erasure.enabled:
         yield Problem("erasure.automatic", "needs erasure.enabled: true")

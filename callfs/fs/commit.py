@@ -259,7 +259,7 @@ async def _publish(
         publishing = command(content.blob)
         if content.checksums:
             publishing = msgspec.structs.replace(publishing, content=content.checksums)
-        blob_ids = [stored.id for stored in content.blob.stored()]
+        blob_ids = [stored.id for stored in content.blob.stored_blobs()]
         return publishing, await apply_publishing(context, path, blob_ids, publishing)
 
 

@@ -210,7 +210,7 @@ async def _begin_elsewhere(
 async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None:
     """Delete every stored blob of committed content that will never be published. See :func:`discard`."""
     for blob in blobs:
-        for stored in blob.stored():
+        for stored in blob.stored_blobs():
             await discard(context, stored)
 
 

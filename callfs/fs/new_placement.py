@@ -7,7 +7,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.erasure.stripes import fitting_chunk_size, longest_content
 from callfs.fs.placement import is_reachable, placement_for
 from callfs.fs.types import Coding, Upload
-from callfs.model import INLINE, MOST_SHARDS, ErasurePlacement, Inode, Placement
+from callfs.model import INLINE, MAX_SHARDS, ErasurePlacement, Inode, Placement
 
 
 def new_file_placement(context: FileContext, upload: Upload) -> Placement:
@@ -60,8 +60,8 @@ def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
         raise ServiceUnavailable("erasure coding is unavailable until all nodes of the cluster are upgraded")
     data_shards = coding.data_shards or settings.data_shards
     parity_shards = coding.parity_shards or settings.parity_shards
-    if data_shards + parity_shards > MOST_SHARDS:
-        raise BadRequest(f"the sum of data_shards and parity_shards must be at most {MOST_SHARDS}")
+    if data_shards + parity_shards > MAX_SHARDS:
+        raise BadRequest(f"the sum of data_shards and parity_shards must be at most {MAX_SHARDS}")
     return ErasurePlacement(data_shards, parity_shards, fitting_chunk_size(data_shards, settings.chunk_size))
 
 

@@ -167,7 +167,7 @@ async def switch_copies(
         replicate=order(blob),
         content=b"" if made is None else made.checksums,
     )
-    new_blobs = () if made is None else made.blob.stored()
+    new_blobs = () if made is None else made.blob.stored_blobs()
     try:
         relocated = await apply_publishing(context, inode.path, [each.id for each in new_blobs], command)
     except (Conflict, FileNotFound):

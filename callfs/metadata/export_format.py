@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from callfs import paths
-from callfs.model import MOST_CHECKSUM_BYTES, BlobRef, Inode, Instance, Link, Replication
+from callfs.model import MAX_CHECKSUM_BYTES, BlobRef, Inode, Instance, Link, Replication
 
 FORMAT = "callfs-metadata"
 VERSION = 4
@@ -170,7 +170,7 @@ class Tally:
 def kept_blob(record: Record) -> BlobRef | None:
     """Return the record's blob if it has inline data (content or checksums), otherwise ``None``."""
     blob = record.inode.blob if isinstance(record, InodeRecord) else None
-    return blob if blob is not None and blob.kept_bytes is not None else None
+    return blob if blob is not None and blob.metadata_bytes is not None else None
 
 
 def kept_blob_ids(records: Iterable[Record]) -> list[str]:
@@ -198,7 +198,7 @@ def _placed(record: Record) -> Record:
 
     Earlier versions exported paths of any length, and such paths have a different form when they are read back.
     """
-    if not isinstance(record, InodeRecord) or paths.is_nameable(record.inode.path):
+    if not isinstance(record, InodeRecord) or paths.is_addressable(record.inode.path):
         return record
     inode = msgspec.structs.replace(record.inode, path=paths.name(record.inode.path))
     return msgspec.structs.replace(record, inode=inode)
@@ -211,7 +211,7 @@ def portions(records: Iterable[Record]) -> Iterator[list[Record]]:
     for record in records:
         portion.append(record)
         size += _size_bytes(record)
-        if len(portion) == MOST_RECORDS or size > MOST_CONTENT_BYTES - MOST_CHECKSUM_BYTES:
+        if len(portion) == MOST_RECORDS or size > MOST_CONTENT_BYTES - MAX_CHECKSUM_BYTES:
             yield portion
             portion, size = [], 0
     if portion:
@@ -222,7 +222,7 @@ def _size_bytes(record: Record) -> int:
     """Return the encoded size of a record, including inline data that may not have been loaded yet."""
     kept = kept_blob(record)
     is_there = isinstance(record, InodeRecord) and record.content
-    return len(_pack(record)) + (0 if kept is None or is_there else kept.kept_bytes or 0)
+    return len(_pack(record)) + (0 if kept is None or is_there else kept.metadata_bytes or 0)
 
 
 _pack = msgspec.msgpack.Encoder().encode

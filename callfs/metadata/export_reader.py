@@ -30,9 +30,9 @@ from callfs.metadata.export_format import (
     kept_blob,
 )
 from callfs.model import (
-    MOST_CHECKSUM_BYTES,
-    MOST_INLINE_BYTES,
-    MOST_SHARDS,
+    MAX_CHECKSUM_BYTES,
+    MAX_INLINE_BYTES,
+    MAX_SHARDS,
     REMOVED_INODE_ID,
     ROOT_INODE_ID,
     BlobRef,
@@ -191,7 +191,7 @@ class ExportReader:
         """
         Check that the parent was read and that paths ascend bytewise (by code point), which puts the root first.
         """
-        if paths.parent(inode.path) == paths.CUT and inode.parent_id != self._top_id:
+        if paths.parent(inode.path) == paths.ELLIPSIS and inode.parent_id != self._top_id:
             self._begin_part(inode.parent_id)
         if inode.path <= self._path:
             raise self._wrong("the record is out of order")
@@ -212,7 +212,7 @@ class ExportReader:
         if directory_id not in self._waiting:
             raise self._wrong("the parent directory is missing")
         self._waiting.remove(directory_id)
-        self._top_id, self._path, self._directories = directory_id, "", [(paths.CUT, directory_id)]
+        self._top_id, self._path, self._directories = directory_id, "", [(paths.ELLIPSIS, directory_id)]
 
     def _check_end(self, end: End) -> None:
         if end.counts != self.tally.counts or end.sha256 != self._hash.hexdigest():
@@ -277,7 +277,7 @@ def _inode_problem(record: InodeRecord) -> str | None:
     inode = record.inode
     try:
         # Earlier versions exported paths of any length.
-        path = inode.path.removeprefix(paths.CUT)
+        path = inode.path.removeprefix(paths.ELLIPSIS)
         if paths.canonical(path, MAX_LINE_BYTES) != path or (path == paths.ROOT != inode.path):
             return "the path isn't canonical"
     except InvalidPath as error:
@@ -309,12 +309,12 @@ def _content_problem(blob: BlobRef, content: bytes) -> str | None:
         case LocalPlacement() | S3Placement():
             return "a file stored on a backend can't have inline content" if content else None
         case InlinePlacement():
-            if blob.replicas or len(content) > MOST_INLINE_BYTES:
+            if blob.replicas or len(content) > MAX_INLINE_BYTES:
                 return "an inline file is too large or has replicas"
             is_right = len(content) == blob.size and hashlib.sha256(content).digest() == blob.sha256
             return None if is_right else "the inline content doesn't match its size or checksum"
         case ErasurePlacement():
-            return None if len(content) == blob.kept_bytes else "the shard checksums are missing or incomplete"
+            return None if len(content) == blob.metadata_bytes else "the shard checksums are missing or incomplete"
         case _:
             assert_never(blob.placement)
 
@@ -339,7 +339,7 @@ def _blob_problem(blob: BlobRef) -> str | None:
 def _shards_problem(blob: BlobRef, layout: ErasurePlacement) -> str | None:
     if min(layout.data_shards, layout.parity_shards, layout.chunk_size) < 1 or _bad_number(layout.chunk_size):
         return "invalid erasure coding parameters"
-    if blob.replicas or layout.total_shards > MOST_SHARDS or layout.checksum_bytes(blob.size) > MOST_CHECKSUM_BYTES:
+    if blob.replicas or layout.total_shards > MAX_SHARDS or layout.checksum_bytes(blob.size) > MAX_CHECKSUM_BYTES:
         return "the shard layout exceeds the limits, or the blob also has replicas"
     indexes = [shard.index for shard in blob.shards]
     if indexes != sorted(set(indexes)) or not set(indexes) <= set(range(layout.total_shards)):
@@ -357,7 +357,7 @@ def _link_problem(record: LinkRecord) -> str | None:
 
 
 def _garbage_problem(record: GarbageRecord) -> str | None:
-    if record.blob.stored() != (record.blob,) or _bad_number(record.not_before_at):
+    if record.blob.stored_blobs() != (record.blob,) or _bad_number(record.not_before_at):
         return "invalid garbage queue entry"
     return _blob_problem(record.blob)
 

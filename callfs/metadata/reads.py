@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
-from callfs.paths import CUT
+from callfs.paths import ELLIPSIS
 from callfs.permissions import visible
 
 R = TypeVar("R")
@@ -63,7 +63,7 @@ class StoreReads(ABC):
 
     def get(self, path: str, seen_by: Principal | None = None) -> Deferred[Inode | None]:
         """Return the inode at a canonical path if it is visible. A truncated path never matches."""
-        if path.startswith(CUT):
+        if path.startswith(ELLIPSIS):
             return succeed(None)
         if seen_by is None or seen_by.is_admin or not self.enforces_mode:
             return self._inline(self.queries.get, path)

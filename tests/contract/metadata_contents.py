@@ -9,7 +9,7 @@ from callfs.metadata.commands import Condemn
 from callfs.metadata.decisions.imports import BeginImport, ClearImport, FinishImport, ImportRecords
 from callfs.metadata.export_format import MOST_CONTENT_BYTES, GarbageRecord, InodeRecord, Record
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
-from callfs.model import INLINE, MOST_INLINE_BYTES, S3Placement
+from callfs.model import INLINE, MAX_INLINE_BYTES, S3Placement
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN, NODE
 
@@ -51,7 +51,7 @@ class ContentContract(StoreTests):
 
     async def test_the_shortest_and_the_longest(self) -> None:
         """No byte, and as many as there may be."""
-        for size in (0, 1, MOST_INLINE_BYTES):
+        for size in (0, 1, MAX_INLINE_BYTES):
             data = self.make.token_bytes(size)
             await self.apply(self.make.create(f"/{size}", **self.make.small(data)))
             assert await self.content(f"/{size}") == data
@@ -148,7 +148,7 @@ class ContentContract(StoreTests):
 
     async def test_exported_and_imported(self) -> None:
         """The bytes go along, in portions of a bounded size; those of a removed tree stay behind."""
-        data = {f"/d/{number:03}": self.make.token_bytes(MOST_INLINE_BYTES) for number in range(70)}
+        data = {f"/d/{number:03}": self.make.token_bytes(MAX_INLINE_BYTES) for number in range(70)}
         await self.apply_all(*(self.make.create(path, **self.make.small(each)) for path, each in data.items()))
         await self.apply(self.make.create("/gone/f", **self.make.small(b"gone")))
         await self.apply(self.make.remove("/gone", recursive=True))

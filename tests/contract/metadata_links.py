@@ -7,7 +7,7 @@ from typing import Any
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked
 from callfs.metadata.decisions.link_uses import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.export_format import LinkRecord, Record
-from callfs.model import MOST_CLAIMS, Claim, Link, LinkKind, LinkTerms, Principal
+from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkKind, LinkTerms, Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR
 
@@ -107,7 +107,7 @@ class LinkTermsContract(StoreTests):
         """A link for very many transfers has so many under way at most."""
         link = await self.link(more=LinkTerms(max_uses=1000))
         at = self.make.tick()
-        for number in range(MOST_CLAIMS):
+        for number in range(MAX_LINK_CLAIMS):
             await self.apply(self.claim(link, str(number), at=at))
         await self.refused(self.claim(link, "x", at=at), ResourceLocked)
 

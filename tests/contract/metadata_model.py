@@ -74,7 +74,7 @@ class MetadataModel:
 
     def named(self) -> set[str]:
         """The ids of all blobs that a file has."""
-        return {each.id for inode in self.inodes.values() if inode.blob for each in inode.blob.stored()}
+        return {each.id for inode in self.inodes.values() if inode.blob for each in inode.blob.stored_blobs()}
 
     def create_file(self, command: CreateFile) -> Written:
         """A new file."""
@@ -95,7 +95,7 @@ class MetadataModel:
         self.check_conditions(old, command.preconditions)
         assert old.blob is not None
         check(old.blob.placement in (INLINE, command.blob.placement), errors.ContentMoved)
-        check(not self.condemned & {each.id for each in command.blob.stored()}, errors.Conflict)
+        check(not self.condemned & {each.id for each in command.blob.stored_blobs()}, errors.Conflict)
         self.bury(old, command)
         new = self.changed(
             old,
@@ -111,7 +111,7 @@ class MetadataModel:
     def new_file(self, command: CreateFile | PutFile) -> Written:
         """A file where nothing was."""
         self.check_conditions(None, command.preconditions)
-        check(not self.condemned & {each.id for each in command.blob.stored()}, errors.Conflict)
+        check(not self.condemned & {each.id for each in command.blob.stored_blobs()}, errors.Conflict)
         inode = self.add(command, InodeType.FILE, 0o644)
         inode = self.inodes[inode.path] = msgspec.structs.replace(
             inode, blob=command.blob, content_id=command.content_id, content_type=command.content_type
@@ -201,9 +201,9 @@ class MetadataModel:
         check(inode.blob.ids() == command.expected_blob_ids, errors.Conflict)
         check(command.blob.sha256 == inode.blob.sha256, errors.Conflict)
         check(all(copy.placement != INLINE for copy in command.blob.copies()), errors.Conflict)
-        new = {each.id for each in command.blob.stored()}
+        new = {each.id for each in command.blob.stored_blobs()}
         check(not self.condemned & new, errors.Conflict)
-        for copy in inode.blob.stored():
+        for copy in inode.blob.stored_blobs():
             if copy.id not in new:
                 local = isinstance(copy.placement, LocalPlacement) and not inode.blob.shards
                 self.garbage[copy.id] = command.at if local else command.garbage_not_before_at
@@ -339,7 +339,7 @@ class MetadataModel:
         """The copies or shards of a file become garbage, and none is made of it any more."""
         if inode.blob is not None:
             self.replications.pop(inode.blob.id, None)
-        for copy in () if inode.blob is None else inode.blob.stored():
+        for copy in () if inode.blob is None else inode.blob.stored_blobs():
             local = isinstance(copy.placement, LocalPlacement) and not (inode.blob and inode.blob.shards)
             self.garbage[copy.id] = command.at if local else command.garbage_not_before_at
 

@@ -80,9 +80,9 @@ class ShardContract(CopiesTests):
     async def test_each_shard_is_a_blob_of_its_place(self) -> None:
         """It is named and listed there; the content as a whole is no blob of any backend."""
         _, blob = await self.coded_file()
-        stored = sorted(((each, "/f") for each in blob.stored()), key=lambda each: each[0].id)
+        stored = sorted(((each, "/f") for each in blob.stored_blobs()), key=lambda each: each[0].id)
         assert await self.store.list_blobs() == stored
-        assert await self.store.list_blobs(instance_id="node-2") == [(blob.stored()[1], "/f")]
+        assert await self.store.list_blobs(instance_id="node-2") == [(blob.stored_blobs()[1], "/f")]
         assert await self.store.named_blobs([blob.id, *shard_ids(blob), self.make.blob().id]) == shard_ids(blob)
 
     async def test_a_named_shard_is_not_condemned(self) -> None:
@@ -208,7 +208,7 @@ class ShardContract(CopiesTests):
             assert await self.existing("/f") == inode
             assert await self.store.get_content(blob.id) == fields["content"]
             assert await self.store.get_content(before.id) is None
-            assert {each.id for each in before.stored()} <= (await self.due()).keys()
+            assert {each.id for each in before.stored_blobs()} <= (await self.due()).keys()
             before = blob
         copy = self.make.copy_of(plain, OTHER)
         await self.apply(self.make.relocate(inode, copy))

@@ -229,11 +229,11 @@ class TestMoving(CodedCase):
             assert inode.blob is not None
             assert (inode.blob.placement, inode.etag) == (placement, before.etag)
             assert await self.read_at(NODE, "/f") == CONTENT
-            stored = {each.id for each in inode.blob.stored()}
+            stored = {each.id for each in inode.blob.stored_blobs()}
             for place in (*self.disks.values(), self.s3):
                 ids = set(await self.ids_at(place))
                 assert ids == await self.store.named_blobs(sorted(ids))
-                assert len(ids & stored) == len([each for each in inode.blob.stored() if each.id in ids])
+                assert len(ids & stored) == len([each for each in inode.blob.stored_blobs() if each.id in ids])
 
     async def test_a_shard_that_is_given_up(self) -> None:
         """What can't be written while a file is brought into shards is made later."""

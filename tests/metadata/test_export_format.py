@@ -35,7 +35,7 @@ from callfs.metadata.export_reader import MAX_LINE_BYTES, ExportReader, ExportUn
 from callfs.metadata.raft.codec import encode_command
 from callfs.model import (
     INLINE,
-    MOST_SHARDS,
+    MAX_SHARDS,
     ROOT_INODE,
     BlobRef,
     ErasurePlacement,
@@ -293,8 +293,8 @@ def test_portions(is_in_shards: bool) -> None:
     """A cluster takes each of them as one command, however much WebDAV's clients or shards have added to files."""
     blob, headers = BLOB, {"{x:}y": "z" * (MOST_KEPT_BYTES - 10)}
     if is_in_shards:
-        shards = tuple(Shard(index, BLOB.id, 1, b"s" * 32, BLOB.placement) for index in range(MOST_SHARDS))
-        blob = BlobRef(BLOB.id, 1, b"s" * 32, ErasurePlacement(MOST_SHARDS - 1, 1, 1), shards=shards)
+        shards = tuple(Shard(index, BLOB.id, 1, b"s" * 32, BLOB.placement) for index in range(MAX_SHARDS))
+        blob = BlobRef(BLOB.id, 1, b"s" * 32, ErasurePlacement(MAX_SHARDS - 1, 1, 1), shards=shards)
     record = InodeRecord(inode=msgspec.structs.replace(FILE, blob=blob, headers=headers))
     divided = list(portions([record] * 1500))
     assert sum(map(len, divided)) == 1500

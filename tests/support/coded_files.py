@@ -66,5 +66,5 @@ async def content_of(store: IMetadataStore, backends: Backends, path: str) -> by
         assert hashlib.sha256(chunks[shard.index]).digest() == shard.sha256
     kept = await store.get_content(inode.blob.id)
     assert kept is not None
-    assert len(kept) == inode.blob.kept_bytes
+    assert len(kept) == inode.blob.metadata_bytes
     return b"".join(decode(chunks, layout.data_shards, layout.total_shards))[: inode.blob.size]

@@ -148,7 +148,7 @@ class BackupBuilder:
             while records := batches.next():
                 for record in records:
                     if isinstance(record, InodeRecord) and record.inode.blob is not None:
-                        stored = record.inode.blob.stored()
+                        stored = record.inode.blob.stored_blobs()
                         self.in_s3 += bool(stored) and all(isinstance(e.placement, S3Placement) for e in stored)
                         self._collect_blobs(record, held)
 

@@ -99,7 +99,7 @@ def select_backup(directory: Path, instance_id: str) -> Path:
 def blobs_of(record: Record, instance_id: str) -> Iterator[BlobRef]:
     """Yield the blobs of a file that are stored on the given node's disk."""
     if isinstance(record, InodeRecord) and record.inode.blob is not None:
-        for each in record.inode.blob.stored():
+        for each in record.inode.blob.stored_blobs():
             if each.placement == LocalPlacement(instance_id):
                 yield each
 

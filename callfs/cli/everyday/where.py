@@ -36,7 +36,7 @@ def where(name: str) -> None:
             raise CommandFailed(f"{inode.path} is a directory; only files have content")
         urls = {instance.id: instance.api_endpoint for instance in await store.instances()}
         click.echo(f"{inode.path}: {size_text(inode.blob.size)}, owned by {inode.owner}")
-        rows = [(copy.id, *_location(copy, urls)) for copy in inode.blob.stored() or inode.blob.copies()]
+        rows = [(copy.id, *_location(copy, urls)) for copy in inode.blob.stored_blobs() or inode.blob.copies()]
         click.echo("\n".join(table(("BLOB", "BACKEND", "NODE", "URL"), rows)))
 
     run_with_store("where", job, read_only=True)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from callfs.model import CHECKSUM_BYTES, MOST_CHECKSUM_BYTES, ErasurePlacement
+from callfs.model import CHECKSUM_BYTES, MAX_CHECKSUM_BYTES, ErasurePlacement
 
 MOST_STRIPE_BYTES = 4 * 1024 * 1024
 _CHUNK_STEP_BYTES = 4096
@@ -26,7 +26,7 @@ def fitting_chunk_size(data_shards: int, wanted_bytes: int) -> int:
 
 def longest_content(placement: ErasurePlacement) -> int:
     """Return the maximum content size in bytes for a shard layout."""
-    stripes = MOST_CHECKSUM_BYTES // (CHECKSUM_BYTES * placement.total_shards)
+    stripes = MAX_CHECKSUM_BYTES // (CHECKSUM_BYTES * placement.total_shards)
     return stripes * placement.data_shards * placement.chunk_size
 
 

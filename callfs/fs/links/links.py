@@ -13,8 +13,8 @@ from callfs.fs.read import LOOKUPS, content, open_found, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import PLAIN, ROOT_USER, Inode, Link, LinkKind, LinkTerms, Principal
-from callfs.paths import CUT
+from callfs.model import DEFAULT_LINK_TERMS, ROOT_USER, Inode, Link, LinkKind, LinkTerms, Principal
+from callfs.paths import ELLIPSIS
 from callfs.permissions import may_read, owns, visible
 from callfs.runtime.deferreds import returns_deferred
 
@@ -28,7 +28,7 @@ async def issue(
     principal: Principal,
     path: str,
     expiry_seconds: int,
-    terms: LinkTerms = PLAIN,
+    terms: LinkTerms = DEFAULT_LINK_TERMS,
 ) -> IssuedLink:
     if not MIN_EXPIRY_SECONDS <= expiry_seconds <= MAX_EXPIRY_SECONDS:
         raise BadRequest(f"expiry_seconds must be from {MIN_EXPIRY_SECONDS} to {MAX_EXPIRY_SECONDS}")
@@ -47,7 +47,7 @@ async def issue(
             inode_id=inode.id,
             token_hash=token_hash(random),
             expires_at=at + microseconds(expiry_seconds),
-            more=msgspec.UNSET if terms == PLAIN else terms,
+            more=msgspec.UNSET if terms == DEFAULT_LINK_TERMS else terms,
         )
     )
     return IssuedLink(tokens.token(random, link), link.expires_at)
@@ -92,7 +92,7 @@ async def _check_readable(context: FileContext, link: Link, inode: Inode) -> Non
 
 async def _linked(context: FileContext, link: Link) -> Inode:
     inode = await context.metadata.get_by_id(link.inode_id)
-    if inode is None or inode.path.startswith(CUT):
+    if inode is None or inode.path.startswith(ELLIPSIS):
         raise LinkNotFound(NOT_FOUND)
     return inode
 

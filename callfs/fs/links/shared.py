@@ -15,7 +15,7 @@ from callfs.fs.links.use import LinkUse
 from callfs.fs.placement import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.decisions.link_uses import RevokeLink
-from callfs.model import PLAIN, Inode, Link, LinkTerms, Principal
+from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkTerms, Principal
 
 PAGE = 1000
 _OLDER = "this feature is unavailable until all nodes run the same version of CallFS"
@@ -42,7 +42,7 @@ class SharedLinks:
         principal: Principal,
         path: str,
         expiry_seconds: int,
-        terms: LinkTerms = PLAIN,
+        terms: LinkTerms = DEFAULT_LINK_TERMS,
         password: str | None = None,
     ) -> IssuedLink:
         """
@@ -59,7 +59,7 @@ class SharedLinks:
             salt = passwords.new_salt(context.token_bytes)
             kept = await context.jobs.run(passwords.hashed, password, salt)
             terms = msgspec.structs.replace(terms, password=kept)
-        if terms != PLAIN and not self.counts_uses:
+        if terms != DEFAULT_LINK_TERMS and not self.counts_uses:
             raise ServiceUnavailable(_OLDER, 60.0)
         return await links.issue(context, self._tokens, principal, path, expiry_seconds, terms)
 

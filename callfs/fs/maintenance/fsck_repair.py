@@ -22,7 +22,7 @@ from callfs.model import (
     Principal,
     ReplicationTask,
 )
-from callfs.paths import is_nameable
+from callfs.paths import is_addressable
 from callfs.telemetry.metrics import Metrics
 
 
@@ -129,7 +129,7 @@ class Repair:
             )
             await self._metadata.apply(forget)
             return Removed.SHARD if inode.blob.shards else Removed.COPY
-        if not is_nameable(inode.path):
+        if not is_addressable(inode.path):
             raise BadRequest(
                 f"{inode.path} is nested too deeply; move one of its parent directories closer to the root and "
                 "retry"

@@ -22,7 +22,7 @@ from callfs.fs.erasure.placement import node_order
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.maintenance.repair_orders import order_repair
 from callfs.fs.placement import LOCAL_BACKEND
-from callfs.ids import common_part
+from callfs.ids import upload_prefix
 from callfs.metadata.commands import PostponeReplication
 from callfs.model import BlobRef, DamagedShards
 from callfs.runtime.deferreds import returns_deferred
@@ -218,7 +218,7 @@ class ShardWatch(Service):
             )
 
     def _is_mine(self, shard_id: str, living: Collection[str]) -> bool:
-        return node_order(common_part(shard_id), "", living)[0] == self._context.settings.instance_id
+        return node_order(upload_prefix(shard_id), "", living)[0] == self._context.settings.instance_id
 
     async def _take_over_repairs(self, node: str) -> None:
         """

@@ -8,7 +8,7 @@ import msgspec
 
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
-from callfs.paths import CUT, is_too_long
+from callfs.paths import ELLIPSIS, is_too_long
 
 _PAGE = 1000
 
@@ -20,8 +20,10 @@ async def pages_below(metadata: IMetadataStore, directory: Inode) -> AsyncGenera
         (top, beginning), after = waiting.pop(), ""
         while page := await metadata.walk_below(top, after, _PAGE):
             after = page[-1].path
-            waiting += [(inode.id, CUT) for inode in _not_entered(page)]
-            yield [msgspec.structs.replace(inode, path=beginning + inode.path.removeprefix(CUT)) for inode in page]
+            waiting += [(inode.id, ELLIPSIS) for inode in _not_entered(page)]
+            yield [
+                msgspec.structs.replace(inode, path=beginning + inode.path.removeprefix(ELLIPSIS)) for inode in page
+            ]
 
 
 async def with_all_below(metadata: IMetadataStore, page: Sequence[Inode]) -> AsyncGenerator[Inode, None]:

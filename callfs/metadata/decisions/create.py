@@ -138,5 +138,5 @@ def _check_may_create(command: CreateFile | PutFile | CreateDirectory, place: Pa
 
 
 def _check_not_condemned(blob: BlobRef, facts: Facts) -> None:
-    if facts.any_condemned([each.id for each in blob.stored()]):
+    if facts.any_condemned([each.id for each in blob.stored_blobs()]):
         raise Conflict("the upload stayed unfinished for too long and its data was discarded; upload it again")

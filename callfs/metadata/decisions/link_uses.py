@@ -15,7 +15,7 @@ from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, ResourceLocked
 from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import ChangeLink, Decision, RemoveLink
 from callfs.metadata.decisions.facts import Facts
-from callfs.model import MOST_CLAIMS, Claim, Link, LinkTerms, Principal
+from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkTerms, Principal
 
 _NOT_FOUND = "no such link, or its target no longer exists"
 
@@ -63,7 +63,7 @@ def claim_link(command: ClaimLink, facts: Facts) -> Decision:
     """Decide :class:`ClaimLink`."""
     link = facts.link(command.token_hash)
     inode = None if link is None else facts.inode(link.inode_id)
-    if link is None or inode is None or inode.path.startswith(paths.CUT):
+    if link is None or inode is None or inode.path.startswith(paths.ELLIPSIS):
         raise LinkNotFound(_NOT_FOUND)
     terms, new = link.terms, command.claim
     others = tuple(claim for claim in terms.claims if claim.id != new.id and claim.until_at > command.at)
@@ -82,7 +82,7 @@ def _check_free(at: int, link: Link, claimed: int) -> None:
         raise LinkUsed("the link has been used")
     if link.terms.uses + claimed >= link.terms.max_uses:
         raise LinkUsed("the link is currently in use")
-    if claimed >= MOST_CLAIMS:
+    if claimed >= MAX_LINK_CLAIMS:
         raise ResourceLocked("too many transfers are using this link; retry shortly", 5.0)
 
 

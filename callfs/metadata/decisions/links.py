@@ -20,12 +20,12 @@ from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.decisions.effects import AddLink, Decision, UseLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.lookup import existing_inode
-from callfs.model import PLAIN, Link, LinkKind
+from callfs.model import DEFAULT_LINK_TERMS, Link, LinkKind
 
 
 def issue_link(command: IssueLink, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.IssueLink`."""
-    terms = PLAIN if isinstance(command.more, msgspec.UnsetType) else command.more
+    terms = DEFAULT_LINK_TERMS if isinstance(command.more, msgspec.UnsetType) else command.more
     inode, _ = existing_inode(facts, command.path, command.principal)
     if inode.id != command.inode_id:
         raise FileNotFound(f"{command.path} has been replaced by a different file")
@@ -52,7 +52,7 @@ def consume_link(command: ConsumeLink, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.ConsumeLink`."""
     link = facts.link(command.token_hash)
     inode = None if link is None else facts.inode(link.inode_id)
-    if link is None or inode is None or inode.path.startswith(paths.CUT):
+    if link is None or inode is None or inode.path.startswith(paths.ELLIPSIS):
         raise LinkNotFound("no such link, or its file no longer exists")
     if command.at >= link.expires_at:
         raise LinkExpired("the link has expired")

@@ -42,7 +42,7 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
     if facts.any_condemned(new_blob_ids(command)):
         raise Conflict("the copy stayed unfinished for too long and its data was discarded; copy it again")
     changed = msgspec.structs.replace(inode, generation=inode.generation + 1, blob=command.blob)
-    is_new = command.blob.kept_bytes is not None and command.blob.id != old.id
+    is_new = command.blob.metadata_bytes is not None and command.blob.id != old.id
     effects = (
         ChangeInode(changed),
         ReplaceCopies(changed.id, command.blob, command.content if is_new else None),
@@ -88,14 +88,14 @@ def queued(blob_id: str, inode_id: str, order: ReplicationTask | None, at: int) 
 
 def new_blob_ids(command: Relocate) -> list[str]:
     """Return the sorted IDs of the backend blobs that the command newly references."""
-    return sorted({each.id for each in command.blob.stored()} - set(command.expected_blob_ids))
+    return sorted({each.id for each in command.blob.stored_blobs()} - set(command.expected_blob_ids))
 
 
 def _garbage(command: Relocate, old: BlobRef) -> Iterator[Effect]:
     """Yield the effects that discard the blobs the file no longer uses. As usual, local copies have no delay."""
     kept, retention = set(command.blob.ids()), Retention(command.at, command.garbage_not_before_at)
-    if old.kept_bytes is not None and old.id not in kept:
+    if old.metadata_bytes is not None and old.id not in kept:
         yield DropContent(old.id)
-    for each in sorted(old.stored(), key=lambda each: each.id):
+    for each in sorted(old.stored_blobs(), key=lambda each: each.id):
         if each.id not in kept:
             yield AddGarbage(each, retention.instant_for(each.placement, bool(old.shards)))

@@ -34,7 +34,7 @@ def check_same_content(blob: BlobRef, old: BlobRef, content: bytes) -> None:
                 raise Conflict("a relocation can't store inline content")
         case ErasurePlacement():
             _check_shards(blob, blob.placement, old)
-            if len(content) != (0 if blob.id == old.id else blob.kept_bytes):
+            if len(content) != (0 if blob.id == old.id else blob.metadata_bytes):
                 raise Conflict("the checksums don't match the shards")
         case _:
             assert_never(blob.placement)
@@ -47,7 +47,7 @@ def _check_copies(blob: BlobRef, old: BlobRef) -> None:
         raise Conflict("a copy doesn't match the size and digest of the content")
     if any(places.get(copy.id, copy.placement) != copy.placement for copy in copies):
         raise Conflict("a retained copy can't change its placement")
-    if any(copy.kept_bytes is not None for copy in copies):
+    if any(copy.metadata_bytes is not None for copy in copies):
         raise Conflict("inline content can't be the target of a relocation or have replicas")
     if blob.shards or any(copy.replicas or copy.shards for copy in blob.replicas):
         raise Conflict("a copy is listed twice")

@@ -106,7 +106,7 @@ def _add_blob(inode_id: str, blob: BlobRef) -> Iterator[Statement]:
 
 
 def _add_content(blob: BlobRef, content: bytes) -> Iterator[Statement]:
-    if blob.kept_bytes is not None:
+    if blob.metadata_bytes is not None:
         yield Statement(_ADD_CONTENT, (blob.id, content), blind=True)
 
 
@@ -160,9 +160,9 @@ def _remove_inode(effect: RemoveInode) -> Iterator[Statement]:
 
 def _bury_blob(inode_id: str, blob: BlobRef, retention: Retention) -> Iterator[Statement]:
     """Detach an inode's blob. Content in the metadata store is deleted, and the rest is queued for deletion."""
-    if blob.kept_bytes is not None:
+    if blob.metadata_bytes is not None:
         yield Statement(_DROP_CONTENT, (blob.id,))
-    yield from bury([inode_id], retention) if blob.stored() else unname([inode_id])
+    yield from bury([inode_id], retention) if blob.stored_blobs() else unname([inode_id])
 
 
 def bury(inode_ids: list[str], retention: Retention) -> Iterator[Statement]:

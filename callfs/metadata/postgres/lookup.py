@@ -72,7 +72,7 @@ DOWN_BOTH = _DOWN.format(
 """Like :data:`DOWN`, but for two paths, which the ``number`` column distinguishes."""
 UP = f"""WITH RECURSIVE way AS (SELECT i.*, 0 AS depth FROM callfs_inodes i WHERE i.id = %s
     UNION ALL SELECT i.*, way.depth + 1 FROM way JOIN callfs_inodes i ON i.id = way.parent_id
-    WHERE way.parent_id <> way.id AND way.depth < {paths.MOST_STEPS})"""
+    WHERE way.parent_id <> way.id AND way.depth < {paths.MAX_ANCESTOR_DEPTH})"""
 """A query prefix whose CTE ``way`` holds the inode with a given ID and its ancestors."""
 
 # The last parameter is a user who must have access to all ancestor directories, or NULL to skip the check.
@@ -90,7 +90,7 @@ BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_blobs 
 FOLDERS_ABOVE = f"""WITH RECURSIVE above AS (
     SELECT id, parent_id, name FROM callfs_inodes WHERE id = ANY(%s::uuid[])
     UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_inodes i ON i.id = above.parent_id)
-    SELECT id, parent_id, name FROM above LIMIT {32 * paths.MOST_STEPS}"""
+    SELECT id, parent_id, name FROM above LIMIT {32 * paths.MAX_ANCESTOR_DEPTH}"""
 
 
 def names_of(path: str) -> list[str]:
@@ -162,7 +162,7 @@ def paths_of(connection: Connection, inode_ids: Sequence[str]) -> dict[str, str]
     for inode_id in inode_ids:
         names: list[str] = []
         at = inode_id
-        while at in above and at != REMOVED_INODE_ID and len(names) < paths.MOST_STEPS:
+        while at in above and at != REMOVED_INODE_ID and len(names) < paths.MAX_ANCESTOR_DEPTH:
             at, name = above[at]
             names.append(name)
         if at != REMOVED_INODE_ID:

@@ -28,7 +28,7 @@ from callfs.metadata.sql.rows import (
     replication_from_row,
 )
 from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Replication
-from callfs.paths import CUT, MAX_PATH_BYTES
+from callfs.paths import ELLIPSIS, MAX_PATH_BYTES
 
 # ruff: noqa: S608 -- statements are built only from constants
 
@@ -94,7 +94,7 @@ def walk(
 def walk_below(connection: Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
     """Return a page of the descendants of the directory with this ID."""
     with snapshot(connection):
-        return list(islice(tree.walked_from(connection, (CUT, directory_id), after_path), limit))
+        return list(islice(tree.walked_from(connection, (ELLIPSIS, directory_id), after_path), limit))
 
 
 def get_link(connection: Connection, token_hash: bytes) -> Link | None:

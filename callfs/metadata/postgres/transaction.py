@@ -160,7 +160,9 @@ def _changes_parents(effect: Effect) -> bool:
 
 def _new_blobs(command: Command[Any]) -> tuple[str, ...]:
     """Return the IDs of the blobs that a file write will reference, to be checked along with its single path."""
-    return tuple(each.id for each in command.blob.stored()) if isinstance(command, CreateFile | PutFile) else ()
+    return (
+        tuple(each.id for each in command.blob.stored_blobs()) if isinstance(command, CreateFile | PutFile) else ()
+    )
 
 
 def _statements(decision: Decision, seen: Mapping[str, Seen]) -> Iterator[Statement]:

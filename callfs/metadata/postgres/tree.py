@@ -60,7 +60,7 @@ def walked_from(
 
     :param top: the directory's path and ID. If the path is ``paths.CUT``, the directory may be anywhere.
     """
-    folders = _Folders(connection, top[1] if top[0] == paths.CUT else ROOT_INODE_ID, after_path)
+    folders = _Folders(connection, top[1] if top[0] == paths.ELLIPSIS else ROOT_INODE_ID, after_path)
     for path, entry in walk(folders.children, folders.named, top, after_path, deepest, folders.read_ahead):
         yield inode_from_row(entry.row, path)
 

@@ -72,7 +72,7 @@ def _encoded(effect: Effect) -> Iterator[Words]:
     yield _WORDS[type(effect)](effect)
     if isinstance(effect, AddInode | ReplaceBlob):
         blob = effect.inode.blob if isinstance(effect, AddInode) else effect.blob
-        if blob is not None and blob.kept_bytes is not None:
+        if blob is not None and blob.metadata_bytes is not None:
             yield "content", blob.id, effect.content
     if isinstance(effect, ReplaceCopies) and effect.content is not None:
         yield "content", effect.blob.id, effect.content

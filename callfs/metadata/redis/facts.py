@@ -138,7 +138,7 @@ def first_questions(command: Command[object]) -> tuple[Question, ...]:
     """Return the queries that this command's decision always needs, so that one round trip usually suffices."""
     match command:
         case CreateFile() | PutFile():
-            return ("chain", command.path), condemned_question([each.id for each in command.blob.stored()])
+            return ("chain", command.path), condemned_question([each.id for each in command.blob.stored_blobs()])
         case Relocate():
             return ("inode", packed_id(command.inode_id)), condemned_question(new_blob_ids(command))
         case QueueRepair():

@@ -155,7 +155,7 @@ class RedisQueries:
         found = []
         for blob_id, path, record in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
             blob = blob_from(record)
-            (copy,) = (copy for copy in blob.copies() or blob.stored() if copy.id == blob_id.decode())
+            (copy,) = (copy for copy in blob.copies() or blob.stored_blobs() if copy.id == blob_id.decode())
             found.append((BlobRef(copy.id, copy.size, copy.sha256, copy.placement), paths.shortened(path.decode())))
         return found
 

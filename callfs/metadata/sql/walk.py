@@ -157,7 +157,7 @@ def walk_all(inodes_below: Callable[[str, str], Iterator[Inode]]) -> Iterator[In
     while waiting:
         for inode in inodes_below(*waiting.pop()):
             if inode.is_directory and paths.is_too_long(inode.path):
-                waiting.append((paths.CUT, inode.id))
+                waiting.append((paths.ELLIPSIS, inode.id))
             yield inode
 
 

@@ -83,7 +83,7 @@ def _add_inode(view: TransactionCache, effect: AddInode) -> None:
 
 
 def _add_content(view: TransactionCache, group: Group, blob: BlobRef, content: bytes) -> None:
-    if blob.kept_bytes is not None:
+    if blob.metadata_bytes is not None:
         view.defer_write(group, statements.ADD_CONTENT, (blob.id, content))
 
 
@@ -201,9 +201,9 @@ def _remove_inode(view: TransactionCache, effect: RemoveInode) -> None:
 
 def _bury(view: TransactionCache, group: Group, blob: BlobRef, retention: Retention) -> None:
     """Queue a blob's backend data as garbage in ID order, like :func:`statements.queue_garbage`."""
-    if blob.kept_bytes is not None:
+    if blob.metadata_bytes is not None:
         view.defer_write(group, statements.DROP_CONTENT, (blob.id,))
-    for each in sorted(blob.stored(), key=lambda each: each.id):
+    for each in sorted(blob.stored_blobs(), key=lambda each: each.id):
         at = retention.instant_for(each.placement, bool(blob.shards))
         view.defer_write(group, sql.ADD_GARBAGE, garbage_values(each, at))
 

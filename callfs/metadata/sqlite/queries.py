@@ -138,7 +138,7 @@ class Paths:
     def of(self, stored_id: bytes | str) -> str | None:
         """Return an inode's path, truncated if it is very deep, or ``None`` if the inode is in a removed tree."""
         names: list[str] = []
-        while stored_id not in (ROOT, REMOVED) and len(names) < paths.MOST_STEPS:
+        while stored_id not in (ROOT, REMOVED) and len(names) < paths.MAX_ANCESTOR_DEPTH:
             stored_id, name = self._above.get(stored_id) or self._look_up(stored_id)
             names.append(name)
         return None if stored_id == REMOVED else paths.from_names(names[::-1], stored_id == ROOT)
@@ -175,7 +175,7 @@ def list_children(
     with snapshot(connection):
         rows = connection.execute(statements.CHILDREN, (stored_id, after_name, limit)).fetchall()
         folder = Paths(connection).of(stored_id) if rows else None
-    if folder is None or not paths.is_nameable(folder):
+    if folder is None or not paths.is_addressable(folder):
         return []
     return [inode_from_row(row, paths.join(folder, row[2])) for row in rows]
 
@@ -193,7 +193,7 @@ def walk(
 def walk_below(connection: sqlite3.Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
     """Return a page of the descendants of the directory with this ID."""
     with snapshot(connection):
-        return list(islice(_walked(connection, paths.CUT, packed(directory_id), after_path), limit))
+        return list(islice(_walked(connection, paths.ELLIPSIS, packed(directory_id), after_path), limit))
 
 
 def _walked(

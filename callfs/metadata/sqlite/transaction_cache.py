@@ -79,7 +79,7 @@ class InodeCache:
 
     def learn(self, inode: Inode) -> None:
         """Cache an inode at its path and mark its previous path as absent. Cached descendants are not updated."""
-        if inode.path.startswith(paths.CUT):
+        if inode.path.startswith(paths.ELLIPSIS):
             return  # truncated paths are not unique
         path = self._paths.get(inode.id)
         if path is not None and path != inode.path:

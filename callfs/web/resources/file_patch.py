@@ -89,7 +89,7 @@ def _destination(change: Change, source: Inode) -> str:
         raise BadRequest("destination must be an absolute path, beginning with a slash")
     if destination == paths.ROOT:
         raise BadRequest("the root can't be the destination of a move")
-    if paths.says_directory(change.destination) and not source.is_directory:
+    if paths.indicates_directory(change.destination) and not source.is_directory:
         raise NotADirectory("the destination has a trailing slash, but the source is a file")
     return destination
 

@@ -239,7 +239,7 @@ class FileResource:
     ) -> Written:
         await refuse_body(request, "a request with copy_from must not have a body")
         path = paths.canonical(source)
-        if path == paths.ROOT or paths.says_directory(source):
+        if path == paths.ROOT or paths.indicates_directory(source):
             raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
         backend, coding = place
         return await self._filesystem.copy_file(

@@ -16,7 +16,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.passwords import MOST_CHARACTERS
 from callfs.fs.links.shared import link_id
 from callfs.fs.links.tokens import parse_token, token_hash
-from callfs.model import MOST_USES, Inode, Link, LinkKind, LinkTerms
+from callfs.model import MAX_LINK_USES, Inode, Link, LinkKind, LinkTerms
 from callfs.telemetry.metrics import Metrics
 from callfs.web.messages import Request, Response
 from callfs.web.rate_limit import RateLimiter
@@ -88,7 +88,7 @@ class LinkResource:
         order = await _order(request)
         _check(order)
         path = paths.canonical(order.path)
-        if order.kind is None and (path == paths.ROOT or paths.says_directory(order.path)):
+        if order.kind is None and (path == paths.ROOT or paths.indicates_directory(order.path)):
             raise NotAFile(_NO_KIND)
         terms = await self._terms(request, order, path)
         link = await self._links.issue(request.principal, path, order.expiry_seconds, terms, order.password)
@@ -114,9 +114,9 @@ class LinkResource:
         uses = 1 if order.max_uses is None else order.max_uses
         if order.kind is None:
             return LinkTerms(max_uses=uses)
-        inode = await self._filesystem.stat(request.principal, path, paths.says_directory(order.path))
+        inode = await self._filesystem.stat(request.principal, path, paths.indicates_directory(order.path))
         if order.kind == "upload":
-            return LinkTerms(kind=LinkKind.UPLOAD, max_uses=order.max_uses or MOST_USES)
+            return LinkTerms(kind=LinkKind.UPLOAD, max_uses=order.max_uses or MAX_LINK_USES)
         if not inode.is_directory:
             return LinkTerms(max_uses=uses)
         return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, as_admin=request.principal.is_admin)
@@ -142,8 +142,8 @@ _NO_KIND = (
 def _check(order: LinkOrder) -> None:
     if not 1 <= order.expiry_seconds <= MAX_EXPIRY_SECONDS:
         raise BadRequest(f"expiry_seconds must be a whole number from 1 to {MAX_EXPIRY_SECONDS}")
-    if order.max_uses is not None and not 1 <= order.max_uses <= MOST_USES:
-        raise BadRequest(f"max_uses must be a whole number from 1 to {MOST_USES}")
+    if order.max_uses is not None and not 1 <= order.max_uses <= MAX_LINK_USES:
+        raise BadRequest(f"max_uses must be a whole number from 1 to {MAX_LINK_USES}")
     if order.password is not None and not 1 <= len(order.password) <= MOST_CHARACTERS:
         raise BadRequest(f"password must be 1 to {MOST_CHARACTERS} characters long")
 

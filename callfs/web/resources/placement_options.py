@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 from callfs.errors import BadRequest, FileAlreadyExists
 from callfs.fs.filesystem import NOT_CODED, Coding
-from callfs.model import MOST_SHARDS
+from callfs.model import MAX_SHARDS
 from callfs.web.messages import Request
 from callfs.web.openapi.schemas import boolean, integer, text
 from callfs.web.query import Parameter
@@ -29,12 +29,12 @@ PARAMETERS = (
     Parameter(
         "data_shards",
         "The number of data shards of an erasure-coded file.",
-        integer(minimum=1, maximum=MOST_SHARDS),
+        integer(minimum=1, maximum=MAX_SHARDS),
     ),
     Parameter(
         "parity_shards",
         "The number of parity shards of an erasure-coded file.",
-        integer(minimum=1, maximum=MOST_SHARDS),
+        integer(minimum=1, maximum=MAX_SHARDS),
     ),
     Parameter("instances", "A comma-separated list of the nodes that store the shards.", text()),
 )
@@ -130,8 +130,8 @@ class Placements:
         wanted = parse_boolean("erasure", said)
         data_shards = _shards(request, "data_shards")
         parity_shards = _shards(request, "parity_shards")
-        if (data_shards or 0) + (parity_shards or 0) > MOST_SHARDS:
-            raise BadRequest(f"the sum of data_shards and parity_shards must be at most {MOST_SHARDS}")
+        if (data_shards or 0) + (parity_shards or 0) > MAX_SHARDS:
+            raise BadRequest(f"the sum of data_shards and parity_shards must be at most {MAX_SHARDS}")
         instances = _option(request, "instances")
         options = (data_shards, parity_shards, instances)
         if not wanted and options == (None, None, None):
@@ -146,7 +146,7 @@ class Placements:
 
 def _shards(request: Request, parameter: str) -> int | None:
     given = _option(request, parameter)
-    return None if given is None else parse_integer(parameter, given, 1, MOST_SHARDS)
+    return None if given is None else parse_integer(parameter, given, 1, MAX_SHARDS)
 
 
 def _option(request: Request, parameter: str) -> str | None:

@@ -118,7 +118,7 @@ def path_of(said: Mapping[str, str]) -> str:
             )
         whole = f"{said.get('directory', '')}/{name}"
     path = paths.canonical(whole)
-    if path == paths.ROOT or paths.says_directory(whole):
+    if path == paths.ROOT or paths.indicates_directory(whole):
         raise BadRequest("an upload creates a file, but its path refers to a directory")
     return path
 

@@ -15,7 +15,7 @@ from callfs.errors import InsufficientStorage, InternalError, MetadataUnavailabl
 from callfs.metadata.sqlite.disk import DatabaseDisk
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.metadata.sqlite.writer import CommandWriter
-from callfs.model import MOST_INLINE_BYTES
+from callfs.model import MAX_INLINE_BYTES
 from tests.contract.metadata_base import failure
 from tests.metadata.processes import DatabaseUser
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
@@ -73,11 +73,11 @@ class CommitTests(SqliteBinding, TestCase):
     async def test_a_removal_writes_little(self) -> None:
         """The bytes of a small file that is replaced or removed aren't written once more."""
         log = self.path.with_name(self.path.name + "-wal")
-        await self.store.apply(self.make.put("/f", **self.make.small(bytes(MOST_INLINE_BYTES))))
+        await self.store.apply(self.make.put("/f", **self.make.small(bytes(MAX_INLINE_BYTES))))
         for command in (self.make.put("/f", **self.make.small(b"x")), self.make.remove("/f")):
             before = log.stat().st_size
             await self.store.apply(command)
-            assert log.stat().st_size - before < MOST_INLINE_BYTES
+            assert log.stat().st_size - before < MAX_INLINE_BYTES
 
     def locked(self) -> DatabaseUser:
         """Another process that has the write lock."""
@@ -315,7 +315,7 @@ class DiskTests(SqliteBinding, TestCase):
         await store.open()
         await store.apply(self.make.create("/f"))
         for number in range(deleted):
-            await store.apply(self.make.create(f"/{number}", **self.make.small(bytes(MOST_INLINE_BYTES))))
+            await store.apply(self.make.create(f"/{number}", **self.make.small(bytes(MAX_INLINE_BYTES))))
         for number in range(deleted):
             await store.apply(self.make.remove(f"/{number}"))
         await store.close()
