@@ -12,7 +12,7 @@ from twisted.python import usage
 
 from callfs.config.loader import LoadedConfig, load
 from callfs.config.sources import ConfigurationError
-from callfs.daemon.workers.fork_server import forked_early
+from callfs.daemon.workers.fork_server import prefork
 from callfs.errors import StartupError
 from callfs.runtime.imports import kept_for_good
 from callfs.telemetry.log import LogObserver
@@ -51,7 +51,7 @@ def makeService(options: Options) -> IService:
     is_process_unchanged = twistd.get("nodaemon") and all(
         twistd.get(name) == default for name, default in _PROCESS_OPTION_DEFAULTS.items()
     )
-    fork_server = forked_early(loaded.config) if is_process_unchanged else None
+    fork_server = prefork(loaded.config) if is_process_unchanged else None
     with kept_for_good():
         from twisted.internet import reactor
 

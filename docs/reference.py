@@ -43,7 +43,7 @@ def metrics() -> Iterator[str]:
     """Yield every metric with its labels and description."""
     watched = (certificate_watch.RAFT, certificate_watch.SERVER, certificate_watch.PEERS)
     known = Source(Path(callfs.__file__).parent).described_metrics()
-    known |= {each.metric: (f"When {each.what.rstrip(',')} expires.", []) for each in watched}
+    known |= {each.metric: (f"When {each.subject.rstrip(',')} expires.", []) for each in watched}
     for name, (text, labels) in sorted(known.items()):
         yield f"``{name}``" + (f" ({', '.join(labels)})" if labels else "")
         yield f"    {text}"

@@ -24,7 +24,7 @@ from callfs.cli.output import count_text, os_error_text
 from callfs.config.schema import Config
 from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
-from callfs.daemon.storage import SharedBucket, shared_bucket
+from callfs.daemon.storage import SharedBucket, build_shared_bucket
 from callfs.errors import BadRequest, CallFSError, PeerUnavailable, S3Unusable, StartupError
 from callfs.fs.maintenance.fsck import (
     ConsistencyCheck,
@@ -109,7 +109,7 @@ def select_storage(reactor: Any, pool: ThreadPool, config: Config, options: Opti
         blobs = LocalBackend(root_path, reactor=reactor, pool=pool, now=wall_clock, min_free_bytes=0)
         disk = Disk(DataDirectory(root_path, secrets.token_bytes), blobs)
     if options.includes(S3_BACKEND):
-        bucket = shared_bucket(config, reactor, pool, Metrics(), wall_clock)
+        bucket = build_shared_bucket(config, reactor, pool, Metrics(), wall_clock)
     if options.backend == S3_BACKEND and bucket is None:
         raise S3Unusable("backend.s3_bucket_name is empty, so this node has no bucket to check")
     if disk is None and (bucket is None or options.repair or options.adopt_root):

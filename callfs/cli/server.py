@@ -12,7 +12,7 @@ from twisted.logger import globalLogBeginner
 
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.loader import load
-from callfs.daemon.workers.fork_server import forked_early
+from callfs.daemon.workers.fork_server import prefork
 from callfs.errors import StartupError
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.imports import kept_for_good
@@ -47,7 +47,7 @@ def run_server(
     :return: the exit status.
     """
     loaded = load_configuration(path, warn=False)
-    fork_server = forked_early(loaded.config)
+    fork_server = prefork(loaded.config)
     with kept_for_good():
         from twisted.internet import reactor
 

@@ -34,7 +34,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.disk_space import SpaceReserve
 from callfs.telemetry.metrics import Metrics
 
-_LOG_BYTES_WITH_FILES = 32 * 2**20
+_MAX_LOG_BYTES_WITH_INLINE_CONTENT = 32 * 2**20
 """Lower log size limit for inline content. The log is held in memory, and inline content keeps it at its limit."""
 
 
@@ -156,7 +156,7 @@ def _settings(config: Config) -> ClusterSettings:
         heartbeat_interval_seconds=raft.heartbeat_interval,
         snapshot_interval_seconds=raft.snapshot_interval,
         snapshot_threshold=raft.snapshot_threshold,
-        max_log_bytes=_LOG_BYTES_WITH_FILES if config.backend.inline_max_size else MAX_LOG_BYTES,
+        max_log_bytes=_MAX_LOG_BYTES_WITH_INLINE_CONTENT if config.backend.inline_max_size else MAX_LOG_BYTES,
     )
 
 
@@ -172,19 +172,19 @@ def _tls(raft: RaftConfig, settings: ClusterSettings) -> PeerTLS | None:
     )
 
 
-class OwnStore(ReplicatedStore):
+class StandaloneRaftStore(ReplicatedStore):
     """
     The store for a CLI command that joins the cluster as this node while the daemon is stopped.
 
     :param factory: returns a member that has not been started. It is called again if the store is reopened.
     """
 
-    def __init__(self, make: Callable[[], Membership]) -> None:
-        membership = make()
+    def __init__(self, factory: Callable[[], Membership]) -> None:
+        membership = factory()
         super().__init__(membership.raft, membership.state)
-        self._make = make
+        self._factory = factory
         self._raft = membership.raft
-        self._started = self._ended = False
+        self._started = self._was_stopped = False
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
@@ -194,11 +194,11 @@ class OwnStore(ReplicatedStore):
         :raises callfs.metadata.interfaces.StoreUnusable: this node cannot participate in the cluster.
         :raises callfs.errors.MetadataUnavailable: the cluster has no quorum.
         """
-        if self._ended:
-            membership = self._make()
+        if self._was_stopped:
+            membership = self._factory()
             self._replicator = self._raft = membership.raft
             self._state = membership.state
-            self._started = self._ended = False
+            self._started = self._was_stopped = False
         try:
             if not self._started:
                 self._started = True
@@ -212,11 +212,11 @@ class OwnStore(ReplicatedStore):
         """Close the store and stop the Raft member."""
         await super().close()
         if self._started:
-            self._ended = True
+            self._was_stopped = True
             await self._raft.stop()
 
 
-def copy_beside_a_daemon(config: Config, reactor: Any, pool: ThreadPool) -> SqliteStore:
+def read_only_local_store(config: Config, reactor: Any, pool: ThreadPool) -> SqliteStore:
     """
     Return this node's copy of the metadata for a read-only command. The copy may lag behind the cluster.
 

@@ -13,7 +13,7 @@ from callfs.config.rules import worker_count
 from callfs.config.schema import Config
 from callfs.daemon.listen import listen_for_datagrams
 from callfs.daemon.tls.certificates import Certificates
-from callfs.daemon.workers.processes import Processes
+from callfs.daemon.workers.processes import ProcessModel
 from callfs.runtime.cores import usable_cores
 from callfs.web.http.site import CallFSSite
 
@@ -34,7 +34,7 @@ class ServedNode(Protocol):
         """The certificates, including the one presented to clients."""
 
     @property
-    def processes(self) -> Processes:
+    def processes(self) -> ProcessModel:
         """The process model, which determines the process that serves HTTP/3."""
 
 
@@ -49,14 +49,14 @@ def serve_http_3(config: Config, reactor: Any, node: ServedNode) -> IListeningPo
     if not config.server.enable_quic or tls is None:
         return None
     address = config.server.quic_listen_addr
-    protocol = node.processes.datagrams(lambda: node.site.datagrams(lambda: tls.credentials))
+    protocol = node.processes.datagram_protocol(lambda: node.site.datagrams(lambda: tls.credentials))
     port = listen_for_datagrams(reactor, protocol, address, _KEY)
     _log.info("listening on {address} for HTTP/3", event="listening", address=address, setting=_KEY)
-    is_alone = worker_count(config, usable_cores()) == 1
+    is_single_process = worker_count(config, usable_cores()) == 1
     _log.info(
         "HTTP/3 uses about one CPU second per 10 to 15 MB and runs in {where}",
         event="http3_cost",
-        where="the same process as everything else" if is_alone else "its own process",
+        where="the same process as everything else" if is_single_process else "its own process",
     )
     return port
 
@@ -70,10 +70,10 @@ def alternative_service(config: Config) -> str:
     """
     if not config.server.enable_quic or not config.tls:
         return ""
-    own = parse_host_port(config.server.quic_listen_addr)
-    beside = parse_host_port(config.server.listen_addr)
-    assert own is not None, "the configuration has been validated"
-    port = own.port
-    if beside is not None and beside.port == port:
+    udp_address = parse_host_port(config.server.quic_listen_addr)
+    tcp_address = parse_host_port(config.server.listen_addr)
+    assert udp_address is not None, "the configuration has been validated"
+    port = udp_address.port
+    if tcp_address is not None and tcp_address.port == port:
         port = urlsplit(config.external_url).port or _DEFAULT_PORT
     return f'h3=":{port}"; ma=3600'

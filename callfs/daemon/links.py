@@ -15,7 +15,7 @@ from callfs.web.resources.links import LinkResource
 
 
 def link_resources(
-    config: Config, filesystem: Filesystem, making: RateLimiter, using: RateLimiter, metrics: Metrics
+    config: Config, filesystem: Filesystem, create_limit: RateLimiter, use_limit: RateLimiter, metrics: Metrics
 ) -> tuple[object, ...]:
     """
     Build the link resources.
@@ -25,18 +25,18 @@ def link_resources(
     """
     seconds, url = time.monotonic, config.external_url
     return (
-        LinkResource(filesystem, external_url=url, limit=making, seconds=seconds, metrics=metrics),
+        LinkResource(filesystem, external_url=url, limit=create_limit, seconds=seconds, metrics=metrics),
         DownloadResource(
             filesystem,
             instance_id=config.instance_discovery.instance_id,
-            limit=using,
+            limit=use_limit,
             seconds=seconds,
             metrics=metrics,
             base_path=urlsplit(url).path,
         ),
         LinkUploadResource(
             filesystem,
-            limit=using,
+            limit=use_limit,
             seconds=seconds,
             metrics=metrics,
             max_upload_bytes=config.server.max_upload_bytes,

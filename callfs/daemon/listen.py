@@ -42,11 +42,11 @@ def listen_for_datagrams(reactor: Any, protocol: DatagramProtocol, address: str,
 
     :raises StartupError: the address cannot be bound.
     """
-    where = parse_host_port(address)
-    assert where is not None, "the configuration has been validated"
+    parsed = parse_host_port(address)
+    assert parsed is not None, "the configuration has been validated"
     try:
         port: IListeningPort = reactor.listenUDP(
-            where.port, protocol, interface=where.host or ("::" if dual_stack() else "")
+            parsed.port, protocol, interface=parsed.host or ("::" if dual_stack() else "")
         )
     except CannotListenError as error:
         raise StartupError(

@@ -44,10 +44,10 @@ def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) 
     """
     if not config.raft_metadata:
         return build_store(config, reactor, pool, Metrics(), read_only=read_only)
-    from callfs.daemon.cluster import OwnStore, build_membership, copy_beside_a_daemon
+    from callfs.daemon.cluster import StandaloneRaftStore, build_membership, read_only_local_store
 
     if read_only:
-        return copy_beside_a_daemon(config, reactor, pool)
+        return read_only_local_store(config, reactor, pool)
 
     def membership() -> Membership:
         return build_membership(
@@ -61,7 +61,7 @@ def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) 
             failed=lambda message: None,
         )
 
-    return OwnStore(membership)
+    return StandaloneRaftStore(membership)
 
 
 def build_store(
@@ -128,7 +128,9 @@ def build_store(
     )
 
 
-def inline_room(config: Config, store: IMetadataStore, now_seconds: Callable[[], float]) -> Callable[[], bool]:
+def inline_space_check(
+    config: Config, store: IMetadataStore, now_seconds: Callable[[], float]
+) -> Callable[[], bool]:
     """Return a function that reports whether the disk or the database has free space for inline content."""
     path = config.metadata_path
     if path is None:
@@ -163,7 +165,7 @@ class Locks:
     """
 
     service: ILockService
-    kept: ILockService
+    raw_service: ILockService
     start: Callable[[], None]
 
 
@@ -209,8 +211,8 @@ def build_locks(
         start = replicated.start
     else:
         locks = LocalLocks(reactor, first_fencing=wall_clock())
-    measured = InstrumentedLocks(locks, metrics.lock_operation, metrics.active_locks, time.monotonic)
-    return Locks(service=measured, kept=locks, start=start)
+    instrumented = InstrumentedLocks(locks, metrics.lock_operation, metrics.active_locks, time.monotonic)
+    return Locks(service=instrumented, raw_service=locks, start=start)
 
 
 def _nothing_to_start() -> None:

@@ -14,15 +14,22 @@ from callfs import __version__
 from callfs.config.schema import Config
 from callfs.daemon.http3 import alternative_service
 from callfs.daemon.links import link_resources
-from callfs.daemon.metadata import Locks, build_locks, build_store, inline_room
+from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
 from callfs.daemon.process import random_source, wall_clock
-from callfs.daemon.settings import encoded, engine_settings, use_keys
-from callfs.daemon.shards import ShardCare, shard_care
-from callfs.daemon.storage import LocalDisk, OtherNodes, SharedBucket, local_disk, other_nodes, shared_bucket
+from callfs.daemon.settings import encode_secrets, engine_settings, load_keys
+from callfs.daemon.shards import ShardServices, build_shard_services
+from callfs.daemon.storage import (
+    LocalDisk,
+    PeerClients,
+    SharedBucket,
+    build_local_disk,
+    build_peer_clients,
+    build_shared_bucket,
+)
 from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
-from callfs.daemon.workers.processes import Processes
+from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.context import S3_CODINGS, JanitorSettings, StorageContext
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.janitor import Janitor
@@ -101,12 +108,12 @@ class Pools:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Limits:
+class RateLimits:
     """The rate limiters. A configuration reload updates their rates."""
 
     generate: RateLimiter
     download: RateLimiter
-    wrong_keys: RateLimiter
+    auth_failures: RateLimiter
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -127,20 +134,20 @@ class Node:
     pools: Pools
     disk: LocalDisk | None
     bucket: SharedBucket | None
-    others: OtherNodes
+    peer_clients: PeerClients
     certificates: Certificates
     membership: Membership | None
     internal_secrets: list[bytes]
-    processes: Processes
-    kept: IMetadataStore
+    processes: ProcessModel
+    raw_store: IMetadataStore
     store: IMetadataStore
     locks: Locks
     janitor: Janitor
     replicator: Replicator
-    shard_care: ShardCare
+    shard_services: ShardServices
     filesystem: Filesystem
     keys: ApiKeys
-    limits: Limits
+    limits: RateLimits
     transfers: WebSocketTransfers
     site: CallFSSite
     metrics_site: CallFSSite
@@ -152,7 +159,7 @@ def build(
     readiness: Readiness,
     failpoint: Failpoint,
     failed: Callable[[str], None],
-    processes: Processes,
+    processes: ProcessModel,
 ) -> Node:
     """
     Build a node without opening or starting anything.
@@ -162,7 +169,7 @@ def build(
     :param failed: called with a message for the operator if the running node cannot continue.
     :raises callfs.errors.StartupError: a certificate is unusable.
     """
-    config = processes.own_part(config)
+    config = processes.process_config(config)
     instance_id = config.instance_discovery.instance_id
     metrics = Metrics()
     metrics.build_info(__version__, instance_id)
@@ -172,17 +179,19 @@ def build(
         sendfile=ThreadPool(0, _SENDFILE_THREADS, "callfs-sendfile"),
         cluster=ThreadPool(0, _CLUSTER_THREADS, "callfs-cluster"),
     )
-    disk = local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint)
-    bucket_back = processes.told("bucket_back", lambda: replicator.retry_now())
-    bucket = shared_bucket(config, reactor, pools.disk, metrics, wall_clock, bucket_back)
+    disk = build_local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint)
+    on_bucket_recovered = processes.notifier("bucket_back", lambda: replicator.retry_now())
+    bucket = build_shared_bucket(config, reactor, pools.disk, metrics, wall_clock, on_bucket_recovered)
     backends = {
-        name: place.blobs for name, place in ((LOCAL_BACKEND, disk), (S3_BACKEND, bucket)) if place is not None
+        name: backend.blobs
+        for name, backend in ((LOCAL_BACKEND, disk), (S3_BACKEND, bucket))
+        if backend is not None
     }
-    internal_secrets = encoded(config.auth.internal_proxy_secret)
+    internal_secrets = encode_secrets(config.auth.internal_proxy_secret)
     membership = None
-    given = config, reactor, pools.queries, metrics
-    kept = processes.store(*given)
-    if kept is None and config.raft_metadata:
+    store_args = config, reactor, pools.queries, metrics
+    raw_store = processes.store(*store_args)
+    if raw_store is None and config.raft_metadata:
         from callfs.daemon.cluster import build_membership
 
         membership = build_membership(
@@ -195,13 +204,13 @@ def build(
             internal_secrets=lambda: internal_secrets,
             failed=failed,
         )
-    if kept is None:
+    if raw_store is None:
         activity = processes.writer_activity
-        kept = membership.store() if membership else build_store(*given, failpoint, activity=activity)
-    store = instrumented_store(kept, metrics.metadata_query, reactor.seconds)
-    others = other_nodes(config, reactor, pools.disk, metrics, store.instances)
+        raw_store = membership.store() if membership else build_store(*store_args, failpoint, activity=activity)
+    store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
+    peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances)
     raft_tls = None if membership is None else membership.tls
-    certificates = Certificates(config, others, raft_tls, metrics.registry, reactor)
+    certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
     locks = build_locks(config, reactor, metrics, membership, processes.locks(config))
     settings = engine_settings(config)
     janitor = Janitor(
@@ -216,7 +225,7 @@ def build(
     storage = StorageContext(
         metadata=store,
         backends=backends,
-        peers=others.peers,
+        peers=peer_clients.peers,
         settings=settings,
         now=wall_clock,
         clock=reactor,
@@ -235,23 +244,23 @@ def build(
         clock=reactor,
         token_bytes=random_source(),
         metrics=metrics,
-        link_secrets=encoded(config.auth.single_use_link_secret),
-        peers=others.peers,
-        on_garbage_queued=processes.told("garbage", janitor.kick),
-        on_replication_queued=processes.told("replication", replicator.kick),
-        has_inline_room=inline_room(config, kept, reactor.seconds),
+        link_secrets=encode_secrets(config.auth.single_use_link_secret),
+        peers=peer_clients.peers,
+        on_garbage_queued=processes.notifier("garbage", janitor.kick),
+        on_replication_queued=processes.notifier("replication", replicator.kick),
+        has_inline_room=inline_space_check(config, raw_store, reactor.seconds),
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
-        s3_codings=processes.turns(S3_CODINGS),
+        s3_codings=processes.semaphore(S3_CODINGS),
         growing=None if disk is None else disk.growing,
         upload_expiry_seconds=config.server.upload_expiry,
     )
     keys = ApiKeys(secrets.token_bytes(PEPPER_BYTES), {})
-    use_keys(keys, config)
-    limits = Limits(
+    load_keys(keys, config)
+    limits = RateLimits(
         generate=processes.limiter(config.limits.link_generate_rate, config.limits.link_generate_burst),
         download=processes.limiter(config.limits.download_rate, config.limits.download_burst),
-        wrong_keys=processes.limiter(config.limits.auth_failures / 60, config.limits.auth_failures),
+        auth_failures=processes.limiter(config.limits.auth_failures / 60, config.limits.auth_failures),
     )
     transfers = WebSocketTransfers(
         filesystem,
@@ -262,18 +271,18 @@ def build(
         clock=reactor,
         metrics=metrics,
         # WebSockets can stay open indefinitely, so half of the connections are reserved for ordinary requests.
-        most_open=lambda: processes.share((api.settings.max_connections + 1) // 2),
+        most_open=lambda: processes.share_of_limit((api.settings.max_connections + 1) // 2),
         transport_security=config.server.hsts,
         cross_origin=CrossOrigin(config.server.cors_origins),
     )
-    render = processes.render(metrics)
+    render = processes.metrics_renderer(metrics)
     resources = _resources(
         config,
         filesystem,
         replicator,
         store,
         disk,
-        others,
+        peer_clients,
         tuple(backends),
         keys,
         limits,
@@ -285,12 +294,12 @@ def build(
         ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)
     )
 
-    resources = [processes.served(each) for each in resources]
+    resources = [processes.wrap_resource(each) for each in resources]
     authenticator = Authenticator(
         keys,
         wall_clock,
         basic_over_http=config.server.basic_over_http,
-        limit=limits.wrong_keys,
+        limit=limits.auth_failures,
         seconds=reactor.seconds,
         metrics=metrics,
     )
@@ -316,17 +325,17 @@ def build(
         pools=pools,
         disk=disk,
         bucket=bucket,
-        others=others,
+        peer_clients=peer_clients,
         certificates=certificates,
         membership=membership,
         internal_secrets=internal_secrets,
         processes=processes,
-        kept=kept,
+        raw_store=raw_store,
         store=store,
         locks=locks,
         janitor=janitor,
         replicator=replicator,
-        shard_care=shard_care(config, replace(storage, on_replication_queued=replicator.kick)),
+        shard_services=build_shard_services(config, replace(storage, on_replication_queued=replicator.kick)),
         filesystem=filesystem,
         keys=keys,
         limits=limits,
@@ -342,10 +351,10 @@ def _resources(
     replicator: Replicator,
     store: IMetadataStore,
     disk: LocalDisk | None,
-    others: OtherNodes,
+    peer_clients: PeerClients,
     backends: tuple[str, ...],
     keys: ApiKeys,
-    limits: Limits,
+    limits: RateLimits,
     metrics: Metrics,
     readiness: Readiness,
     render: Render,
@@ -356,7 +365,7 @@ def _resources(
     files = FileResource(filesystem, placements, config.server.max_upload_bytes, config.external_url)
     resources: list[object] = [
         files,
-        *upload_resources(config, filesystem, placements, others),
+        *upload_resources(config, filesystem, placements, peer_clients),
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),
         *link_resources(config, filesystem, limits.generate, limits.download, metrics),
@@ -372,14 +381,14 @@ def _resources(
         ),
     ]
     # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.
-    page = PageResource(link_files() | (page_files() if config.server.page else {}))
+    web_ui = PageResource(link_files() | (page_files() if config.server.page else {}))
     webdav = (
         WebdavResource(
             filesystem, files, wall_clock, lambda: None if disk is None else disk.watch.usage, config.external_url
         ),
         LockResource(filesystem, wall_clock, config.external_url),
     )
-    return [*resources, DescriptionResource(route_table(resources), config.external_url), page, *webdav]
+    return [*resources, DescriptionResource(route_table(resources), config.external_url), web_ui, *webdav]
 
 
 def site_settings(config: Config) -> SiteSettings:

@@ -19,7 +19,7 @@ from twisted.python import log
 
 from callfs.ids import TokenBytes
 
-_DRAWN_BYTES = 4096
+_RANDOM_BUFFER_BYTES = 4096
 
 
 def raise_file_limit() -> int:
@@ -59,12 +59,12 @@ def random_source() -> TokenBytes:
     The source is thread-safe. A process must not fork after using it, because both processes would get the same
     bytes.
     """
-    drawn = BytesIO()
+    buffer = BytesIO()
 
     def token_bytes(count: int) -> bytes:
-        nonlocal drawn
-        while len(token := drawn.read(count)) < count:
-            drawn = BytesIO(os.urandom(max(count, _DRAWN_BYTES)))
+        nonlocal buffer
+        while len(token := buffer.read(count)) < count:
+            buffer = BytesIO(os.urandom(max(count, _RANDOM_BUFFER_BYTES)))
         return token
 
     return token_bytes
@@ -82,10 +82,12 @@ def prepare_reactor(reactor: Any) -> None:
     that context, and setting it costs 5% of the time of a small request.
     """
     reactor.seconds = time.monotonic
-    log.callWithLogger = _call_plainly  # type: ignore[assignment]
+    log.callWithLogger = _call_without_log_context  # type: ignore[assignment]
 
 
-def _call_plainly(_logger: object, function: Callable[..., object], *args: object, **kwargs: object) -> object:
+def _call_without_log_context(
+    _logger: object, function: Callable[..., object], *args: object, **kwargs: object
+) -> object:
     """Call ``function`` and log any exception that it raises."""
     try:
         return function(*args, **kwargs)
@@ -101,7 +103,9 @@ def on_hangup(reactor: IReactorFromThreads, call: Callable[[], None]) -> None:
     signal.signal(signal.SIGHUP, lambda _number, _frame: reactor.callFromThread(call))
 
 
-def on_repeated_end(reactor: IReactorFromThreads, is_ending: Callable[[], bool], call: Callable[[], None]) -> None:
+def on_repeated_stop_signal(
+    reactor: IReactorFromThreads, is_stopping: Callable[[], bool], call: Callable[[], None]
+) -> None:
     """
     Install process-wide handlers that run ``call`` on the reactor thread for repeated SIGTERM or SIGINT.
 
@@ -109,24 +113,24 @@ def on_repeated_end(reactor: IReactorFromThreads, is_ending: Callable[[], bool],
 
     :param is_stopping: returns whether the process is already stopping for another reason.
     """
-    asked = False
+    signaled = False
 
-    def watch(number: signal.Signals) -> None:
-        first: Any = signal.getsignal(number)
+    def install(number: signal.Signals) -> None:
+        original_handler: Any = signal.getsignal(number)
 
         def handle(signum: int, frame: FrameType | None) -> None:
-            nonlocal asked
-            if asked or is_ending():
+            nonlocal signaled
+            if signaled or is_stopping():
                 reactor.callFromThread(call)
             else:
-                asked = True
-                first(signum, frame)
+                signaled = True
+                original_handler(signum, frame)
 
-        if callable(first):
+        if callable(original_handler):
             signal.signal(number, handle)
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        watch(number)
+        install(number)
 
 
 def remove_stale_socket(path: str) -> None:

@@ -23,15 +23,15 @@ from callfs.config.sources import ConfigurationError
 from callfs.daemon.http3 import serve_http_3
 from callfs.daemon.listen import listen
 from callfs.daemon.node import build
-from callfs.daemon.process import on_hangup, on_repeated_end, prepare_reactor, raise_file_limit
+from callfs.daemon.process import on_hangup, on_repeated_stop_signal, prepare_reactor, raise_file_limit
 from callfs.daemon.readiness import ReadinessChecks
 from callfs.daemon.registration import register
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.startup_checks import IdentityChecks
-from callfs.daemon.supervisor import supervisor_of
-from callfs.daemon.workers.crew import processes_of
+from callfs.daemon.supervisor import supervisor_from_environment
+from callfs.daemon.workers.crew import build_process_model
 from callfs.daemon.workers.fork_server import ForkServer
-from callfs.daemon.workers.reloading import take_over
+from callfs.daemon.workers.reloading import apply_config
 from callfs.errors import (
     CallFSError,
     CannotTakePart,
@@ -101,13 +101,13 @@ class NodeService(Service):
         self._starting: Deferred[None] | None = None
         self._awaiting_bucket: Deferred[None] | None = None
         self._stopping: Deferred[None] | None = None
-        self._is_ending = False
+        self._is_stopping = False
         self._heartbeat: Heartbeat | None = None
-        self._supervisor = supervisor_of(os.environ, reactor)
+        self._supervisor = supervisor_from_environment(os.environ, reactor)
         self._audit: AuditLog | None = None
-        self._use_log_settings(loaded.config)
-        processes = processes_of(loaded.config, reactor, observer, fork_server)
-        self._node = build(loaded.config, reactor, self._readiness, failpoint, self._unable, processes)
+        self._apply_log_settings(loaded.config)
+        processes = build_process_model(loaded.config, reactor, observer, fork_server)
+        self._node = build(loaded.config, reactor, self._readiness, failpoint, self._fail_running_node, processes)
         self._node.metrics.lost_log_events(observer.lost_events)
         self._checks = ReadinessChecks(self._node, loaded.config, reactor)
         self._identity_checks = IdentityChecks(self._node, loaded.config, self._checks, reactor)
@@ -134,16 +134,16 @@ class NodeService(Service):
     def _fail(self, text: str, **fields: Any) -> None:
         self.failed = True
         self._log.critical(text, event="start_failed", **fields)
-        self._say_status(text.format(**fields))
-        self._reactor.callLater(0, self._end_reactor)
+        self._report_status(text.format(**fields))
+        self._reactor.callLater(0, self._stop_reactor)
 
-    def _unable(self, reason: str) -> None:
+    def _fail_running_node(self, reason: str) -> None:
         """Stop the reactor because the running node cannot continue."""
         self._fail("CallFS has to stop: {reason}", reason=reason)
 
-    def _end_reactor(self) -> None:
-        if not self._is_ending:
-            self._is_ending = True
+    def _stop_reactor(self) -> None:
+        if not self._is_stopping:
+            self._is_stopping = True
             self._reactor.stop()
 
     async def _start_parts(self) -> None:
@@ -161,37 +161,37 @@ class NodeService(Service):
             self._node.disk.root.lock()
         self._node.pools.start()
         self._node.processes.prepare()
-        on_hangup(self._reactor, self._hangup)
-        on_repeated_end(self._reactor, lambda: self._is_ending, self._stopping_already)
+        on_hangup(self._reactor, self._handle_sighup)
+        on_repeated_stop_signal(self._reactor, lambda: self._is_stopping, self._log_repeated_signal)
         self._node.metrics_site.ready = True
         await self._listen(self._node.site, config.server.listen_addr, "server.listen_addr")
         self._http_3_port = serve_http_3(config, self._reactor, self._node)
         if config.metrics.listen_addr:
             await self._listen(self._node.metrics_site, config.metrics.listen_addr, "metrics.listen_addr")
-        expected_id = await self._identity_checks.expected_store()
+        expected_id = await self._identity_checks.expected_store_id()
         await self._start_raft()
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
         self._node.locks.start()
-        await self._retry_until_available(self._identity_checks.recognise_root)
+        await self._retry_until_available(self._identity_checks.verify_data_directory)
         await self._retry_until_available(self._check_bucket)
         await self._retry_until_available(self._register)
-        await self._retry_until_available(self._identity_checks.warn_of_mistaken_url)
-        await self._clear_leftovers()
+        await self._retry_until_available(self._identity_checks.check_advertised_url)
+        await self._remove_staged_blobs()
         await self._node.filesystem.uploads.start()
         if self._node.disk is not None:
             self._node.disk.watch.startService()
         self._node.janitor.startService()
         self._node.replicator.startService()
-        for care in self._node.shard_care:
-            care.startService()
-        if not self._is_ending:
-            await self._node.processes.begin(self._node, self._config)
+        for service in self._node.shard_services:
+            service.startService()
+        if not self._is_stopping:
+            await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True
             self._supervisor.ready()
             if self._node.bucket is None or self._node.bucket.gate.is_open:
-                self._say_ready()
+                self._report_ready()
 
-    def _say_ready(self) -> None:
+    def _report_ready(self) -> None:
         self._supervisor.status("serving")
         self._node.metrics.ready(True)
         self._log.info(
@@ -208,7 +208,7 @@ class NodeService(Service):
         except OSError as error:
             raise StartupError(f"log.audit_path, {path}, can't be written: {error.strerror}") from error
 
-    def _say_status(self, text: str) -> None:
+    def _report_status(self, text: str) -> None:
         self._supervisor.status(self.observer.redacted(text))
 
     async def _listen(self, site: CallFSSite, address: str, key: str) -> None:
@@ -221,26 +221,28 @@ class NodeService(Service):
 
         :raises _Interrupted: the node was asked to stop.
         """
-        told = ""
-        while not self._is_ending:
+        last_reason = ""
+        while not self._is_stopping:
             try:
                 await step()
                 return
             except (MetadataUnavailable, OutcomeUnknown) as error:
-                if error.message != told:
-                    told = error.message
-                    self._log.warn("waiting for the metadata store: {reason}", event="store_awaited", reason=told)
-                    self._say_status(f"waiting for the metadata store: {told}")
+                if error.message != last_reason:
+                    last_reason = error.message
+                    self._log.warn(
+                        "waiting for the metadata store: {reason}", event="store_awaited", reason=last_reason
+                    )
+                    self._report_status(f"waiting for the metadata store: {last_reason}")
             except PeerUnavailable as error:
-                self._say_bucket_awaited(error)
-            if not self._is_ending:
+                self._report_bucket_unavailable(error)
+            if not self._is_stopping:
                 await deferLater(self._reactor, _STORE_RETRY_SECONDS)
         raise _Interrupted
 
     async def _start_raft(self) -> None:
         """Start the Raft node, if the metadata is stored in Raft."""
         membership = self._node.membership
-        if membership is None or self._is_ending:
+        if membership is None or self._is_stopping:
             return
         if membership.certificate_watch is not None:
             membership.certificate_watch.start()
@@ -261,42 +263,42 @@ class NodeService(Service):
         backends. The bucket is inaccessible until the check succeeds.
         """
         try:
-            await self._identity_checks.recognise_bucket()
+            await self._identity_checks.verify_bucket()
         except PeerUnavailable as error:
-            self._say_bucket_awaited(error)
+            self._report_bucket_unavailable(error)
             self._awaiting_bucket = self._await_bucket()
 
     @returns_deferred
     async def _await_bucket(self) -> None:
         try:
             await deferLater(self._reactor, _STORE_RETRY_SECONDS)
-            await self._retry_until_available(self._identity_checks.recognise_bucket)
+            await self._retry_until_available(self._identity_checks.verify_bucket)
             self._log.info("S3 is available", event="bucket_recognised")
             if self._node.site.ready:
-                self._say_ready()
+                self._report_ready()
             self._node.janitor.backend_came()
             self._node.replicator.retry_now()
         except _Interrupted:
             pass
         except (StartupError, CallFSError) as error:
-            self._unable(str(error))
+            self._fail_running_node(str(error))
         except Exception:
             self._log.failure("the bucket can't be used", event="bucket_failed")
-            self._unable("the bucket can't be used; the cause is in the log above")
+            self._fail_running_node("the bucket can't be used; the cause is in the log above")
 
-    def _say_bucket_awaited(self, error: PeerUnavailable) -> None:
+    def _report_bucket_unavailable(self, error: PeerUnavailable) -> None:
         self._log.warn("waiting for S3: {reason}", event="bucket_awaited", reason=error.message)
-        self._say_status(f"waiting for S3: {error.message}")
+        self._report_status(f"waiting for S3: {error.message}")
 
     @returns_deferred
     async def _register(self) -> None:
         """Register this node and start its heartbeat."""
         identity = self._checks.identity
         self._heartbeat = await register(
-            self._node, self._config.advertise_url, identity, self._reactor, displaced=self._unable
+            self._node, self._config.advertise_url, identity, self._reactor, displaced=self._fail_running_node
         )
 
-    async def _clear_leftovers(self) -> None:
+    async def _remove_staged_blobs(self) -> None:
         """
         Remove all staged blobs regardless of age: no upload is in flight yet, and the clock may have gone back.
         """
@@ -312,7 +314,7 @@ class NodeService(Service):
     def _readiness(self) -> Deferred[Mapping[str, Mapping[str, Any]]]:
         return self._checks.parts()
 
-    def _hangup(self) -> None:
+    def _handle_sighup(self) -> None:
         self._supervisor.reloading()
         if self._audit is not None:
             self._audit.reopen()
@@ -330,9 +332,9 @@ class NodeService(Service):
         changes = reloadable_changes(self._config, loaded.config)
         for warning in loaded.warnings:
             self._log.warn("{warning}", event="configuration_warning", warning=warning)
-        self._use_log_settings(loaded.config)
+        self._apply_log_settings(loaded.config)
         self._config = apply_reload(self._config, loaded.config)
-        take_over(self._node, self._config)
+        apply_config(self._node, self._config)
         self._node.processes.reload(self._config).addCallback(lambda _: self._reloaded(changes))
 
     def _reloaded(self, changes: Changes) -> None:
@@ -345,7 +347,7 @@ class NodeService(Service):
                 settings=", ".join(changes.after_restart),
             )
 
-    def _use_log_settings(self, config: Config) -> None:
+    def _apply_log_settings(self, config: Config) -> None:
         # Keep redacting the old secrets. They may be in use until a restart (a database password, for example) or
         # appear in pending log events.
         self.observer.set_secrets((*self._config.secrets(), *config.secrets()))
@@ -365,7 +367,7 @@ class NodeService(Service):
     async def _stop(self) -> None:
         self._log.info("stopping", event="stopping")
         self._supervisor.stopping(self._config.server.shutdown_timeout)
-        self._is_ending = True
+        self._is_stopping = True
         starting, node = self._starting, self._node
         shutdown = Shutdown(node, self._reactor, self._config.server.shutdown_timeout)
         if node.membership is not None and not node.site.ready:
@@ -390,5 +392,5 @@ class NodeService(Service):
             self._audit.close()
         self._log.info("stopped", event="stopped")
 
-    def _stopping_already(self) -> None:
+    def _log_repeated_signal(self) -> None:
         self._log.info("already stopping; ignoring the repeated signal", event="stopping_already")

@@ -38,7 +38,7 @@ def _erasure_settings(config: Config) -> ErasureSettings:
     )
 
 
-def use_keys(keys: ApiKeys, config: Config) -> None:
+def load_keys(keys: ApiKeys, config: Config) -> None:
     """Replace the accepted keys with those of this configuration."""
     auth = config.auth
     keys.replace(
@@ -46,10 +46,10 @@ def use_keys(keys: ApiKeys, config: Config) -> None:
         [key.reveal() for key in auth.api_keys],
         auth.admins,
         [secret.reveal() for secret in auth.internal_proxy_secret],
-        encoded(auth.single_use_link_secret),
+        encode_secrets(auth.single_use_link_secret),
     )
 
 
-def encoded(secrets_: tuple[Secret, ...]) -> list[bytes]:
+def encode_secrets(secrets_: tuple[Secret, ...]) -> list[bytes]:
     """Encode secrets as bytes."""
     return [secret.reveal().encode() for secret in secrets_]

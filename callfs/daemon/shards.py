@@ -9,10 +9,10 @@ from callfs.fs.maintenance.scrub import Scrubber
 from callfs.fs.maintenance.shard_watch import ShardWatch
 from callfs.fs.placement import S3_BACKEND
 
-ShardCare = tuple[ShardWatch | Scrubber | BucketCensus, ...]
+ShardServices = tuple[ShardWatch | Scrubber | BucketCensus, ...]
 
 
-def shard_care(config: Config, context: StorageContext) -> ShardCare:
+def build_shard_services(config: Config, context: StorageContext) -> ShardServices:
     """
     Build the services that detect lost shards and damaged blobs.
 

@@ -15,14 +15,14 @@ from callfs.runtime.deferreds import shielded, with_timeout
 
 _log = Logger()
 
-_LAST_SECONDS = 1.0
+_ABORT_GRACE_SECONDS = 1.0
 """Extra time that aborted components get to finish."""
 
-_AT_LEAST_SECONDS = 0.1
+_MIN_STEP_SECONDS = 0.1
 """Minimum time that each step gets, even after the deadline."""
 
 
-class _TooLate(Exception):
+class _StepTimeout(Exception):
     """Raised when a shutdown step times out."""
 
 
@@ -37,12 +37,12 @@ class Shutdown:
     :param grace_seconds: ``server.shutdown_timeout``, counted from now.
     """
 
-    def __init__(self, node: Node, reactor: Any, patience_seconds: float) -> None:
+    def __init__(self, node: Node, reactor: Any, grace_seconds: float) -> None:
         self._node = node
         self._reactor = reactor
-        self._patience_seconds = patience_seconds
-        self._ends_at: float = reactor.seconds() + patience_seconds
-        self._cutting: IDelayedCall = reactor.callLater(patience_seconds, self._cut)
+        self._grace_seconds = grace_seconds
+        self._deadline: float = reactor.seconds() + grace_seconds
+        self._abort_timer: IDelayedCall = reactor.callLater(grace_seconds, self._abort)
 
     async def run(self, heartbeat: Heartbeat | None) -> None:
         """
@@ -51,25 +51,25 @@ class Shutdown:
         :param heartbeat: the node's heartbeat, if it has been started.
         """
         node = self._node
-        others = node.processes.stop(self._left_seconds())
-        await gatherResults([node.site.stop(self._left_seconds()), node.transfers.stop(), others])
+        workers_stopped = node.processes.stop(self._remaining_seconds())
+        await gatherResults([node.site.stop(self._remaining_seconds()), node.transfers.stop(), workers_stopped])
         await node.metrics_site.stop(0)
         # Uploads that were complete when their client disconnected may still be committing.
-        await self._in_time("uploads", lambda: Deferred.fromCoroutine(node.filesystem.settled()))
-        await self._in_time("upload maintenance", node.filesystem.uploads.stop)
+        await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.settled()))
+        await self._run_step("upload maintenance", node.filesystem.uploads.stop)
         if heartbeat is not None:
-            await self._in_time("the heartbeat", heartbeat.stopService)
-        for care in node.shard_care:
-            await self._in_time("shard maintenance", care.stopService)
-        await self._in_time("replication", node.replicator.stopService)
-        await self._in_time("the janitor", node.janitor.stopService)
+            await self._run_step("the heartbeat", heartbeat.stopService)
+        for service in node.shard_services:
+            await self._run_step("shard maintenance", service.stopService)
+        await self._run_step("replication", node.replicator.stopService)
+        await self._run_step("the janitor", node.janitor.stopService)
         if node.disk is not None:
             node.disk.watch.stopService()
-        for place in (node.disk, node.bucket):
-            if place is not None:
-                await self._in_time(f"the backend {place.blobs.name}", place.blobs.close)
-        await self._in_time("peer connections", node.others.peers.close)
-        await self._in_time("locks", node.locks.service.close)
+        for backend in (node.disk, node.bucket):
+            if backend is not None:
+                await self._run_step(f"the backend {backend.blobs.name}", backend.blobs.close)
+        await self._run_step("peer connections", node.peer_clients.peers.close)
+        await self._run_step("locks", node.locks.service.close)
         await node.store.close()
         node.certificates.stop()
         if node.membership is not None:
@@ -79,29 +79,29 @@ class Shutdown:
         if node.disk is not None:
             node.disk.root.unlock()
         node.pools.stop()
-        if self._cutting.active():
-            self._cutting.cancel()
+        if self._abort_timer.active():
+            self._abort_timer.cancel()
 
-    def _left_seconds(self, more_seconds: float = 0.0) -> float:
+    def _remaining_seconds(self, extra_seconds: float = 0.0) -> float:
         now_seconds: float = self._reactor.seconds()
-        return max(0.0, self._ends_at + more_seconds - now_seconds)
+        return max(0.0, self._deadline + extra_seconds - now_seconds)
 
-    def _cut(self) -> None:
+    def _abort(self) -> None:
         self._node.transfers.cut()
         if self._node.bucket is not None:
             self._node.bucket.bucket.abort()
 
-    async def _in_time(self, what: str, step: Callable[[], Deferred[None]]) -> None:
+    async def _run_step(self, component: str, step: Callable[[], Deferred[None]]) -> None:
         """Wait for a step until the deadline. A step that times out continues in the background."""
-        limit_seconds = max(_AT_LEAST_SECONDS, self._left_seconds(_LAST_SECONDS))
+        limit_seconds = max(_MIN_STEP_SECONDS, self._remaining_seconds(_ABORT_GRACE_SECONDS))
         try:
-            await with_timeout(shielded(step()), limit_seconds, self._reactor, _TooLate)
-        except _TooLate:
+            await with_timeout(shielded(step()), limit_seconds, self._reactor, _StepTimeout)
+        except _StepTimeout:
             _log.warn(
                 "no longer waiting for {what} to stop: server.shutdown_timeout ({seconds} s) has expired",
                 event="stop_cut",
-                what=what,
-                seconds=self._patience_seconds,
+                what=component,
+                seconds=self._grace_seconds,
             )
         except Exception:
-            _log.failure("{what} did not stop cleanly", event="stop_failed", what=what)
+            _log.failure("{what} did not stop cleanly", event="stop_failed", what=component)

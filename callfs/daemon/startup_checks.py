@@ -21,7 +21,7 @@ from callfs.model import S3Placement
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.mounts import missing_mount
 
-_PAGE = 1000
+_PAGE_SIZE = 1000
 
 _log = Logger()
 
@@ -50,7 +50,7 @@ class IdentityChecks:
         self._missing_mount = missing_mount
 
     @returns_deferred
-    async def expected_store(self) -> str | None:
+    async def expected_store_id(self) -> str | None:
         """
         Return the ID of the store that the node's files belong to, so that an empty store is not used by mistake.
 
@@ -71,11 +71,11 @@ class IdentityChecks:
             # An unresponsive bucket is checked later, while the node serves content that does not need it.
             with suppress(PeerUnavailable):
                 seconds = self._config.server.metadata_op_timeout
-                store_id = await with_timeout(bucket.bucket.owner(), seconds, self._clock, _no_answer)
+                store_id = await with_timeout(bucket.bucket.owner(), seconds, self._clock, _s3_timeout)
         if store_id is not None:
             self._refuse_new_cluster(store_id)
         else:
-            self._refuse_missing_disk()
+            self._refuse_unmounted_disk()
         return store_id
 
     @returns_deferred
@@ -89,8 +89,8 @@ class IdentityChecks:
             await self._node.store.open(expected_id=expected_id)
         except WrongStore as error:
             disk = self._node.disk
-            place = "" if disk is None else f" (data directory {disk.root.path})"
-            raise StartupError(f"{error}{place}") from error
+            location = "" if disk is None else f" (data directory {disk.root.path})"
+            raise StartupError(f"{error}{location}") from error
 
     def _refuse_new_cluster(self, store_id: str) -> None:
         raft = self._config.raft
@@ -103,20 +103,20 @@ class IdentityChecks:
             "and let it rejoin"
         )
 
-    def _refuse_missing_disk(self) -> None:
+    def _refuse_unmounted_disk(self) -> None:
         metadata = self._config.metadata_path
         if metadata is not None and (metadata.is_file() or _has_files(metadata)):
             return
-        point = self._missing_mount(self._config.data_paths())
-        if point is not None:
+        mount_point = self._missing_mount(self._config.data_paths())
+        if mount_point is not None:
             raise StartupError(
-                f"{point} has no data of this node yet and isn't mounted, although /etc/fstab lists it: files "
+                f"{mount_point} has no data of this node yet and isn't mounted, although /etc/fstab lists it: files "
                 "would be stored on the underlying file system. Mount it, or remove its line from /etc/fstab if "
                 "it is not needed"
             )
 
     @returns_deferred
-    async def recognise_root(self) -> None:
+    async def verify_data_directory(self) -> None:
         """Verify that the data directory belongs to the metadata store."""
         disk, store = self._node.disk, self._node.store
         if disk is None:
@@ -132,34 +132,34 @@ class IdentityChecks:
             root_has_blobs=disk.root.has_blobs(),
         )
         if decision.verdict is Verdict.REFUSE:
-            raise StartupError(f"{decision.message} ({self._places(disk)})")
+            raise StartupError(f"{decision.message} ({self._describe_locations(disk)})")
         self._checks.identity = identity or disk.root.adopt(store.store_id)
 
-    def _places(self, disk: LocalDisk) -> str:
+    def _describe_locations(self, disk: LocalDisk) -> str:
         store = self._config.metadata_store
         kind = "raft" if self._node.membership is not None else store.type
         database = f"database {store.sqlite_path}" if kind == "sqlite" else f"metadata in {kind}"
         return f"data directory {disk.root.path}, {database}"
 
     @returns_deferred
-    async def recognise_bucket(self) -> None:
+    async def verify_bucket(self) -> None:
         """Verify that the bucket belongs to the metadata store. The bucket is inaccessible until this succeeds."""
         store, bucket = self._node.store, self._node.bucket
         if bucket is not None:
-            await bucket.bucket.verify_or_claim(store.store_id, store.was_empty, self._names_shared_blobs)
+            await bucket.bucket.verify_or_claim(store.store_id, store.was_empty, self._references_s3_blobs)
             bucket.gate.open_gate()
 
-    async def _names_shared_blobs(self) -> bool:
+    async def _references_s3_blobs(self) -> bool:
         """Return whether any file has a copy in the bucket. Scans all blobs until it finds one."""
         after = ""
-        while page := await self._node.store.list_blobs(after, _PAGE):
+        while page := await self._node.store.list_blobs(after, _PAGE_SIZE):
             if any(isinstance(blob.placement, S3Placement) for blob, _ in page):
                 return True
             after = page[-1][0].id
         return False
 
     @returns_deferred
-    async def warn_of_mistaken_url(self) -> None:
+    async def check_advertised_url(self) -> None:
         """Warn if the URL that this node advertises to other nodes cannot be correct."""
         config = self._config
         others = [each for each in await self._node.store.instances() if each.id != self._node.instance_id]
@@ -178,9 +178,9 @@ class IdentityChecks:
                 )
 
 
-def _no_answer() -> PeerUnavailable:
+def _s3_timeout() -> PeerUnavailable:
     return PeerUnavailable("S3 isn't responding")
 
 
-def _has_files(folder: Path) -> bool:
-    return folder.exists() and any(folder.iterdir())
+def _has_files(directory: Path) -> bool:
+    return directory.exists() and any(directory.iterdir())

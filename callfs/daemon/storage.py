@@ -45,7 +45,7 @@ class LocalDisk:
     """
 
     root: DataDirectory
-    kept: LocalBackend
+    raw_backend: LocalBackend
     blobs: IBlobBackend
     growing: IPartialUploadStore
     watch: DiskWatch
@@ -66,13 +66,13 @@ class SharedBucket:
 
 
 @dataclass(frozen=True, kw_only=True)
-class OtherNodes:
+class PeerClients:
     """The clients for other nodes."""
 
     peers: Peers
     client: PeerClient
 
-    def verify_as(self, config: Config) -> None:
+    def configure_tls(self, config: Config) -> None:
         """
         Apply the configuration's policy for verifying peer certificates.
 
@@ -84,7 +84,7 @@ class OtherNodes:
         )
 
 
-def local_disk(
+def build_local_disk(
     config: Config,
     reactor: Any,
     pool: ThreadPool,
@@ -111,14 +111,14 @@ def local_disk(
     )
     return LocalDisk(
         root=DataDirectory(path, secrets.token_bytes),
-        kept=blobs,
+        raw_backend=blobs,
         blobs=instrumented_backend(blobs, metrics.backend_operation, time.monotonic),
         growing=blobs.partial_uploads,
         watch=DiskWatch(blobs.space, jobs=ThreadRunner(reactor, queries), clock=reactor, metrics=metrics),
     )
 
 
-def shared_bucket(
+def build_shared_bucket(
     config: Config,
     reactor: Any,
     pool: ThreadPool,
@@ -137,7 +137,7 @@ def shared_bucket(
     from callfs.backends.s3.backend import S3Backend
     from callfs.backends.s3.settings import S3Settings
 
-    def answers() -> None:
+    def recovered() -> None:
         # The first response is to the ownership check. Nothing else can use the bucket at that point.
         if gate.is_open:
             on_recovered()
@@ -149,20 +149,20 @@ def shared_bucket(
         now=now,
         clock=reactor,
         random=random.SystemRandom().random,
-        on_recovered=answers,
+        on_recovered=recovered,
     )
     gate = StartupGate(bucket)
     blobs = instrumented_backend(gate.blobs, metrics.backend_operation, time.monotonic)
     return SharedBucket(bucket=bucket, gate=gate, blobs=blobs)
 
 
-def other_nodes(
+def build_peer_clients(
     config: Config,
     reactor: Any,
     pool: ThreadPool,
     metrics: Metrics,
     registered: Callable[[], Deferred[Sequence[Instance]]],
-) -> OtherNodes:
+) -> PeerClients:
     """
     Build the clients for other nodes.
 
@@ -191,4 +191,4 @@ def other_nodes(
         registered=registered,
         jobs=ThreadRunner(reactor, pool),
     )
-    return OtherNodes(peers=peers, client=client)
+    return PeerClients(peers=peers, client=client)

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from callfs.backends.peer.passing import PeerRequestForwarder
 from callfs.config.schema import Config
-from callfs.daemon.storage import OtherNodes
+from callfs.daemon.storage import PeerClients
 from callfs.fs.filesystem import Filesystem
 from callfs.web.resources.placement_options import Placements
 from callfs.web.uploads.others import OtherUploads
@@ -16,13 +16,13 @@ from callfs.web.uploads.routes import InternalUploadResource, UploadResource
 
 
 def upload_resources(
-    config: Config, filesystem: Filesystem, placements: Placements, others: OtherNodes
+    config: Config, filesystem: Filesystem, placements: Placements, peer_clients: PeerClients
 ) -> tuple[object, ...]:
     """Build the upload resources for clients and for other nodes."""
-    most_bytes, base_path = config.server.max_upload_bytes, urlsplit(config.external_url).path
-    own = OwnUploads(filesystem.uploads, placements, most_bytes, secrets.token_bytes, base_path)
-    passer = PeerRequestForwarder(others.peers, config.server.file_op_timeout)
+    max_bytes, base_path = config.server.max_upload_bytes, urlsplit(config.external_url).path
+    local = OwnUploads(filesystem.uploads, placements, max_bytes, secrets.token_bytes, base_path)
+    forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
     return (
-        UploadResource(own, OtherUploads(filesystem, passer), most_bytes),
-        InternalUploadResource(own, placements.instance_id),
+        UploadResource(local, OtherUploads(filesystem, forwarder), max_bytes),
+        InternalUploadResource(local, placements.instance_id),
     )

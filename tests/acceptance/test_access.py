@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from callfs.config.loader import load
 from callfs.daemon.node import build
-from callfs.daemon.workers.processes import Processes
+from callfs.daemon.workers.processes import ProcessModel
 from callfs.runtime.failpoints import no_failpoint
 from callfs.web.routing import Access, RouteEntry
 from tests.support.daemon import Daemon
@@ -25,7 +25,7 @@ UNTOUCHED = {"If-Match": '"no-such-content"'}
 def table(daemon: Daemon) -> tuple[RouteEntry, ...]:
     """The routes of a node with the running one's configuration."""
     config = load(daemon.config_path, {}, daemon.folder).config
-    return build(config, Clock(), lambda: succeed({}), no_failpoint, lambda _: None, Processes()).site.table
+    return build(config, Clock(), lambda: succeed({}), no_failpoint, lambda _: None, ProcessModel()).site.table
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.daemon.readiness import BUCKET_SECONDS, ReadinessChecks
+from callfs.daemon.readiness import BUCKET_CACHE_SECONDS, ReadinessChecks
 from callfs.errors import MetadataUnavailable, PeerUnavailable
 
 
@@ -104,7 +104,7 @@ class TestBucket(SynchronousTestCase):
             assert self.state() == {"ok": True}
         assert self.asked == 1
         self.error = PeerUnavailable("S3 doesn't answer")
-        self.clock.advance(BUCKET_SECONDS - 0.1)
+        self.clock.advance(BUCKET_CACHE_SECONDS - 0.1)
         assert self.state()["ok"] is True
         self.clock.advance(0.1)
         assert [self.state(), self.state()] == [{"ok": False, "message": "S3 doesn't answer"}] * 2

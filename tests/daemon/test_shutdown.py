@@ -46,7 +46,7 @@ class TestTakingDown(SynchronousTestCase):
             filesystem=SimpleNamespace(
                 settled=uploads, uploads=SimpleNamespace(stop=self.step("unfinished uploads"))
             ),
-            shard_care=(SimpleNamespace(stopService=self.step("shards")),),
+            shard_services=(SimpleNamespace(stopService=self.step("shards")),),
             replicator=SimpleNamespace(stopService=self.step("replicator")),
             janitor=SimpleNamespace(stopService=self.step("janitor")),
             disk=SimpleNamespace(
@@ -55,7 +55,7 @@ class TestTakingDown(SynchronousTestCase):
                 watch=SimpleNamespace(stopService=lambda: None),
             ),
             bucket=SimpleNamespace(blobs=place("s3"), bucket=SimpleNamespace(cut=self.step("s3 cut"))),
-            others=SimpleNamespace(peers=SimpleNamespace(close=self.step("peers"))),
+            peer_clients=SimpleNamespace(peers=SimpleNamespace(close=self.step("peers"))),
             locks=SimpleNamespace(service=SimpleNamespace(close=self.step("locks"))),
             store=SimpleNamespace(close=self.step("store")),
             certificates=SimpleNamespace(stop=lambda: None),

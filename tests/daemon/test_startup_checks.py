@@ -27,7 +27,7 @@ class TestOthers(EngineCase):
         node = SimpleNamespace(store=self.store, instance_id=NODE)
         config = Config(server=ServerConfig(**cast(Any, server)))
         with capturedLogs() as events:
-            await IdentityChecks(cast(Any, node), config, cast(Any, None), cast(Any, None)).warn_of_mistaken_url()
+            await IdentityChecks(cast(Any, node), config, cast(Any, None), cast(Any, None)).check_advertised_url()
         return [formatEvent(event) for event in events if event.get("event") == event_name]
 
     async def register(self, name: str) -> None:
@@ -81,7 +81,7 @@ class TestMissingDisk(TestCase):
 
         node = SimpleNamespace(disk=SimpleNamespace(root=self.root), bucket=None, membership=None)
         none = cast(Any, None)
-        return IdentityChecks(cast(Any, node), config, none, none, missing).expected_store()
+        return IdentityChecks(cast(Any, node), config, none, none, missing).expected_store_id()
 
     async def test_nothing_is_begun_below_it(self) -> None:
         """An empty store would be ready at once, and every file missing."""

@@ -27,7 +27,7 @@ from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
-from callfs.daemon.storage import shared_bucket
+from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance
@@ -90,7 +90,7 @@ def doctor() -> None:
                 warnings.append(str(error))
         show(_to_findings(f"metadata store ({config.metadata_store.type})", warnings))
         with _capture_warnings() as warnings:
-            if bucket := shared_bucket(config, reactor, pool, Metrics(), wall_clock):
+            if bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock):
                 try:
                     await bucket.bucket.check()
                 except (CallFSError, StartupError) as error:

@@ -17,7 +17,7 @@ _WARNING_DAYS = 30
 
 
 @dataclass(frozen=True, kw_only=True)
-class Watched:
+class CertificateKind:
     """
     The log event, metric and warning text for one kind of certificate.
 
@@ -28,26 +28,26 @@ class Watched:
 
     event: str
     metric: str
-    what: str
+    subject: str
     consequence: str
 
 
-RAFT = Watched(
+RAFT = CertificateKind(
     event="raft_certificate_expires",
     metric="callfs_raft_certificate_expiry_timestamp_seconds",
-    what="the certificate in raft.tls_cert_file or its CA certificate",
+    subject="the certificate in raft.tls_cert_file or its CA certificate",
     consequence="other nodes reject this node after that date",
 )
-SERVER = Watched(
+SERVER = CertificateKind(
     event="certificate_expires",
     metric="callfs_server_certificate_expiry_timestamp_seconds",
-    what="the certificate in server.cert_file or one in its chain",
+    subject="the certificate in server.cert_file or one in its chain",
     consequence="clients reject it after that date",
 )
-PEERS = Watched(
+PEERS = CertificateKind(
     event="peer_authority_expires",
     metric="callfs_peer_authority_expiry_timestamp_seconds",
-    what="the CA certificate in backend.internal_proxy_ca_file",
+    subject="the CA certificate in backend.internal_proxy_ca_file",
     consequence="this node can't reach other nodes after that date",
 )
 
@@ -65,7 +65,7 @@ class CertificateWatch:
 
     def __init__(
         self,
-        watched: Watched,
+        kind: CertificateKind,
         expires_at: Callable[[], float],
         registry: CollectorRegistry,
         reactor: Any,
@@ -73,11 +73,11 @@ class CertificateWatch:
     ) -> None:
         self._daily = LoopingCall(self._check)
         self._daily.clock = reactor
-        self._watched = watched
+        self._kind = kind
         self._expires_at = expires_at
         self._seconds = seconds
-        description = f"Unix time at which {watched.what} expires."
-        Gauge(watched.metric, description, registry=registry).set_function(expires_at)
+        description = f"Unix time at which {kind.subject} expires."
+        Gauge(kind.metric, description, registry=registry).set_function(expires_at)
 
     def start(self) -> None:
         """Check now, and then once a day."""
@@ -90,14 +90,14 @@ class CertificateWatch:
 
     def _check(self) -> None:
         expires_at = self._expires_at()
-        left_days = (expires_at - self._seconds()) / _DAY_SECONDS
-        if left_days > _WARNING_DAYS:
+        remaining_days = (expires_at - self._seconds()) / _DAY_SECONDS
+        if remaining_days > _WARNING_DAYS:
             return
         self._log.warn(
             "{what} {expires} on {date}: {consequence}. Install a new one, and reload the configuration (SIGHUP)",
-            event=self._watched.event,
-            what=self._watched.what,
-            consequence=self._watched.consequence,
-            expires="expires" if left_days > 0 else "expired",
+            event=self._kind.event,
+            what=self._kind.subject,
+            consequence=self._kind.consequence,
+            expires="expires" if remaining_days > 0 else "expired",
             date=datetime.fromtimestamp(expires_at, UTC).date().isoformat(),
         )

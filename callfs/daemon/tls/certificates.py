@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from callfs.backends.peer.tls import ca_expires_at
 from callfs.cluster.transport.tls import PeerTLS
 from callfs.config.schema import Config
-from callfs.daemon.storage import OtherNodes
+from callfs.daemon.storage import PeerClients
 from callfs.daemon.tls.certificate_watch import PEERS, SERVER, CertificateWatch
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import StartupError
@@ -33,21 +33,21 @@ class Certificates:
     def __init__(
         self,
         config: Config,
-        others: OtherNodes,
+        peer_clients: PeerClients,
         raft: PeerTLS | None,
         registry: CollectorRegistry,
         reactor: Any,
     ) -> None:
         self.server = _server_tls(config)
-        self._others = others
+        self._peer_clients = peer_clients
         self._raft = raft
-        self._authorities_expire_at = 0.0
+        self._ca_expires_at = 0.0
         self._watches = []
         if self.server is not None:
             server = self.server
             self._watches.append(CertificateWatch(SERVER, lambda: server.expires_at, registry, reactor))
         if config.backend.internal_proxy_ca_file is not None:
-            self._watches.append(CertificateWatch(PEERS, lambda: self._authorities_expire_at, registry, reactor))
+            self._watches.append(CertificateWatch(PEERS, lambda: self._ca_expires_at, registry, reactor))
 
     def start(self, config: Config) -> None:
         """
@@ -61,7 +61,7 @@ class Certificates:
             raise StartupError(
                 f"backend.internal_proxy_ca_file can't be read: {error.filename}: {error.strerror}"
             ) from error
-        self._warn()
+        self._warn_if_key_readable()
         for watch in self._watches:
             watch.start()
 
@@ -72,16 +72,16 @@ class Certificates:
 
     def reload(self, config: Config) -> None:
         """Reload all certificate files. If one is unusable, its previous content stays in effect."""
-        self._attempt(lambda: self._verify_peers(config))
+        self._try_reload(lambda: self._verify_peers(config))
         if self._raft is not None:
-            self._attempt(self._raft.reload)
+            self._try_reload(self._raft.reload)
         cert_file, key_file = config.server.cert_file, config.server.key_file
         if self.server is not None and cert_file is not None and key_file is not None:
             server = self.server
-            self._attempt(lambda: server.reload(cert_file, key_file))
-            self._warn()
+            self._try_reload(lambda: server.reload(cert_file, key_file))
+            self._warn_if_key_readable()
 
-    def _attempt(self, step: Callable[[], None]) -> None:
+    def _try_reload(self, step: Callable[[], None]) -> None:
         try:
             step()
         except (StartupError, OSError) as error:
@@ -92,11 +92,11 @@ class Certificates:
             )
 
     def _verify_peers(self, config: Config) -> None:
-        self._others.verify_as(config)
+        self._peer_clients.configure_tls(config)
         if config.backend.internal_proxy_ca_file is not None:
-            self._authorities_expire_at = ca_expires_at(config.backend.internal_proxy_ca_file)
+            self._ca_expires_at = ca_expires_at(config.backend.internal_proxy_ca_file)
 
-    def _warn(self) -> None:
+    def _warn_if_key_readable(self) -> None:
         if self.server is not None and (warning := self.server.readable_key_warning()):
             _log.warn("{warning}", event="readable_key", warning=warning)
 

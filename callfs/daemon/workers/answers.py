@@ -11,12 +11,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.daemon.workers.channel import Channel
-from callfs.daemon.workers.cluster import cluster_answers
-from callfs.daemon.workers.datagrams import ConnectionsOfPort
-from callfs.daemon.workers.processes import Processes, ServedNode
+from callfs.daemon.workers.cluster import cluster_handlers
+from callfs.daemon.workers.datagrams import PortConnectionTracker
+from callfs.daemon.workers.processes import ProcessModel, ServedNode
 from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
-from callfs.daemon.workers.requests import RequestsOfWorker
-from callfs.daemon.workers.turns import TurnsOfWorker
+from callfs.daemon.workers.requests import ForwardedRequestHandler
+from callfs.daemon.workers.turns import WorkerPermits
 from callfs.errors import CallFSError, InternalError
 from callfs.fs.context import Turns
 from callfs.metadata.raft.codec import decode_command, encode_refusal, encode_result
@@ -30,13 +30,13 @@ from callfs.telemetry.registry import exposition
 from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources.system import Render
 
-_LIMITS = 3
-_SAMPLES_PATIENCE_SECONDS = 1.0
+_RATE_LIMIT_COUNT = 3
+_SAMPLES_TIMEOUT_SECONDS = 1.0
 
 _log = Logger()
 
 
-class AnsweringProcess(Processes):
+class MainProcessModel(ProcessModel):
     """
     The process model of a main process that has workers, including the handlers for their calls.
 
@@ -47,15 +47,15 @@ class AnsweringProcess(Processes):
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._tables = shared_tables(_LIMITS)
+        self._tables = shared_tables(_RATE_LIMIT_COUNT)
         activity = shared_memory()
         self.writer_activity = WriterActivity(activity)
         self.memory = (self._tables, activity)
         self.serving: list[Channel] = []
-        self._next_table = iter(range(_LIMITS))
+        self._next_table = iter(range(_RATE_LIMIT_COUNT))
         self._listeners: dict[str, Callable[[], None]] = {}
         self._resources: dict[str, object] = {}
-        self._turns: DeferredSemaphore
+        self._semaphore: DeferredSemaphore
         self._metrics: AddedUp
 
     # Shared state
@@ -64,48 +64,48 @@ class AnsweringProcess(Processes):
         """See :class:`ProcessModel`."""
         return SharedRateLimiter(rate, burst, descriptor=self._tables, table=next(self._next_table))
 
-    def told(self, event: str, listener: Callable[[], None]) -> Callable[[], None]:
+    def notifier(self, event: str, listener: Callable[[], None]) -> Callable[[], None]:
         """See :class:`ProcessModel`. Workers can trigger the listener too."""
         self._listeners[event] = listener
         return listener
 
-    def turns(self, count: int) -> Turns:
+    def semaphore(self, count: int) -> Turns:
         """See :class:`ProcessModel`."""
-        self._turns = DeferredSemaphore(count)
-        return self._turns
+        self._semaphore = DeferredSemaphore(count)
+        return self._semaphore
 
-    def served(self, resource: object) -> object:
+    def wrap_resource(self, resource: object) -> object:
         """See :class:`ProcessModel`. Workers may forward requests to any resource."""
         self._resources[type(resource).__name__] = resource
         return resource
 
-    def render(self, metrics: Metrics) -> Render:
+    def metrics_renderer(self, metrics: Metrics) -> Render:
         """See :class:`ProcessModel`."""
         self._metrics = AddedUp(metrics.registry)
-        return self._rendered
+        return self._render_metrics
 
     @returns_deferred
-    async def _rendered(self) -> tuple[str, bytes]:
-        await DeferredList([self._ask_for_samples(worker) for worker in self.serving], consumeErrors=True)
+    async def _render_metrics(self) -> tuple[str, bytes]:
+        await DeferredList([self._fetch_samples(worker) for worker in self.serving], consumeErrors=True)
         return exposition(self._metrics)
 
-    def _ask_for_samples(self, worker: Channel) -> Deferred[None]:
+    def _fetch_samples(self, worker: Channel) -> Deferred[None]:
         """Fetch a worker's metric samples. If the worker is too busy to reply, its previous samples are used."""
-        asked = with_timeout(worker.call("samples"), _SAMPLES_PATIENCE_SECONDS, self._reactor, TimeoutError)
-        return asked.addCallback(partial(self._metrics.update, worker))
+        reply = with_timeout(worker.call("samples"), _SAMPLES_TIMEOUT_SECONDS, self._reactor, TimeoutError)
+        return reply.addCallback(partial(self._metrics.update, worker))
 
     # Handlers
 
-    def channel_to_worker(self, node: ServedNode, more: Answers, lost: Callable[[], object]) -> Channel:
+    def channel_to_worker(self, node: ServedNode, extra_handlers: Answers, lost: Callable[[], object]) -> Channel:
         """
         Create this process's end of the channel to a new worker.
 
         :param extra_handlers: additional handlers for the worker's calls.
         :param lost: called after the worker has exited and everything it held in this process has been released.
         """
-        requests, turns = RequestsOfWorker(self._resources), TurnsOfWorker(self._turns)
-        at_port = ConnectionsOfPort(node.site)
-        of_cluster, release_locks = cluster_answers(node.membership, node.locks.kept)
+        requests, permits = ForwardedRequestHandler(self._resources), WorkerPermits(self._semaphore)
+        port_connections = PortConnectionTracker(node.site)
+        cluster, release_locks = cluster_handlers(node.membership, node.locks.raw_service)
         channel: Channel
 
         def ended() -> None:
@@ -113,47 +113,47 @@ class AnsweringProcess(Processes):
                 self.serving.remove(channel)
             self._metrics.ended(channel)
             requests.lost()
-            turns.lost()
+            permits.lost()
             release_locks()
-            at_port.lost()
+            port_connections.lost()
             lost()
 
-        answers: Answers = {
-            **_answers_of(node),
-            **of_cluster,
-            **requests.answers,
-            **turns.answers,
-            **at_port.answers,
+        handlers: Answers = {
+            **_storage_handlers(node),
+            **cluster,
+            **requests.handlers,
+            **permits.handlers,
+            **port_connections.handlers,
             "samples": lambda samples: self._metrics.update(channel, samples),
-            **{event: partial(_tell, listener) for event, listener in self._listeners.items()},
-            **more,
+            **{event: partial(_call_listener, listener) for event, listener in self._listeners.items()},
+            **extra_handlers,
         }
-        channel = requests.channel = Channel(answers, ended)
+        channel = requests.channel = Channel(handlers, ended)
         return channel
 
 
-def _answers_of(node: ServedNode) -> Answers:
+def _storage_handlers(node: ServedNode) -> Answers:
     """Return the handlers for a worker's messages about the metadata store and the disk."""
 
     def apply(data: bytes) -> Deferred[bytes]:
-        return node.kept.apply(decode_command(data)).addCallbacks(encode_result, _refused)
+        return node.raw_store.apply(decode_command(data)).addCallbacks(encode_result, _encode_failure)
 
     def stop_changes(_body: bytes) -> None:
-        if isinstance(node.kept, SqliteStore):
-            node.kept.stop_changes()
+        if isinstance(node.raw_store, SqliteStore):
+            node.raw_store.stop_changes()
 
-    def doubt_disk(_body: bytes) -> None:
+    def mark_disk_unwritable(_body: bytes) -> None:
         if node.disk is not None:
-            node.disk.kept.space.refused = True
+            node.disk.raw_backend.space.refused = True
 
-    return {"apply": apply, "damaged": stop_changes, "disk_refuses": doubt_disk}
+    return {"apply": apply, "damaged": stop_changes, "disk_refuses": mark_disk_unwritable}
 
 
-def _tell(listener: Callable[[], None], _body: bytes) -> None:
+def _call_listener(listener: Callable[[], None], _body: bytes) -> None:
     listener()
 
 
-def _refused(failure: Failure) -> bytes:
+def _encode_failure(failure: Failure) -> bytes:
     if isinstance(failure.value, CallFSError):
         return encode_refusal(failure.value)
     _log.failure("a metadata command from a worker failed", failure)

@@ -20,10 +20,10 @@ from callfs.fs.erasure.interfaces import Jobs
 from callfs.runtime.deferreds import Signal
 
 WRITE = "write"
-WITHDRAW = "withdraw"
+CANCEL_WRITE = "withdraw"
 
 
-class Order(msgspec.Struct, frozen=True, array_like=True):
+class WriteInstruction(msgspec.Struct, frozen=True, array_like=True):
     """
     An instruction to write the next chunk of a request body at a position in a file.
 
@@ -34,7 +34,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     number: int
     path: str
     offset: int
-    most_bytes: int
+    max_bytes: int
 
 
 class BodyWriter:
@@ -48,7 +48,7 @@ class BodyWriter:
         self._jobs = jobs
         self._waiting: dict[int, Deferred[bytes]] = {}
 
-    async def write(self, order: Order, body: AsyncIterator[bytes]) -> int | bytes:
+    async def write(self, instruction: WriteInstruction, body: AsyncIterator[bytes]) -> int | bytes:
         """
         Wait for the next chunk and write it.
 
@@ -56,44 +56,44 @@ class BodyWriter:
             end of the body.
         :raises callfs.errors.CallFSError: the body was interrupted.
         """
-        waiting = self._waiting[order.number] = Deferred.fromCoroutine(_next_piece(body))
+        waiting = self._waiting[instruction.number] = Deferred.fromCoroutine(_next_chunk(body))
         try:
-            piece = await waiting
+            chunk = await waiting
         except CancelledError:
             return b""
         finally:
-            del self._waiting[order.number]
-        if not piece or len(piece) > order.most_bytes:
-            return piece
+            del self._waiting[instruction.number]
+        if not chunk or len(chunk) > instruction.max_bytes:
+            return chunk
         try:
-            await self._jobs.run(_write, order.path, order.offset, piece)
+            await self._jobs.run(_write, instruction.path, instruction.offset, chunk)
         except OSError:
             # The main process retries the write and reports any error properly.
-            return piece
-        return len(piece)
+            return chunk
+        return len(chunk)
 
-    def withdraw(self, number: int) -> None:
+    def cancel(self, number: int) -> None:
         """Stop waiting for the body of this request."""
         if (waiting := self._waiting.get(number)) is not None:
             waiting.cancel()
 
 
-async def _next_piece(body: AsyncIterator[bytes]) -> bytes:
+async def _next_chunk(body: AsyncIterator[bytes]) -> bytes:
     return await anext(body, b"")
 
 
-def _write(path: str, offset: int, piece: bytes) -> None:
+def _write(path: str, offset: int, chunk: bytes) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
     try:
-        rest = memoryview(piece)
-        while rest:
-            count = os.pwrite(fd, rest, offset)
-            rest, offset = rest[count:], offset + count
+        remaining = memoryview(chunk)
+        while remaining:
+            count = os.pwrite(fd, remaining, offset)
+            remaining, offset = remaining[count:], offset + count
     finally:
         os.close(fd)
 
 
-async def ordered(channel: Channel, order: Order) -> tuple[bytes, CancelledError | None]:
+async def write_in_worker(channel: Channel, instruction: WriteInstruction) -> tuple[bytes, CancelledError | None]:
     """
     Send a write instruction from the main process. The worker has stopped writing by the time this returns.
 
@@ -102,18 +102,20 @@ async def ordered(channel: Channel, order: Order) -> tuple[bytes, CancelledError
     :raises callfs.errors.MetadataUnavailable: the worker has exited.
     """
     outcomes: list[Any] = []
-    ended = Signal()
-    channel.call(WRITE, msgspec.msgpack.encode(order)).addBoth(outcomes.append).addCallback(lambda _: ended.fire())
+    done = Signal()
+    channel.call(WRITE, msgspec.msgpack.encode(instruction)).addBoth(outcomes.append).addCallback(
+        lambda _: done.fire()
+    )
     cancelled: CancelledError | None = None
     while not outcomes:
         try:
-            await ended.wait()
+            await done.wait()
         except CancelledError as error:
             cancelled = error
-            channel.note(WITHDRAW, msgspec.msgpack.encode(order.number))
-    (answer,) = outcomes
-    if isinstance(answer, Failure):
+            channel.notify(CANCEL_WRITE, msgspec.msgpack.encode(instruction.number))
+    (reply,) = outcomes
+    if isinstance(reply, Failure):
         if cancelled is not None:
             raise cancelled
-        answer.raiseException()
-    return answer, cancelled
+        reply.raiseException()
+    return reply, cancelled

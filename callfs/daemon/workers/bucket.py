@@ -13,29 +13,29 @@ from functools import partial
 
 from callfs.daemon.storage import SharedBucket
 
-RECOGNISED = b"recognised"
-AWAY = b"away"
+VERIFIED = b"recognised"
+UNAVAILABLE = b"away"
 
 
-def tell_of_bucket(bucket: SharedBucket, tell: Callable[[bytes], None]) -> None:
+def publish_bucket_events(bucket: SharedBucket, notify: Callable[[bytes], None]) -> None:
     """Forward all future changes of the bucket's state to the workers through ``notify``."""
-    bucket.gate.on_opened = partial(tell, RECOGNISED)
-    bucket.bucket.client.on_unavailable = partial(tell, AWAY)
+    bucket.gate.on_opened = partial(notify, VERIFIED)
+    bucket.bucket.client.on_unavailable = partial(notify, UNAVAILABLE)
 
 
-def news_so_far(bucket: SharedBucket | None) -> list[bytes]:
+def initial_bucket_events(bucket: SharedBucket | None) -> list[bytes]:
     """Return the events that bring a newly started worker up to date."""
     if bucket is None:
         return []
-    known = {RECOGNISED: bucket.gate.is_open, AWAY: bucket.bucket.client.is_unavailable}
-    return [news for news, is_so in known.items() if is_so]
+    known = {VERIFIED: bucket.gate.is_open, UNAVAILABLE: bucket.bucket.client.is_unavailable}
+    return [event for event, applies in known.items() if applies]
 
 
-def hear_of_bucket(bucket: SharedBucket | None, news: bytes) -> None:
+def apply_bucket_event(bucket: SharedBucket | None, event: bytes) -> None:
     """Apply an event from the main process to a worker's bucket."""
     if bucket is None:
         return
-    if news == RECOGNISED:
+    if event == VERIFIED:
         bucket.gate.open_gate()
     else:
         bucket.bucket.client.mark_unavailable()

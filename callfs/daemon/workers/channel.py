@@ -19,7 +19,7 @@ from callfs.runtime.other_processes import Answers
 from callfs.runtime.tcp import send_now
 
 _LENGTH = struct.Struct("<I")
-_NOTE = 0
+_NOTIFICATION = 0
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -53,13 +53,13 @@ class Channel(Protocol):
 
     _log = Logger()
 
-    def __init__(self, answers: Answers, lost: Callable[[], object]) -> None:
-        self._answers = answers
+    def __init__(self, handlers: Answers, lost: Callable[[], object]) -> None:
+        self._handlers = handlers
         self._lost = lost
         self._input: list[bytes] = []
-        self._missing = 0
-        self._number = _NOTE
-        self._waiting: dict[int, Deferred[bytes]] = {}
+        self._missing_bytes = 0
+        self._number = _NOTIFICATION
+        self._pending: dict[int, Deferred[bytes]] = {}
         self._is_open = False
         self._output: list[_Message] = []
         self.reactor: IReactorTime | None = None
@@ -75,21 +75,21 @@ class Channel(Protocol):
             other end is gone. Canceling it has no effect on the other end.
         """
         if not self._is_open:
-            return fail(_gone())
+            return fail(_no_reply_error())
         self._number += 1
         number = self._number
-        answer: Deferred[bytes] = Deferred(lambda _: self._forget(number))
-        self._waiting[number] = answer
+        reply: Deferred[bytes] = Deferred(lambda _: self._forget(number))
+        self._pending[number] = reply
         self._send(_Message(number, kind, body))
-        return answer
+        return reply
 
     def _forget(self, number: int) -> None:
-        self._waiting.pop(number, None)
+        self._pending.pop(number, None)
 
-    def note(self, kind: str, body: bytes = b"") -> None:
+    def notify(self, kind: str, body: bytes = b"") -> None:
         """Send a notification, which gets no reply."""
         if self._is_open:
-            self._send(_Message(_NOTE, kind, body))
+            self._send(_Message(_NOTIFICATION, kind, body))
 
     def _send(self, message: _Message) -> None:
         self._output.append(message)
@@ -107,59 +107,59 @@ class Channel(Protocol):
     def dataReceived(self, data: bytes) -> None:
         if self._input:
             self._input.append(data)
-            self._missing -= len(data)
-            if self._missing > 0:
+            self._missing_bytes -= len(data)
+            if self._missing_bytes > 0:
                 return
             data = b"".join(self._input)
         start = 0
         end = _end_of_frame(data, start)
         while len(data) >= end:
             for message in _decode(memoryview(data)[start + _LENGTH.size : end]):
-                self._take(message)
+                self._dispatch(message)
             start, end = end, _end_of_frame(data, end)
         self._input = [data[start:]] if start < len(data) else []
-        self._missing = end - len(data)
+        self._missing_bytes = end - len(data)
 
-    def _take(self, message: _Message) -> None:
+    def _dispatch(self, message: _Message) -> None:
         if not message.kind:
-            waiting = self._waiting.pop(message.number, None)
-            if waiting is not None:
-                waiting.callback(Failure(_gone()) if message.failed else message.body)
+            pending = self._pending.pop(message.number, None)
+            if pending is not None:
+                pending.callback(Failure(_no_reply_error()) if message.failed else message.body)
             return
         try:
-            outcome = self._answers[message.kind](message.body)
+            outcome = self._handlers[message.kind](message.body)
         except Exception:
             outcome = Failure()
         if isinstance(outcome, Deferred):
-            outcome.addBoth(self._answer, message.kind, message.number)
+            outcome.addBoth(self._send_reply, message.kind, message.number)
         else:
-            self._answer(outcome, message.kind, message.number)
+            self._send_reply(outcome, message.kind, message.number)
 
-    def _answer(self, outcome: bytes | Failure | None, kind: str, number: int) -> None:
+    def _send_reply(self, outcome: bytes | Failure | None, kind: str, number: int) -> None:
         if isinstance(outcome, Failure):
             self._log.failure("the {kind} call between this node's processes failed", outcome, kind=kind)
-            answer = _Message(number, "", failed=True)
+            reply = _Message(number, "", failed=True)
         else:
-            answer = _Message(number, "", outcome or b"")
-        if number != _NOTE and self._is_open:
-            self._send(answer)
+            reply = _Message(number, "", outcome or b"")
+        if number != _NOTIFICATION and self._is_open:
+            self._send(reply)
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         self._is_open = False
         # Do this first: a worker exits here, and should not report errors for its pending calls.
         self._lost()
-        waiting, self._waiting = self._waiting, {}
-        for each in waiting.values():
-            each.errback(_gone())
+        pending, self._pending = self._pending, {}
+        for each in pending.values():
+            each.errback(_no_reply_error())
 
 
 def _end_of_frame(data: bytes, start: int) -> int:
     """Return the end offset of the frame at ``start``, or of its length prefix if that is still incomplete."""
-    begins = start + _LENGTH.size
-    return begins + _LENGTH.unpack_from(data, start)[0] if len(data) >= begins else begins
+    payload_start = start + _LENGTH.size
+    return payload_start + _LENGTH.unpack_from(data, start)[0] if len(data) >= payload_start else payload_start
 
 
-class _Only(Factory):
+class _ChannelFactory(Factory):
     """A factory that always returns one existing channel."""
 
     noisy = False
@@ -175,8 +175,8 @@ def connect(reactor: Any, connection: socket.socket, channel: Channel) -> None:
     """Attach a channel to a connected, non-blocking UNIX socket. The reactor takes ownership of the socket."""
     channel.reactor = reactor
     with connection:
-        reactor.adoptStreamConnection(connection.fileno(), socket.AF_UNIX, _Only(channel))
+        reactor.adoptStreamConnection(connection.fileno(), socket.AF_UNIX, _ChannelFactory(channel))
 
 
-def _gone() -> MetadataUnavailable:
+def _no_reply_error() -> MetadataUnavailable:
     return MetadataUnavailable("another process of this node didn't respond")

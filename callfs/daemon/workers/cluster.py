@@ -43,7 +43,7 @@ def shared_locks(channel: Channel, config: Config) -> ILockService | None:
     return None if config.dlm.type == "local" else SharedLocks(channel.call)
 
 
-def cluster_answers(membership: Membership | None, locks: ILockService) -> tuple[Answers, Callable[[], object]]:
+def cluster_handlers(membership: Membership | None, locks: ILockService) -> tuple[Answers, Callable[[], object]]:
     """
     Return the main process's handlers for one worker, and a cleanup function to call when the worker exits.
 

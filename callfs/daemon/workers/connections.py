@@ -14,11 +14,11 @@ from zope.interface import implementer
 from callfs.web.http.site import CallFSSite
 
 _NUMBER_BYTES = 8
-_AT_ONCE = 32
+_MAX_ACCEPT_BATCH = 32
 """Maximum number of new connections that a worker accepts before it returns to its existing ones."""
 
 
-class Way:
+class HandoffSocket:
     """
     The socket pair over which connections are passed to one worker.
 
@@ -27,9 +27,9 @@ class Way:
     """
 
     def __init__(self) -> None:
-        self._entrance, self.exit = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        self._entrance.setblocking(False)
-        self.exit.setblocking(False)
+        self._main_end, self.worker_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._main_end.setblocking(False)
+        self.worker_end.setblocking(False)
 
     def send(self, connection: socket.socket, number: int) -> bool:
         """
@@ -39,7 +39,7 @@ class Way:
         :return: false if the worker's queue is full.
         """
         try:
-            socket.send_fds(self._entrance, [number.to_bytes(_NUMBER_BYTES)], [connection.fileno()])
+            socket.send_fds(self._main_end, [number.to_bytes(_NUMBER_BYTES)], [connection.fileno()])
         except OSError:
             return False
         return True
@@ -48,10 +48,10 @@ class Way:
         """
         Close both ends after the worker has exited. Yield the number and socket of each unreceived connection.
         """
-        with self._entrance, self.exit:
+        with self._main_end, self.worker_end:
             while True:
                 try:
-                    data, descriptors, _, _ = socket.recv_fds(self.exit, _NUMBER_BYTES, 1)
+                    data, descriptors, _, _ = socket.recv_fds(self.worker_end, _NUMBER_BYTES, 1)
                 except BlockingIOError:
                     return
                 for descriptor in descriptors:
@@ -66,7 +66,7 @@ def release(transport: Any) -> None:
     transport.getHandle().close()
 
 
-class HandedOver(Protocol):
+class HandoffConnection(Protocol):
     """
     The site's placeholder for a connection that another process serves.
 
@@ -80,21 +80,21 @@ class HandedOver(Protocol):
 
     def __init__(
         self,
-        hand_over: Callable[[HandedOver, Any], bool],
+        hand_over: Callable[[HandoffConnection, Any], bool],
         serve_here: Callable[[Callable[[Any], object]], Any],
         ended: Callable[[Any], object],
     ) -> None:
         self._hand_over = hand_over
         self._serve_here = serve_here
         self._ended = ended
-        self._own: Any = None
+        self._local_protocol: Any = None
 
     def makeConnection(self, transport: Any) -> None:
         """Hand the connection to a worker, or serve it in this process if that fails."""
         if not self._hand_over(self, transport):
-            self._own = self._serve_here(lambda _: self.ended())
-            transport.protocol = self._own
-            self._own.makeConnection(transport)
+            self._local_protocol = self._serve_here(lambda _: self.ended())
+            transport.protocol = self._local_protocol
+            self._local_protocol.makeConnection(transport)
 
     def ended(self) -> None:
         """Report that the connection has ended."""
@@ -102,17 +102,17 @@ class HandedOver(Protocol):
 
     def finish_soon(self) -> None:
         """See :class:`callfs.web.http.door.SiteConnection`. A worker is notified separately."""
-        if self._own is not None:
-            self._own.finish_soon()
+        if self._local_protocol is not None:
+            self._local_protocol.finish_soon()
 
     def cut(self) -> None:
         """See :class:`callfs.web.http.door.SiteConnection`. A worker enforces the same deadline itself."""
-        if self._own is not None:
-            self._own.cut()
+        if self._local_protocol is not None:
+            self._local_protocol.cut()
 
 
 @implementer(IReadDescriptor)
-class Arrivals(Factory):
+class ConnectionReceiver(Factory):
     """
     The receiver of connections from another process, which passes them to a site.
 
@@ -150,7 +150,7 @@ class Arrivals(Factory):
 
     def doRead(self) -> None:
         """Receive a batch of pending connections."""
-        for _ in range(_AT_ONCE):
+        for _ in range(_MAX_ACCEPT_BATCH):
             try:
                 data, descriptors, _, _ = socket.recv_fds(self._source, _NUMBER_BYTES, 1)
             except BlockingIOError:
@@ -158,14 +158,14 @@ class Arrivals(Factory):
             if not data:
                 self._reactor.removeReader(self)
                 return
-            self._arrived(int.from_bytes(data), descriptors)
+            self._adopt(int.from_bytes(data), descriptors)
 
-    def _arrived(self, number: int, descriptors: list[int]) -> None:
+    def _adopt(self, number: int, descriptors: list[int]) -> None:
         # The descriptor is missing if this process has reached its limit on open files.
         if not descriptors:
             self._ended(number)
             return
-        self._next = number
+        self._current_number = number
         with socket.socket(fileno=descriptors[0]) as connection:
             try:
                 self._reactor.adoptStreamConnection(connection.fileno(), connection.family, self)
@@ -177,9 +177,9 @@ class Arrivals(Factory):
         """Build the site's protocol for the connection that is being adopted."""
         protocol = self._site.buildProtocol(addr)
         if protocol is None:
-            self._ended(self._next)
+            self._ended(self._current_number)
         else:
-            self._numbers[protocol] = self._next
+            self._numbers[protocol] = self._current_number
         return protocol
 
     def _connection_ended(self, connection: Any) -> None:

@@ -15,17 +15,17 @@ from twisted.python.failure import Failure
 from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO, Config
 from callfs.daemon.process import wall_clock
-from callfs.daemon.workers.answers import AnsweringProcess
-from callfs.daemon.workers.bucket import news_so_far, tell_of_bucket
+from callfs.daemon.workers.answers import MainProcessModel
+from callfs.daemon.workers.bucket import initial_bucket_events, publish_bucket_events
 from callfs.daemon.workers.channel import Channel, connect
-from callfs.daemon.workers.connections import HandedOver
-from callfs.daemon.workers.datagrams import LeftPort
-from callfs.daemon.workers.distribution import ConnectionsOfWorker, Distribution
-from callfs.daemon.workers.fork_server import ForkServer, modules_of, reap
-from callfs.daemon.workers.leftovers import remove_later, staged_by
-from callfs.daemon.workers.processes import Processes, ServedNode
-from callfs.daemon.workers.reloading import packed
-from callfs.daemon.workers.stores import Connections, SharedStore, with_connections
+from callfs.daemon.workers.connections import HandoffConnection
+from callfs.daemon.workers.datagrams import DelegatedPort
+from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
+from callfs.daemon.workers.fork_server import ForkServer, extra_modules, reap
+from callfs.daemon.workers.leftovers import collect_staged_blobs, schedule_cleanup
+from callfs.daemon.workers.processes import ProcessModel, ServedNode
+from callfs.daemon.workers.reloading import pack
+from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, with_connections
 from callfs.errors import MetadataUnavailable, StartupError
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
@@ -34,7 +34,7 @@ from callfs.telemetry.shared_output import shared_files
 
 _REPLACEMENT_DELAY_SECONDS = 1.0
 """Delay before replacing a worker that never served. A worker that did serve is replaced immediately."""
-_LAST_SECONDS = 3.0
+_EXIT_GRACE_SECONDS = 3.0
 """Extra time that workers get to exit after their grace period."""
 
 _log = Logger()
@@ -47,16 +47,16 @@ class _Worker:
     :param port: the UDP port, if the worker serves that instead of connections.
     """
 
-    def __init__(self, port: LeftPort | None) -> None:
+    def __init__(self, port: DelegatedPort | None) -> None:
         self.port = port
-        self.connections = ConnectionsOfWorker()
+        self.connections = WorkerConnections()
         self.channel: Channel
-        self.store: SharedStore
+        self.store: StoreShare
         self.pid = 0
         """The process ID, or 0 until the worker is serving."""
 
 
-class Crew(AnsweringProcess):
+class WorkerPool(MainProcessModel):
     """
     The worker processes of this node.
 
@@ -72,26 +72,28 @@ class Crew(AnsweringProcess):
         super().__init__(reactor)
         self._config = config
         self._size = size
-        self._store_connections = Connections(config.metadata_store.pool_size, config.child_process_count(size))
+        self._store_connections = ConnectionBudget(
+            config.metadata_store.pool_size, config.child_process_count(size)
+        )
         log_files = shared_files()
         observer.share(log_files)
         self._output = observer.descriptor
         self._shared = (*self.memory, *log_files)
         self._fork_server = fork_server
-        self._distribution = Distribution(reactor)
-        self._port: LeftPort | None = None
+        self._distribution = ConnectionBalancer(reactor)
+        self._port: DelegatedPort | None = None
         self._workers: list[_Worker] = []
         self._stopping = False
-        self._ended = Signal()
+        self._all_exited = Signal()
         self._node: ServedNode
 
-    def own_part(self, config: Config) -> Config:
+    def process_config(self, config: Config) -> Config:
         """See :class:`ProcessModel`."""
-        return with_connections(config, self._store_connections.of_main)
+        return with_connections(config, self._store_connections.main_share)
 
-    def datagrams(self, serve_here: Callable[[], DatagramProtocol]) -> DatagramProtocol:
+    def datagram_protocol(self, serve_here: Callable[[], DatagramProtocol]) -> DatagramProtocol:
         """See :class:`ProcessModel`. An additional worker serves the UDP port."""
-        self._port = LeftPort(serve_here)
+        self._port = DelegatedPort(serve_here)
         return self._port
 
     def prepare(self) -> None:
@@ -101,33 +103,33 @@ class Crew(AnsweringProcess):
             self._fork_server.start()
 
     @returns_deferred
-    async def begin(self, node: ServedNode, config: Config) -> None:
+    async def start_workers(self, node: ServedNode, config: Config) -> None:
         """See :class:`ProcessModel`."""
         self._node, self._config = node, config
         if node.disk is not None:
-            node.disk.kept.staged_elsewhere = self._staged
+            node.disk.raw_backend.staged_elsewhere = self._staged
         if node.bucket is not None:
             node.bucket.bucket.staged_elsewhere = self._staged
-            tell_of_bucket(node.bucket, self._tell_of_bucket)
+            publish_bucket_events(node.bucket, self._broadcast_bucket_event)
         workers = [self._start_worker() for _ in range(self._size)]
         if self._port is not None:
             workers.append(self._start_worker(self._port))
         try:
             await gatherResults(workers, consumeErrors=True)
         except FirstError as error:
-            self._do_without(error.subFailure.value)
+            self._fall_back_to_single_process(error.subFailure.value)
             return
-        node.site.elsewhere = partial(HandedOver, self._distribution.hand_over)
+        node.site.elsewhere = partial(HandoffConnection, self._distribution.hand_over)
 
-    def _do_without(self, error: BaseException | None) -> None:
+    def _fall_back_to_single_process(self, error: BaseException | None) -> None:
         """Fall back to serving everything in this process, unless workers were configured explicitly."""
-        reason = str(error) if isinstance(error, OSError) else self._fork_server.trouble()
+        reason = str(error) if isinstance(error, OSError) else self._fork_server.failure_reason()
         if self._config.server.workers != AUTO:
             raise StartupError(f"the worker processes can't start: {reason}") from error
         self._stopping = True
-        self._fork_server.end()
+        self._fork_server.kill()
         if self._port is not None:
-            self._port.take_back()
+            self._port.serve_locally()
         _log.warn(
             "the worker processes can't start, so a single process serves everything: {reason}",
             event="workers_unavailable",
@@ -135,49 +137,49 @@ class Crew(AnsweringProcess):
         )
 
     @returns_deferred
-    async def _start_worker(self, port: LeftPort | None = None) -> None:
+    async def _start_worker(self, port: DelegatedPort | None = None) -> None:
         worker = _Worker(port)
         clients = worker.connections.source if port is None else port.socket
         channel = self._fork_server.fork_worker(clients, self._output, self._shared)
-        lost = partial(self._lost, worker)
-        worker.channel = self.channel_to_worker(self._node, worker.connections.answers, lost)
-        worker.store = self._store_connections.take(self._node.kept)
+        lost = partial(self._worker_exited, worker)
+        worker.channel = self.channel_to_worker(self._node, worker.connections.handlers, lost)
+        worker.store = self._store_connections.allocate(self._node.raw_store)
         self._workers.append(worker)
         connect(self._reactor, channel, worker.channel)
-        order = packed(self._size, self._config, news_so_far(self._node.bucket), worker.store)
+        startup_args = pack(self._size, self._config, initial_bucket_events(self._node.bucket), worker.store)
         try:
-            worker.pid = int(await worker.channel.call("begin", order))
+            worker.pid = int(await worker.channel.call("begin", startup_args))
         except MetadataUnavailable:
             # If the worker is running but cannot serve, closing its channel makes it exit.
             worker.channel.transport.loseConnection()  # type: ignore[union-attr]
             raise
         self.serving.append(worker.channel)
         if port is None:
-            self._distribution.include(worker.connections)
+            self._distribution.add_worker(worker.connections)
 
-    def _tell_of_bucket(self, news: bytes) -> None:
+    def _broadcast_bucket_event(self, event: bytes) -> None:
         for worker in self._workers:
-            worker.channel.note("bucket", news)
+            worker.channel.notify("bucket", event)
 
     def _staged(self) -> Deferred[Collection[str]]:
-        return staged_by([worker.channel for worker in self._workers])
+        return collect_staged_blobs([worker.channel for worker in self._workers])
 
     def reload(self, config: Config) -> Deferred[None]:
         """See :class:`ProcessModel`."""
         self._config = config
-        told = [worker.channel.call("reload", packed(config)) for worker in self._workers]
+        replies = [worker.channel.call("reload", pack(config)) for worker in self._workers]
         # If a worker exits in the meantime, its replacement starts with the new configuration.
-        return DeferredList(told, consumeErrors=True).addCallback(lambda _: None)
+        return DeferredList(replies, consumeErrors=True).addCallback(lambda _: None)
 
     def reopen_logs(self) -> None:
         """See :class:`ProcessModel`."""
         for worker in self._workers:
-            worker.channel.note("reopen")
+            worker.channel.notify("reopen")
 
-    def _lost(self, worker: _Worker) -> None:
+    def _worker_exited(self, worker: _Worker) -> None:
         self._workers.remove(worker)
-        self._store_connections.give_back(worker.store)
-        self._distribution.lost(worker.connections)
+        self._store_connections.release(worker.store)
+        self._distribution.remove_worker(worker.connections)
         if not self._stopping:
             self._reactor.callLater(_REPLACEMENT_DELAY_SECONDS, reap, worker.pid)
             _log.error(
@@ -186,18 +188,18 @@ class Crew(AnsweringProcess):
                 pid=worker.pid,
             )
             if self._node.disk is not None:
-                remove_later(self._node.disk.kept, self._reactor, wall_clock())
+                schedule_cleanup(self._node.disk.raw_backend, self._reactor, wall_clock())
             if self._node.site.elsewhere is not None:
                 delay_seconds = 0.0 if worker.pid else _REPLACEMENT_DELAY_SECONDS
                 self._reactor.callLater(delay_seconds, self._replace, worker.port)
         elif not self._workers:
-            self._ended.fire()
+            self._all_exited.fire()
 
-    def _replace(self, port: LeftPort | None) -> None:
+    def _replace(self, port: DelegatedPort | None) -> None:
         if not self._stopping:
-            self._start_worker(port).addErrback(self._not_replaced, port)
+            self._start_worker(port).addErrback(self._replacement_failed, port)
 
-    def _not_replaced(self, failure: Failure, port: LeftPort | None) -> None:
+    def _replacement_failed(self, failure: Failure, port: DelegatedPort | None) -> None:
         # If the worker was forked, its exit is handled like that of any other worker.
         if failure.trap(MetadataUnavailable, OSError) is OSError:
             _log.error(
@@ -208,22 +210,22 @@ class Crew(AnsweringProcess):
             self._reactor.callLater(_REPLACEMENT_DELAY_SECONDS, self._replace, port)
 
     @returns_deferred
-    async def stop(self, patience_seconds: float) -> None:
+    async def stop(self, grace_seconds: float) -> None:
         """See :class:`ProcessModel`."""
         self._stopping = True
         self._distribution.stop()
         if self._workers:
             for worker in self._workers:
-                worker.channel.note("stop", str(patience_seconds).encode())
+                worker.channel.notify("stop", str(grace_seconds).encode())
             with suppress(TimeoutError):
-                limit_seconds = patience_seconds + _LAST_SECONDS
-                await with_timeout(self._ended.wait(), limit_seconds, self._reactor, TimeoutError)
-        self._fork_server.end()
+                limit_seconds = grace_seconds + _EXIT_GRACE_SECONDS
+                await with_timeout(self._all_exited.wait(), limit_seconds, self._reactor, TimeoutError)
+        self._fork_server.kill()
 
 
-def processes_of(
+def build_process_model(
     config: Config, reactor: Any, observer: LogObserver, fork_server: ForkServer | None = None
-) -> Processes:
+) -> ProcessModel:
     """
     Return the process model for a configuration: a single process or a worker pool.
 
@@ -231,5 +233,5 @@ def processes_of(
     """
     size = worker_count(config, usable_cores())
     if size == 1:
-        return Processes()
-    return Crew(size, config, reactor, observer, fork_server or ForkServer(modules_of(config)))
+        return ProcessModel()
+    return WorkerPool(size, config, reactor, observer, fork_server or ForkServer(extra_modules(config)))

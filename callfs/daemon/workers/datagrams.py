@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from callfs.web.http3.connection import HTTP3Connection
 
 
-class LeftPort(DatagramProtocol):
+class DelegatedPort(DatagramProtocol):
     """
     A UDP port that this process keeps open but does not read. Datagrams queue there for the worker that does.
 
@@ -37,7 +37,7 @@ class LeftPort(DatagramProtocol):
     def __init__(self, serve_here: Callable[[], DatagramProtocol]) -> None:
         self._serve_here = serve_here
 
-    def take_back(self) -> None:
+    def serve_locally(self) -> None:
         """Fall back to reading the port in this process."""
         port: Any = self.transport
         port.protocol = self._serve_here()
@@ -56,7 +56,7 @@ class LeftPort(DatagramProtocol):
         return port.socket  # type: ignore[no-any-return]
 
 
-class _Counted:
+class _RemoteConnection:
     """A placeholder :class:`callfs.web.http.door.SiteConnection` for a connection that a worker owns and closes."""
 
     def finish_soon(self) -> None:
@@ -66,7 +66,7 @@ class _Counted:
         """Do nothing: the worker enforces the same deadline itself."""
 
 
-class ConnectionsOfPort:
+class PortConnectionTracker:
     """
     The main process's count of the connections that a worker has on the UDP port.
 
@@ -75,12 +75,12 @@ class ConnectionsOfPort:
 
     def __init__(self, site: CallFSSite) -> None:
         self._site = site
-        self._open: dict[int, _Counted] = {}
-        self.answers: Answers = {"admit": self._admit, "forget": self._forget}
+        self._open: dict[int, _RemoteConnection] = {}
+        self.handlers: Answers = {"admit": self._admit, "forget": self._forget}
 
     def _admit(self, data: bytes) -> bytes:
         number, address = msgspec.msgpack.decode(data, type=tuple[int, str])
-        connection = _Counted()
+        connection = _RemoteConnection()
         if not self._site.admit(connection, address):
             return b""
         self._open[number] = connection
@@ -97,7 +97,7 @@ class ConnectionsOfPort:
             self._site.forget(self._open.popitem()[1])
 
 
-class CountedInMain:
+class RemoteAdmission:
     """
     A :class:`callfs.web.http3.endpoint.Admission` that admits connections and has the main process count them.
 
@@ -108,16 +108,18 @@ class CountedInMain:
     def __init__(self, site: CallFSSite, channel: Channel) -> None:
         self._site = site
         self._channel = channel
-        self._next = count()
+        self._counter = count()
         self._numbers: dict[HTTP3Connection, int] = {}
 
     def admit(self, connection: HTTP3Connection, address: str) -> bool:
         """Count a connection, and return whether it is within this process's limit."""
         if not self._site.admit(connection, address):
             return False
-        number = self._numbers[connection] = next(self._next)
-        asked = self._channel.call("admit", msgspec.msgpack.encode((number, address)))
-        asked.addCallbacks(partial(_refuse, connection), lambda failure: failure.trap(MetadataUnavailable) and None)
+        number = self._numbers[connection] = next(self._counter)
+        reply = self._channel.call("admit", msgspec.msgpack.encode((number, address)))
+        reply.addCallbacks(
+            partial(_refuse_unless_admitted, connection), lambda failure: failure.trap(MetadataUnavailable) and None
+        )
         return True
 
     def forget(self, connection: HTTP3Connection) -> None:
@@ -125,10 +127,10 @@ class CountedInMain:
         self._site.forget(connection)
         number = self._numbers.pop(connection, None)
         if number is not None:
-            self._channel.note("forget", str(number).encode())
+            self._channel.notify("forget", str(number).encode())
 
 
-def _refuse(connection: HTTP3Connection, admitted: bytes) -> None:
+def _refuse_unless_admitted(connection: HTTP3Connection, admitted: bytes) -> None:
     if not admitted:
         connection.refuse()
 
@@ -141,5 +143,5 @@ def serve_port(
 
     :param certificate: see :class:`callfs.web.http3.endpoint.Certificate`.
     """
-    protocol = site.datagrams(certificate, CountedInMain(site, channel))
+    protocol = site.datagrams(certificate, RemoteAdmission(site, channel))
     reactor.adoptDatagramPort(port.fileno(), port.family, protocol)

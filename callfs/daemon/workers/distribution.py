@@ -9,13 +9,13 @@ from typing import Any
 
 from twisted.internet.tcp import Connection
 
-from callfs.daemon.workers.connections import HandedOver, Way, release
+from callfs.daemon.workers.connections import HandoffConnection, HandoffSocket, release
 from callfs.runtime.other_processes import Answers
 
-_GIVE_AGAIN_SECONDS = 0.02
+_REASSIGN_RETRY_SECONDS = 0.02
 
 
-class ConnectionsOfWorker:
+class WorkerConnections:
     """
     The connections that are assigned to one worker.
 
@@ -23,17 +23,17 @@ class ConnectionsOfWorker:
     """
 
     def __init__(self) -> None:
-        self._way = Way()
-        self._open: dict[int, HandedOver] = {}
-        self.source = self._way.exit
-        self.answers: Answers = {"ended": self._ended}
+        self._handoff = HandoffSocket()
+        self._open: dict[int, HandoffConnection] = {}
+        self.source = self._handoff.worker_end
+        self.handlers: Answers = {"ended": self._ended}
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def add(self, connection: HandedOver, handle: socket.socket, number: int) -> bool:
+    def add(self, connection: HandoffConnection, handle: socket.socket, number: int) -> bool:
         """Send a connection to the worker. Return false if its queue is full."""
-        if not self._way.send(handle, number):
+        if not self._handoff.send(handle, number):
             return False
         self._open[number] = connection
         return True
@@ -41,15 +41,15 @@ class ConnectionsOfWorker:
     def _ended(self, number: bytes) -> None:
         self._open.pop(int(number)).ended()
 
-    def lost(self) -> Iterator[tuple[HandedOver, socket.socket]]:
+    def lost(self) -> Iterator[tuple[HandoffConnection, socket.socket]]:
         """Handle the worker's exit: yield the connections that it never received, and mark the others as ended."""
-        for number, handle in self._way.close():
+        for number, handle in self._handoff.close():
             yield self._open.pop(number), handle
         for connection in self._open.values():
             connection.ended()
 
 
-class Distribution:
+class ConnectionBalancer:
     """
     A load balancer that assigns connections to the running workers.
 
@@ -58,33 +58,33 @@ class Distribution:
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._serving: list[ConnectionsOfWorker] = []
+        self._serving: list[WorkerConnections] = []
         self._numbers = count()
         self._stopping = False
 
-    def include(self, worker: ConnectionsOfWorker) -> None:
+    def add_worker(self, worker: WorkerConnections) -> None:
         """Start assigning connections to a worker."""
         self._serving.append(worker)
 
-    def lost(self, worker: ConnectionsOfWorker) -> None:
+    def remove_worker(self, worker: WorkerConnections) -> None:
         """Remove a worker that has exited, whether or not it ever served."""
         if worker in self._serving:
             self._serving.remove(worker)
         for connection, handle in worker.lost():
-            self._give_again(connection, handle)
+            self._reassign(connection, handle)
 
     def stop(self) -> None:
         """Stop reassigning connections."""
         self._stopping = True
 
-    def hand_over(self, connection: HandedOver, transport: Any) -> bool:
+    def hand_over(self, connection: HandoffConnection, transport: Any) -> bool:
         """Pass a connection to a worker. Return false if it has to be served in this process instead."""
-        if not isinstance(transport, Connection) or not self._give(connection, transport.getHandle()):
+        if not isinstance(transport, Connection) or not self._assign(connection, transport.getHandle()):
             return False
         release(transport)
         return True
 
-    def _give(self, connection: HandedOver, handle: socket.socket) -> bool:
+    def _assign(self, connection: HandoffConnection, handle: socket.socket) -> bool:
         """Send a connection to the worker that has the fewest. Return whether that succeeded."""
         worker = min(self._serving, key=len, default=None)
         if worker is None or not worker.add(connection, handle, next(self._numbers)):
@@ -94,11 +94,11 @@ class Distribution:
         self._serving.append(worker)
         return True
 
-    def _give_again(self, connection: HandedOver, handle: socket.socket) -> None:
+    def _reassign(self, connection: HandoffConnection, handle: socket.socket) -> None:
         """Reassign a connection that its worker never received, retrying until another worker is available."""
-        if self._stopping or self._give(connection, handle):
+        if self._stopping or self._assign(connection, handle):
             handle.close()
             if self._stopping:
                 connection.ended()
         else:
-            self._reactor.callLater(_GIVE_AGAIN_SECONDS, self._give_again, connection, handle)
+            self._reactor.callLater(_REASSIGN_RETRY_SECONDS, self._reassign, connection, handle)

@@ -28,15 +28,15 @@ from callfs.runtime.cores import usable_cores
 from callfs.runtime.imports import kept_for_good
 
 _REACTOR = "twisted.internet.reactor"
-_FOR_ALL = ("callfs.daemon.workers.worker", "twisted.internet.default", "encodings.idna")
+_COMMON_MODULES = ("callfs.daemon.workers.worker", "twisted.internet.default", "encodings.idna")
 """Modules that every worker needs: the worker itself, the reactor's components, and a codec that ports look up."""
 
 _REASON_BYTES = 1024
-_MOST_DESCRIPTORS = 16
-_IN_THE_LOG = "the cause is in the log above"
+_MAX_DESCRIPTORS = 16
+_SEE_LOG = "the cause is in the log above"
 _PR_SET_PDEATHSIG = 1
 _STDOUT = 1
-_FOR_MAIN = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+_MAIN_PROCESS_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 """Signals that a terminal or supervisor sends to all processes, and that only the main process handles."""
 
 
@@ -59,13 +59,13 @@ class ForkServer:
 
         :raises OSError: the process cannot be created.
         """
-        control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        with theirs:
+        control, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with server_end:
             self._pid = os.fork()
             if self._pid == 0:
                 try:
                     control.close()
-                    _serve(theirs)
+                    _serve(server_end)
                 except BaseException:
                     sys.excepthook(*sys.exc_info())
                 finally:
@@ -80,10 +80,10 @@ class ForkServer:
         """
         if self._pid:
             return
-        control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        with theirs:
-            theirs.set_inheritable(True)
-            command = [sys.executable, "-P", "-m", __name__, str(theirs.fileno()), *self._modules]
+        control, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with server_end:
+            server_end.set_inheritable(True)
+            command = [sys.executable, "-P", "-m", __name__, str(server_end.fileno()), *self._modules]
             environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
             try:
                 self._pid = os.posix_spawn(sys.executable, command, environment)
@@ -104,45 +104,45 @@ class ForkServer:
             to start or exits.
         :raises OSError: the process cannot be created.
         """
-        channel, its_channel = socket.socketpair()
-        with its_channel:
+        channel, worker_end = socket.socketpair()
+        with worker_end:
             channel.setblocking(False)
-            its_channel.setblocking(False)
+            worker_end.setblocking(False)
             try:
-                self._ask(log, its_channel.fileno(), clients.fileno(), *shared)
+                self._request_fork(log, worker_end.fileno(), clients.fileno(), *shared)
             except OSError:
                 channel.close()
                 raise
         return channel
 
-    def _ask(self, *descriptors: int) -> None:
-        order = [b"w"], descriptors
+    def _request_fork(self, *descriptors: int) -> None:
+        message = [b"w"], descriptors
         if self._pid:
             with suppress(OSError):
-                socket.send_fds(self._control, *order)
+                socket.send_fds(self._control, *message)
                 return
             # The fork server was killed, and its workers died with it.
-            self.end()
+            self.kill()
         self.start()
-        socket.send_fds(self._control, *order)
+        socket.send_fds(self._control, *message)
 
-    def trouble(self) -> str:
+    def failure_reason(self) -> str:
         """Return the reason why a requested worker did not start, as far as this process can tell."""
         if self._pid:
             try:
-                told = self._control.recv(_REASON_BYTES, socket.MSG_DONTWAIT)
+                reason = self._control.recv(_REASON_BYTES, socket.MSG_DONTWAIT)
             except BlockingIOError:
-                return _IN_THE_LOG
+                return _SEE_LOG
             except ConnectionError:
-                told = b""
-            if told:
-                return told.decode()
+                reason = b""
+            if reason:
+                return reason.decode()
             status = os.waitstatus_to_exitcode(self._wait())
             if status < 0:
                 return f"the fork server was killed by {signal.Signals(-status).name}"
-        return _IN_THE_LOG
+        return _SEE_LOG
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Kill the fork server, and with it any remaining workers."""
         if self._pid:
             os.kill(self._pid, signal.SIGKILL)
@@ -166,7 +166,7 @@ def reap(worker: int) -> None:
             os.waitpid(worker, os.WNOHANG)
 
 
-def modules_of(config: Config) -> Sequence[str]:
+def extra_modules(config: Config) -> Sequence[str]:
     """Return the additional modules that workers need for this configuration."""
     store = config.metadata_store.type
     return [
@@ -177,16 +177,16 @@ def modules_of(config: Config) -> Sequence[str]:
     ]
 
 
-def forked_early(config: Config) -> ForkServer | None:
+def prefork(config: Config) -> ForkServer | None:
     """
     Import the workers' modules and fork the fork server from this process.
 
     :return: the server, or ``None`` if none is needed or if it must run in a separate interpreter.
     """
-    is_early = _REACTOR not in sys.modules and threading.active_count() == 1
-    if not is_early or worker_count(config, usable_cores()) == 1:
+    can_fork = _REACTOR not in sys.modules and threading.active_count() == 1
+    if not can_fork or worker_count(config, usable_cores()) == 1:
         return None
-    modules = modules_of(config)
+    modules = extra_modules(config)
     _import_all(modules)
     server = ForkServer(modules)
     # On failure, startup tries again once the log is available to report the error.
@@ -195,7 +195,7 @@ def forked_early(config: Config) -> ForkServer | None:
     return server
 
 
-class _ReactorToCome:
+class _LazyReactor:
     """
     A stand-in for the reactor in modules that import it before one is installed, as Klein does without using it.
 
@@ -214,25 +214,25 @@ class _ReactorToCome:
 
 
 def _import_all(modules: Sequence[str]) -> None:
-    to_come: Any = _ReactorToCome()
-    sys.modules[_REACTOR] = to_come
+    lazy_reactor: Any = _LazyReactor()
+    sys.modules[_REACTOR] = lazy_reactor
     package = vars(importlib.import_module("twisted.internet"))
-    package["reactor"] = to_come
+    package["reactor"] = lazy_reactor
     with kept_for_good():
-        for module in (*_FOR_ALL, *modules):
+        for module in (*_COMMON_MODULES, *modules):
             importlib.import_module(module)
     del sys.modules[_REACTOR], package["reactor"]
 
 
 def _serve(control: socket.socket) -> None:
     """Run the fork server's loop. In each forked child, run a worker."""
-    for number in _FOR_MAIN:
+    for number in _MAIN_PROCESS_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     server = os.getpid()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     while True:
-        asked, descriptors, _, _ = socket.recv_fds(control, 1, _MOST_DESCRIPTORS)
-        if not asked:
+        request, descriptors, _, _ = socket.recv_fds(control, 1, _MAX_DESCRIPTORS)
+        if not request:
             os._exit(0)
         try:
             if os.fork() == 0:

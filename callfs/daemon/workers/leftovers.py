@@ -14,27 +14,27 @@ from callfs.daemon.workers.channel import Channel
 from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.runtime.deferreds import returns_deferred
 
-WAIT_SECONDS = 60.0
+CLEANUP_DELAY_SECONDS = 60.0
 """
 Delay before the cleanup. No process reports its single-step writes of small blobs, so those must finish first.
 """
 
 
 @returns_deferred
-async def staged_by(workers: Sequence[Channel]) -> Collection[str]:
+async def collect_staged_blobs(workers: Sequence[Channel]) -> Collection[str]:
     """
     Ask the workers which blobs they are writing.
 
     :raises callfs.errors.MetadataUnavailable: a worker did not reply.
     """
     try:
-        answers = await gatherResults([worker.call("staged") for worker in workers], consumeErrors=True)
+        replies = await gatherResults([worker.call("staged") for worker in workers], consumeErrors=True)
     except FirstError as error:
         raise MetadataUnavailable("a worker of this node didn't report its staged blobs") from error
-    return {blob_id for answer in answers for blob_id in msgspec.msgpack.decode(answer, type=list[str])}
+    return {blob_id for reply in replies for blob_id in msgspec.msgpack.decode(reply, type=list[str])}
 
 
-def remove_later(blobs: IBlobBackend, clock: Any, ended_at: int) -> None:
+def schedule_cleanup(blobs: IBlobBackend, clock: Any, exited_at: int) -> None:
     """
     Schedule the removal of the staged blobs of a process that has exited.
 
@@ -43,11 +43,11 @@ def remove_later(blobs: IBlobBackend, clock: Any, ended_at: int) -> None:
     """
 
     def remove() -> None:
-        blobs.remove_stale_staged(ended_at).addErrback(_left_for_the_janitor)
+        blobs.remove_stale_staged(exited_at).addErrback(_leave_to_janitor)
 
-    clock.callLater(WAIT_SECONDS, remove)
+    clock.callLater(CLEANUP_DELAY_SECONDS, remove)
 
 
-def _left_for_the_janitor(failure: Failure) -> None:
+def _leave_to_janitor(failure: Failure) -> None:
     """Leave the blobs to the janitor if a process did not report its staged blobs or the disk is read-only."""
     failure.trap(CallFSError)

@@ -33,7 +33,7 @@ class ServedNode(Protocol):
         """The site that accepts the connections."""
 
     @property
-    def kept(self) -> IMetadataStore:
+    def raw_store(self) -> IMetadataStore:
         """The uninstrumented metadata store, which applies the workers' commands."""
 
     @property
@@ -53,7 +53,7 @@ class ServedNode(Protocol):
         """The S3 backend, which may not have been verified yet."""
 
 
-class Processes:
+class ProcessModel:
     """
     The process model of a single-process node. The main process and the workers each override it in a subclass.
 
@@ -62,7 +62,7 @@ class Processes:
 
     writer_activity: WriterActivity | None = None
 
-    def own_part(self, config: Config) -> Config:
+    def process_config(self, config: Config) -> Config:
         """Return this process's configuration, in which node-wide limits are replaced by its share."""
         return config
 
@@ -78,34 +78,34 @@ class Processes:
         """Create a node-wide rate limiter."""
         return RateLimiter(rate, burst)
 
-    def told(self, _event: str, listener: Callable[[], None]) -> Callable[[], None]:
+    def notifier(self, _event: str, listener: Callable[[], None]) -> Callable[[], None]:
         """Return a function that reports an event to ``listener`` in the main process."""
         return listener
 
-    def render(self, metrics: Metrics) -> Render:
+    def metrics_renderer(self, metrics: Metrics) -> Render:
         """Return the function that renders the metrics of the whole node."""
         return metrics.render
 
-    def turns(self, count: int) -> Turns:
+    def semaphore(self, count: int) -> Turns:
         """Create a node-wide semaphore with ``count`` permits. This may be called only once."""
         return DeferredSemaphore(count)
 
-    def share(self, count: int) -> int:
+    def share_of_limit(self, count: int) -> int:
         """Return this process's share of a node-wide limit."""
         return count
 
-    def served(self, resource: object) -> object:
+    def wrap_resource(self, resource: object) -> object:
         """Return the object that serves a resource's routes in this process: the resource itself or a proxy."""
         return resource
 
-    def datagrams(self, serve_here: Callable[[], DatagramProtocol]) -> DatagramProtocol:
+    def datagram_protocol(self, serve_here: Callable[[], DatagramProtocol]) -> DatagramProtocol:
         """Create the protocol for the node's UDP port."""
         return serve_here()
 
     def prepare(self) -> None:
         """Begin slow preparations that depend on nothing else."""
 
-    def begin(self, _node: ServedNode, _config: Config) -> Deferred[None]:
+    def start_workers(self, _node: ServedNode, _config: Config) -> Deferred[None]:
         """
         Start the workers once the node is ready.
 
@@ -120,6 +120,6 @@ class Processes:
     def reopen_logs(self) -> None:
         """Make the workers reopen their log files after rotation."""
 
-    def stop(self, _patience_seconds: float) -> Deferred[None]:
+    def stop(self, _grace_seconds: float) -> Deferred[None]:
         """Stop the workers gracefully. The result fires once they have exited."""
         return succeed(None)

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from callfs.web.rate_limit import RateLimiter, client_of
 
 _BUCKET = struct.Struct("=8sd")
-_SET = 8
-_SETS = 8192
-TABLE_BYTES = _SETS * _SET * _BUCKET.size
+_SLOTS_PER_SET = 8
+_SET_COUNT = 8192
+TABLE_BYTES = _SET_COUNT * _SLOTS_PER_SET * _BUCKET.size
 
 
 class SharedRateLimiter(RateLimiter):
@@ -37,35 +37,35 @@ class SharedRateLimiter(RateLimiter):
 
     def take(self, client: str, now: float) -> float:
         """See :meth:`callfs.web.rate_limit.RateLimiter.take`. ``now`` must come from a system-wide clock."""
-        with self._bucket(client) as (place, full_at):
+        with self._bucket(client) as (offset, full_at):
             full_at, wait = self._counted(full_at, now)
             if not wait:
-                _BUCKET.pack_into(self._memory, place, _name(client), full_at)
+                _BUCKET.pack_into(self._memory, offset, _client_key(client), full_at)
             return wait
 
     def give_back(self, client: str) -> None:
         """Refund a request that was counted."""
-        with self._bucket(client) as (place, full_at):
+        with self._bucket(client) as (offset, full_at):
             if full_at:
-                _BUCKET.pack_into(self._memory, place, _name(client), full_at - self._interval)
+                _BUCKET.pack_into(self._memory, offset, _client_key(client), full_at - self._interval)
 
     @contextmanager
     def _bucket(self, client: str) -> Iterator[tuple[int, float]]:
         """Lock the table, and yield the offset of a client's bucket and the time at which it is full."""
-        name = _name(client)
-        first = self._start + int.from_bytes(name) % _SETS * _SET * _BUCKET.size
+        key = _client_key(client)
+        first = self._start + int.from_bytes(key) % _SET_COUNT * _SLOTS_PER_SET * _BUCKET.size
         fcntl.lockf(self._descriptor, fcntl.LOCK_EX)
         try:
-            places = range(first, first + _SET * _BUCKET.size, _BUCKET.size)
-            buckets = [(place, *_BUCKET.unpack_from(self._memory, place)) for place in places]
-            own = next((bucket for bucket in buckets if bucket[1] == name), None)
-            place, _, full_at = own or min(buckets, key=lambda bucket: bucket[2])
-            yield place, full_at if own else 0.0
+            offsets = range(first, first + _SLOTS_PER_SET * _BUCKET.size, _BUCKET.size)
+            buckets = [(offset, *_BUCKET.unpack_from(self._memory, offset)) for offset in offsets]
+            existing = next((bucket for bucket in buckets if bucket[1] == key), None)
+            offset, _, full_at = existing or min(buckets, key=lambda bucket: bucket[2])
+            yield offset, full_at if existing else 0.0
         finally:
             fcntl.lockf(self._descriptor, fcntl.LOCK_UN)
 
 
-def _name(client: str) -> bytes:
+def _client_key(client: str) -> bytes:
     return hashlib.blake2b(client_of(client).encode("utf-8", "surrogatepass"), digest_size=8).digest()
 
 

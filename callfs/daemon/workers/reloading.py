@@ -7,29 +7,29 @@ from typing import Any
 
 from callfs.config.schema import Config
 from callfs.daemon.node import Node, site_settings
-from callfs.daemon.settings import encoded, use_keys
+from callfs.daemon.settings import encode_secrets, load_keys
 
 
-def take_over(node: Node, config: Config) -> None:
+def apply_config(node: Node, config: Config) -> None:
     """Apply the keys, secrets, certificates, limits and log settings of this configuration."""
-    use_keys(node.keys, config)
-    node.others.client.replace_secrets(config.auth.internal_proxy_secret)
-    node.internal_secrets[:] = encoded(config.auth.internal_proxy_secret)
-    node.filesystem.replace_link_secrets(encoded(config.auth.single_use_link_secret))
+    load_keys(node.keys, config)
+    node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)
+    node.internal_secrets[:] = encode_secrets(config.auth.internal_proxy_secret)
+    node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))
     node.certificates.reload(config)
     limits = config.limits
     node.limits.generate.replace(limits.link_generate_rate, limits.link_generate_burst)
     node.limits.download.replace(limits.download_rate, limits.download_burst)
-    node.limits.wrong_keys.replace(limits.auth_failures / 60, limits.auth_failures)
+    node.limits.auth_failures.replace(limits.auth_failures / 60, limits.auth_failures)
     for site in (node.site, node.metrics_site):
         site.settings = site_settings(config)
 
 
-def packed(*values: object) -> bytes:
+def pack(*values: object) -> bytes:
     """Serialize values, such as the configuration, for another process of this node."""
     return pickle.dumps(values)
 
 
-def unpacked(data: bytes) -> Any:
+def unpack(data: bytes) -> Any:
     """Deserialize the values that another process of this node passed to :func:`pack`."""
     return pickle.loads(data)  # noqa: S301 - no one else has this socket # nosec B301

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 
-from callfs.daemon.workers.body_writer import BodyWriter, Order, ordered
+from callfs.daemon.workers.body_writer import BodyWriter, WriteInstruction, write_in_worker
 from callfs.daemon.workers.channel import Channel
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.model import INTERNAL_USER, Principal
@@ -31,11 +31,11 @@ from callfs.web.http.response_body import PIECE_BYTES, release
 from callfs.web.messages import BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
 
-_AT_HAND_BYTES = 64 * 1024
+_MAX_BUFFERED_BODY_BYTES = 64 * 1024
 _log = Logger()
 
 
-class _Question(msgspec.Struct, frozen=True):
+class _ForwardedRequest(msgspec.Struct, frozen=True):
     """
     A request that is forwarded to a route of a resource.
 
@@ -61,7 +61,7 @@ class _Question(msgspec.Struct, frozen=True):
     body: bytes | None
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _ForwardedResponse(msgspec.Struct, frozen=True):
     """
     The response to a forwarded request.
 
@@ -78,7 +78,7 @@ class _Answer(msgspec.Struct, frozen=True):
     body: bytes | None
 
 
-class _Piece(msgspec.Struct, frozen=True):
+class _Chunk(msgspec.Struct, frozen=True):
     """
     A chunk of a body.
 
@@ -92,13 +92,13 @@ class _Piece(msgspec.Struct, frozen=True):
     error: tuple[str, str] | None = None
 
 
-_REQUEST_OVER = _Piece(error=(BadRequest.code, "the client disconnected"))
+_CLIENT_GONE = _Chunk(error=(BadRequest.code, "the client disconnected"))
 """An error instead of the end of the body, so that a partial body is not mistaken for a complete one."""
 
 _encode = msgspec.msgpack.encode
 
 
-class RequestsToMain:
+class RequestForwarder:
     """
     The worker's side of request forwarding.
 
@@ -111,24 +111,26 @@ class RequestsToMain:
         self._bodies: dict[int, Any] = {}
         self.writer: BodyWriter
 
-    def standing_for(self, resource: object) -> object:
+    def make_proxy(self, resource: object) -> object:
         """Create a proxy with the same routes as ``resource``, which forwards each request to the main process."""
-        own = type(resource)
-        members = {name: self._route(own.__name__, entry) for name, entry in entries_of(resource).items()}
-        stand_in: Any = object.__new__(type(own.__name__, (own,), members))
-        vars(stand_in).update(vars(resource))
-        return stand_in
+        resource_class = type(resource)
+        members = {
+            name: self._route(resource_class.__name__, entry) for name, entry in entries_of(resource).items()
+        }
+        proxy: Any = object.__new__(type(resource_class.__name__, (resource_class,), members))
+        vars(proxy).update(vars(resource))
+        return proxy
 
     def _route(self, resource: str, entry: RouteEntry) -> Callable[[Any, Request], Awaitable[Response]]:
-        async def ask(_self: object, request: Request) -> Response:
-            return await self._ask(resource, entry.name, request)
+        async def forward(_self: object, request: Request) -> Response:
+            return await self._forward(resource, entry.name, request)
 
-        ask.route_entry = entry  # type: ignore[attr-defined]
-        return ask
+        forward.route_entry = entry  # type: ignore[attr-defined]
+        return forward
 
-    async def _ask(self, resource: str, route: str, request: Request) -> Response:
+    async def _forward(self, resource: str, route: str, request: Request) -> Response:
         number = next(self._numbers)
-        question = _Question(
+        forwarded = _ForwardedRequest(
             number=number,
             resource=resource,
             route=route,
@@ -144,69 +146,73 @@ class RequestsToMain:
             headers=dict(request.headers),
             parameters=dict(request.parameters),
             declared_length=request.body.declared_length,
-            body=request.body.at_hand(_AT_HAND_BYTES),
+            body=request.body.at_hand(_MAX_BUFFERED_BODY_BYTES),
         )
         self._bodies[number] = request.body
         try:
-            answer = msgspec.msgpack.decode(await self._channel.call("request", _encode(question)), type=_Answer)
+            reply = msgspec.msgpack.decode(
+                await self._channel.call("request", _encode(forwarded)), type=_ForwardedResponse
+            )
         except CancelledError:
-            self._channel.note("gone", _encode(number))
+            self._channel.notify("gone", _encode(number))
             raise
         finally:
             del self._bodies[number]
         response = Response(
-            status=answer.status,
-            headers=answer.headers,
-            policy=Policy(answer.policy),
-            content_length=answer.content_length,
-            path=answer.path,
-            link_of=answer.link_of,
-            body=b"" if answer.body is None else answer.body,
+            status=reply.status,
+            headers=reply.headers,
+            policy=Policy(reply.policy),
+            content_length=reply.content_length,
+            path=reply.path,
+            link_of=reply.link_of,
+            body=b"" if reply.body is None else reply.body,
         )
-        if answer.body is not None:
+        if reply.body is not None:
             return response
-        return replace(response, body=self._content(number), sent=lambda whole: self._over(number, whole))
+        return replace(
+            response, body=self._content(number), sent=lambda whole: self._report_finished(number, whole)
+        )
 
     async def _content(self, number: int) -> AsyncIterator[bytes]:
         while True:
-            piece = msgspec.msgpack.decode(await self._channel.call("content", _encode(number)), type=_Piece)
-            if not piece.data:
+            chunk = msgspec.msgpack.decode(await self._channel.call("content", _encode(number)), type=_Chunk)
+            if not chunk.data:
                 return
-            yield piece.data
+            yield chunk.data
 
-    def _over(self, number: int, whole: bool) -> None:
-        self._channel.note("over", _encode((number, whole)))
+    def _report_finished(self, number: int, whole: bool) -> None:
+        self._channel.notify("over", _encode((number, whole)))
 
     @returns_deferred
     async def body(self, number: bytes) -> bytes:
         """Channel handler: return the next chunk of a request body."""
         try:
-            return _encode(_Piece(await anext(self._bodies[msgspec.msgpack.decode(number)])))
+            return _encode(_Chunk(await anext(self._bodies[msgspec.msgpack.decode(number)])))
         except StopAsyncIteration:
-            return _encode(_Piece())
+            return _encode(_Chunk())
         except KeyError:
-            return _encode(_REQUEST_OVER)
+            return _encode(_CLIENT_GONE)
         except CallFSError as error:
-            return _encode(_Piece(error=(error.code, error.message)))
+            return _encode(_Chunk(error=(error.code, error.message)))
 
     @returns_deferred
     async def write(self, data: bytes) -> bytes:
         """Channel handler: write the next chunk of a request body to a file."""
-        order = msgspec.msgpack.decode(data, type=Order)
-        if order.number not in self._bodies:
-            return _encode(_REQUEST_OVER)
+        instruction = msgspec.msgpack.decode(data, type=WriteInstruction)
+        if instruction.number not in self._bodies:
+            return _encode(_CLIENT_GONE)
         try:
-            written = await self.writer.write(order, self._bodies[order.number])
+            written = await self.writer.write(instruction, self._bodies[instruction.number])
         except CallFSError as error:
-            return _encode(_Piece(error=(error.code, error.message)))
-        return _encode(_Piece(written=written) if isinstance(written, int) else _Piece(written))
+            return _encode(_Chunk(error=(error.code, error.message)))
+        return _encode(_Chunk(written=written) if isinstance(written, int) else _Chunk(written))
 
-    def withdraw(self, number: bytes) -> None:
+    def cancel_write(self, number: bytes) -> None:
         """Channel handler: cancel a pending write."""
-        self.writer.withdraw(msgspec.msgpack.decode(number))
+        self.writer.cancel(msgspec.msgpack.decode(number))
 
 
-class _Unhurried:
+class _NullBodySource:
     """A no-op :class:`callfs.web.http.request_body.BodySource` for a body that is pulled from a worker."""
 
     def ask_for_body(self) -> None:
@@ -225,44 +231,46 @@ class _Unhurried:
         """Do nothing: the worker waits for the client."""
 
 
-class _Body(BodyStream):
+class _RemoteBody(BodyStream):
     """A request body that is pulled from a worker."""
 
-    def __init__(self, question: _Question, channel: Channel) -> None:
-        super().__init__(question.declared_length, _Unhurried())
-        self._number = question.number
+    def __init__(self, forwarded: _ForwardedRequest, channel: Channel) -> None:
+        super().__init__(forwarded.declared_length, _NullBodySource())
+        self._number = forwarded.number
         self._channel = channel
         self._cancelled: CancelledError | None = None
-        if question.body is not None:
-            self.received(question.body, last=True)
+        if forwarded.body is not None:
+            self.received(forwarded.body, last=True)
 
     async def write_next(self, path: str, offset: int, most_bytes: int) -> int | bytes:
         """See :data:`callfs.backends.write_next.WriteNext`."""
         if self._cancelled is not None:
             raise self._cancelled
         if not (self.complete or self._pieces or self._error):
-            order = Order(self._number, path, offset, most_bytes)
-            answer, self._cancelled = await ordered(self._channel, order)
-            piece = msgspec.msgpack.decode(answer, type=_Piece)
-            if piece.written:
-                return piece.written
+            instruction = WriteInstruction(self._number, path, offset, most_bytes)
+            reply, self._cancelled = await write_in_worker(self._channel, instruction)
+            chunk = msgspec.msgpack.decode(reply, type=_Chunk)
+            if chunk.written:
+                return chunk.written
             if self._cancelled is not None:
                 raise self._cancelled
-            self._came(piece)
+            self._receive_chunk(chunk)
         return await anext(self, b"")
 
     async def _wait(self) -> None:
-        self._came(msgspec.msgpack.decode(await self._channel.call("body", _encode(self._number)), type=_Piece))
+        self._receive_chunk(
+            msgspec.msgpack.decode(await self._channel.call("body", _encode(self._number)), type=_Chunk)
+        )
 
-    def _came(self, piece: _Piece) -> None:
-        if piece.error is not None:
-            code, message = piece.error
+    def _receive_chunk(self, chunk: _Chunk) -> None:
+        if chunk.error is not None:
+            code, message = chunk.error
             self.fail(RequestTimeout(message) if code == RequestTimeout.code else BadRequest(message))
         else:
-            self.received(piece.data, last=not piece.data)
+            self.received(chunk.data, last=not chunk.data)
 
 
-class RequestsOfWorker:
+class ForwardedRequestHandler:
     """
     The main process's side of request forwarding, for one worker.
 
@@ -273,31 +281,31 @@ class RequestsOfWorker:
         self._resources = resources
         self._running: dict[int, Deferred[Response]] = {}
         self._open: dict[int, tuple[Response, AsyncIterator[bytes]]] = {}
-        self._gone: set[int] = set()
+        self._cancelled_numbers: set[int] = set()
         self.channel: Channel
-        self.answers: Answers = {
-            "request": self._answer,
+        self.handlers: Answers = {
+            "request": self._handle,
             "gone": self._cancel,
-            "content": self._next,
-            "over": self._over,
+            "content": self._next_chunk,
+            "over": self._finish,
         }
 
     @returns_deferred
-    async def _answer(self, data: bytes) -> bytes:
-        question = msgspec.msgpack.decode(data, type=_Question)
-        response = await self._respond(question)
-        if question.number in self._gone:
-            self._gone.remove(question.number)
+    async def _handle(self, data: bytes) -> bytes:
+        forwarded = msgspec.msgpack.decode(data, type=_ForwardedRequest)
+        response = await self._respond(forwarded)
+        if forwarded.number in self._cancelled_numbers:
+            self._cancelled_numbers.remove(forwarded.number)
             await release(response)
             response = Response()
         body = response.body
         if not isinstance(body, bytes) or response.sent is not None:
-            self._open[question.number] = response, _pieces(body)
-        whole = body if question.number not in self._open and isinstance(body, bytes) else None
+            self._open[forwarded.number] = response, _iter_chunks(body)
+        whole = body if forwarded.number not in self._open and isinstance(body, bytes) else None
         length = body.length if isinstance(body, BlobBody) else response.content_length
         if whole is None and isinstance(body, bytes) and length is None:
             length = len(body)
-        answer = _Answer(
+        reply = _ForwardedResponse(
             status=response.status,
             headers=dict(response.headers),
             policy=response.policy.value,
@@ -306,14 +314,16 @@ class RequestsOfWorker:
             link_of=response.link_of,
             body=whole,
         )
-        return _encode(answer)
+        return _encode(reply)
 
-    async def _respond(self, question: _Question) -> Response:
-        origin = tracing.from_headers(question.headers) if question.principal.user == INTERNAL_USER else None
-        own = tracing.Origin(question.request_id, question.principal.user, tracing.trace_of(question.headers))
-        tracing.enter(origin or own)
-        route = getattr(self._resources[question.resource], question.route)
-        running = self._running[question.number] = Deferred.fromCoroutine(route(self._request(question)))
+    async def _respond(self, forwarded: _ForwardedRequest) -> Response:
+        origin = tracing.from_headers(forwarded.headers) if forwarded.principal.user == INTERNAL_USER else None
+        local_origin = tracing.Origin(
+            forwarded.request_id, forwarded.principal.user, tracing.trace_of(forwarded.headers)
+        )
+        tracing.enter(origin or local_origin)
+        route = getattr(self._resources[forwarded.resource], forwarded.route)
+        running = self._running[forwarded.number] = Deferred.fromCoroutine(route(self._request(forwarded)))
         try:
             return await running
         except CallFSError as error:
@@ -321,25 +331,25 @@ class RequestsOfWorker:
         except CancelledError:
             return Response()
         except Exception:
-            _log.failure("request {request_id} failed", request_id=question.request_id)
+            _log.failure("request {request_id} failed", request_id=forwarded.request_id)
             return error_as_response(internal_error())
         finally:
-            del self._running[question.number]
+            del self._running[forwarded.number]
 
-    def _request(self, question: _Question) -> Request:
+    def _request(self, forwarded: _ForwardedRequest) -> Request:
         return Request(
-            method=question.method,
-            path=question.path,
-            directory_expected=question.directory_expected,
-            captured=question.captured,
-            principal=question.principal,
-            request_id=question.request_id,
-            client_address=question.client_address,
-            secure=question.secure,
-            host=question.host,
-            headers=question.headers,
-            parameters=question.parameters,
-            body=_Body(question, self.channel),
+            method=forwarded.method,
+            path=forwarded.path,
+            directory_expected=forwarded.directory_expected,
+            captured=forwarded.captured,
+            principal=forwarded.principal,
+            request_id=forwarded.request_id,
+            client_address=forwarded.client_address,
+            secure=forwarded.secure,
+            host=forwarded.host,
+            headers=forwarded.headers,
+            parameters=forwarded.parameters,
+            body=_RemoteBody(forwarded, self.channel),
         )
 
     @returns_deferred
@@ -348,18 +358,18 @@ class RequestsOfWorker:
         number = msgspec.msgpack.decode(data)
         running = self._running.get(number)
         if running is not None:
-            self._gone.add(number)
+            self._cancelled_numbers.add(number)
             running.cancel()
         elif number in self._open:
-            await self._over(_encode((number, False)))
+            await self._finish(_encode((number, False)))
 
     @returns_deferred
-    async def _next(self, number: bytes) -> bytes:
-        _, pieces = self._open[msgspec.msgpack.decode(number)]
-        return _encode(_Piece(await anext(pieces, b"")))
+    async def _next_chunk(self, number: bytes) -> bytes:
+        _, chunks = self._open[msgspec.msgpack.decode(number)]
+        return _encode(_Chunk(await anext(chunks, b"")))
 
     @returns_deferred
-    async def _over(self, data: bytes) -> None:
+    async def _finish(self, data: bytes) -> None:
         number, whole = msgspec.msgpack.decode(data, type=tuple[int, bool])
         response, _ = self._open.pop(number)
         if response.sent is not None:
@@ -373,19 +383,19 @@ class RequestsOfWorker:
             running.cancel()
         while self._open:
             number = next(iter(self._open))
-            await self._over(_encode((number, False)))
+            await self._finish(_encode((number, False)))
 
 
-async def _pieces(body: ResponseBody) -> AsyncIterator[bytes]:
+async def _iter_chunks(body: ResponseBody) -> AsyncIterator[bytes]:
     if isinstance(body, bytes):
         yield body
     elif isinstance(body, BlobBody):
-        for piece in body.pieces:
-            if isinstance(piece, bytes):
-                yield piece
+        for chunk in body.pieces:
+            if isinstance(chunk, bytes):
+                yield chunk
                 continue
-            for start in range(piece.start, piece.end, PIECE_BYTES):
-                yield await body.reader.read(start, min(PIECE_BYTES, piece.end - start))
+            for start in range(chunk.start, chunk.end, PIECE_BYTES):
+                yield await body.reader.read(start, min(PIECE_BYTES, chunk.end - start))
     else:
         async for data in body:
             if data:

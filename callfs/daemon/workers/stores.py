@@ -10,7 +10,7 @@ from callfs.metadata.interfaces import IMetadataStore
 
 
 @dataclass(frozen=True)
-class SharedStore:
+class StoreShare:
     """
     The information that a worker needs to use the store.
 
@@ -22,7 +22,7 @@ class SharedStore:
     opened: Any
 
 
-class Connections:
+class ConnectionBudget:
     """
     The division of a node's metadata store connections among its processes.
 
@@ -31,15 +31,15 @@ class Connections:
     """
 
     def __init__(self, count: int, workers: int) -> None:
-        self.of_main = max(1, count // (workers + 1))
-        each, more = divmod(count - self.of_main, workers)
-        self._free = [each + (number < more) for number in range(workers)]
+        self.main_share = max(1, count // (workers + 1))
+        each, remainder = divmod(count - self.main_share, workers)
+        self._free = [each + (number < remainder) for number in range(workers)]
 
-    def take(self, store: IMetadataStore) -> SharedStore:
+    def allocate(self, store: IMetadataStore) -> StoreShare:
         """Allocate a share to a new worker."""
-        return SharedStore(self._free.pop(0), getattr(store, "opened", None))
+        return StoreShare(self._free.pop(0), getattr(store, "opened", None))
 
-    def give_back(self, share: SharedStore) -> None:
+    def release(self, share: StoreShare) -> None:
         """Release the share of a worker that has exited."""
         self._free.insert(0, share.connections)
 
@@ -49,6 +49,6 @@ def with_connections(config: Config, count: int) -> Config:
     return replace(config, metadata_store=replace(config.metadata_store, pool_size=count))
 
 
-def is_on_server(config: Config) -> bool:
+def uses_database_server(config: Config) -> bool:
     """Return whether the store is on a database server, which each process reads from and writes to directly."""
     return not config.raft_metadata and config.metadata_store.type in ("postgres", "redis")

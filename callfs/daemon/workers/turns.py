@@ -11,11 +11,11 @@ from callfs.daemon.workers.channel import Channel
 from callfs.runtime.deferreds import release_if_cancelled
 from callfs.runtime.other_processes import Answers
 
-_TURN = "turn"
-_OVER = "turn_over"
+_ACQUIRE = "turn"
+_RELEASE = "turn_over"
 
 
-class TurnsInMain:
+class RemoteSemaphore:
     """
     A worker's proxy for the semaphore, which requests each permit from the main process.
 
@@ -27,48 +27,48 @@ class TurnsInMain:
 
     def acquire(self) -> Deferred[Any]:
         """See :class:`callfs.fs.context.Turns`."""
-        return release_if_cancelled(self._channel.call(_TURN), lambda _: self.release())
+        return release_if_cancelled(self._channel.call(_ACQUIRE), lambda _: self.release())
 
     def release(self) -> None:
         """See :class:`callfs.fs.context.Turns`."""
-        self._channel.note(_OVER)
+        self._channel.notify(_RELEASE)
 
 
-class TurnsOfWorker:
+class WorkerPermits:
     """
     The main process's record of the permits that one worker holds or is waiting for.
 
     :param semaphore: the node-wide semaphore.
     """
 
-    def __init__(self, turns: DeferredSemaphore) -> None:
-        self._turns = turns
+    def __init__(self, semaphore: DeferredSemaphore) -> None:
+        self._semaphore = semaphore
         self._waiting: set[Deferred[Any]] = set()
         self._count = 0
-        self.answers: Answers = {_TURN: self._take, _OVER: self._give_back}
+        self.handlers: Answers = {_ACQUIRE: self._acquire, _RELEASE: self._release}
 
-    def _take(self, _body: bytes) -> Deferred[bytes]:
-        waiting = self._turns.acquire()
+    def _acquire(self, _body: bytes) -> Deferred[bytes]:
+        waiting = self._semaphore.acquire()
         self._waiting.add(waiting)
-        return waiting.addCallbacks(lambda _: self._taken(waiting), _not_taken)
+        return waiting.addCallbacks(lambda _: self._acquired(waiting), _ignore_cancellation)
 
-    def _taken(self, waiting: Deferred[Any]) -> bytes:
+    def _acquired(self, waiting: Deferred[Any]) -> bytes:
         self._waiting.discard(waiting)
         self._count += 1
         return b""
 
-    def _give_back(self, _body: bytes) -> None:
+    def _release(self, _body: bytes) -> None:
         self._count -= 1
-        self._turns.release()
+        self._semaphore.release()
 
     def lost(self) -> None:
         """Release all permits of a worker that has exited."""
         for waiting in self._waiting:
             waiting.cancel()
         while self._count:
-            self._give_back(b"")
+            self._release(b"")
 
 
-def _not_taken(failure: Failure) -> bytes:
+def _ignore_cancellation(failure: Failure) -> bytes:
     failure.trap(CancelledError)
     return b""

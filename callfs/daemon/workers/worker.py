@@ -21,18 +21,18 @@ from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
 from callfs.daemon.process import prepare_reactor, raise_file_limit
 from callfs.daemon.shutdown import Shutdown
-from callfs.daemon.workers.body_writer import WITHDRAW, WRITE, BodyWriter
-from callfs.daemon.workers.bucket import hear_of_bucket
+from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
+from callfs.daemon.workers.bucket import apply_bucket_event
 from callfs.daemon.workers.channel import Channel, connect
 from callfs.daemon.workers.cluster import replicated_store, shared_locks
-from callfs.daemon.workers.connections import Arrivals
+from callfs.daemon.workers.connections import ConnectionReceiver
 from callfs.daemon.workers.datagrams import serve_port
-from callfs.daemon.workers.processes import Processes
+from callfs.daemon.workers.processes import ProcessModel
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
-from callfs.daemon.workers.reloading import take_over, unpacked
-from callfs.daemon.workers.requests import RequestsToMain
-from callfs.daemon.workers.stores import SharedStore, is_on_server, with_connections
-from callfs.daemon.workers.turns import TurnsInMain
+from callfs.daemon.workers.reloading import apply_config, unpack
+from callfs.daemon.workers.requests import RequestForwarder
+from callfs.daemon.workers.stores import StoreShare, uses_database_server, with_connections
+from callfs.daemon.workers.turns import RemoteSemaphore
 from callfs.errors import MetadataUnavailable
 from callfs.fs.context import Turns
 from callfs.locks.interfaces import ILockService
@@ -62,10 +62,10 @@ from callfs.web.resources.system import DescriptionResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 
-_SAMPLES_SECONDS = 5.0
+_SAMPLES_INTERVAL_SECONDS = 5.0
 """Interval at which metrics are sent to the main process. A killed worker loses the samples since then."""
 
-_SERVED_HERE = (
+_WORKER_RESOURCES = (
     FileResource,
     ShardResource,
     DirectoryResource,
@@ -87,12 +87,12 @@ configuration. Requests for any other resource are forwarded to the main process
 _log = Logger()
 
 
-def _asked_elsewhere() -> Deferred[Any]:
+def _readiness_unavailable() -> Deferred[Any]:
     """Always fail, because readiness is only checked in the main process."""
     return fail(MetadataUnavailable("readiness is only checked in the main process"))
 
 
-class MainProcess(Processes):
+class WorkerProcessModel(ProcessModel):
     """
     The process model of a worker, which delegates node-wide state to the main process.
 
@@ -104,11 +104,11 @@ class MainProcess(Processes):
     def __init__(
         self,
         channel: Channel,
-        requests: RequestsToMain,
+        requests: RequestForwarder,
         limits: int,
         activity: int,
         workers: int,
-        shared: SharedStore,
+        shared: StoreShare,
     ) -> None:
         self.writer_activity = WriterActivity(activity)
         self._channel = channel
@@ -118,13 +118,13 @@ class MainProcess(Processes):
         self._shared = shared
         self._tables = 0
 
-    def own_part(self, config: Config) -> Config:
+    def process_config(self, config: Config) -> Config:
         """See :class:`ProcessModel`."""
         return with_connections(config, self._shared.connections)
 
     def store(self, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics) -> IMetadataStore | None:
         """See :class:`ProcessModel`."""
-        if is_on_server(config):
+        if uses_database_server(config):
             return build_store(config, reactor, pool, metrics, opened=self._shared.opened)
         if config.raft_metadata:
             return replicated_store(self._channel, config, reactor, pool, metrics)
@@ -136,7 +136,7 @@ class MainProcess(Processes):
             op_timeout_seconds=config.server.metadata_op_timeout,
             observer=metrics,
             submit=self._submit,
-            damaged=lambda: self._channel.note("damaged"),
+            damaged=lambda: self._channel.notify("damaged"),
             activity=self.writer_activity,
         )
 
@@ -145,29 +145,29 @@ class MainProcess(Processes):
         return shared_locks(self._channel, config)
 
     def _submit(self, command: Command[Any]) -> Deferred[Any]:
-        answer = self._channel.call("apply", encode_command(command))
-        return answer.addCallback(lambda data: decode_answer(command, data))
+        reply = self._channel.call("apply", encode_command(command))
+        return reply.addCallback(lambda data: decode_answer(command, data))
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
         """See :class:`ProcessModel`."""
         self._tables += 1
         return SharedRateLimiter(rate, burst, descriptor=self._limits, table=self._tables - 1)
 
-    def told(self, event: str, _listener: Callable[[], None]) -> Callable[[], None]:
+    def notifier(self, event: str, _listener: Callable[[], None]) -> Callable[[], None]:
         """See :class:`ProcessModel`."""
-        return lambda: self._channel.note(event)
+        return lambda: self._channel.notify(event)
 
-    def turns(self, _count: int) -> Turns:
+    def semaphore(self, _count: int) -> Turns:
         """See :class:`ProcessModel`."""
-        return TurnsInMain(self._channel)
+        return RemoteSemaphore(self._channel)
 
-    def share(self, count: int) -> int:
+    def share_of_limit(self, count: int) -> int:
         """See :class:`ProcessModel`."""
         return max(1, count // self._workers)
 
-    def served(self, resource: object) -> object:
+    def wrap_resource(self, resource: object) -> object:
         """See :class:`ProcessModel`."""
-        return resource if isinstance(resource, _SERVED_HERE) else self._requests.standing_for(resource)
+        return resource if isinstance(resource, _WORKER_RESOURCES) else self._requests.make_proxy(resource)
 
 
 class Worker:
@@ -186,50 +186,52 @@ class Worker:
         self._node: Node | None = None
         self._observer: LogObserver
         self._audit: AuditLog | None = None
-        answers: dict[str, Callable[[bytes], Any]] = {
-            "begin": self._begin,
+        handlers: dict[str, Callable[[bytes], Any]] = {
+            "begin": self._start,
             "reload": self._reload,
             "reopen": self._reopen,
             "samples": lambda _: self._samples(),
             "staged": self._staged,
-            "bucket": self._hear_of_bucket,
+            "bucket": self._apply_bucket_event,
             "stop": self._stop,
             "body": lambda number: self._requests.body(number),
             WRITE: lambda order: self._requests.write(order),
-            WITHDRAW: lambda number: self._requests.withdraw(number),
+            CANCEL_WRITE: lambda number: self._requests.cancel_write(number),
         }
         # Exit if the main process is gone: nothing can be acknowledged without it, and a new one may be starting.
-        self.channel = Channel(answers, lambda: os._exit(1))
-        self._requests = RequestsToMain(self.channel)
+        self.channel = Channel(handlers, lambda: os._exit(1))
+        self._requests = RequestForwarder(self.channel)
 
     @returns_deferred
-    async def _begin(self, order: bytes) -> bytes:
-        workers, config, bucket_news, store = unpacked(order)
+    async def _start(self, startup_args: bytes) -> bytes:
+        workers, config, bucket_events, store = unpack(startup_args)
         limits, activity, *output = self._shared
         self._config = config
         self._observer = standard_output()
         self._observer.share(output)
-        self._use_log_settings(config)
+        self._apply_log_settings(config)
         globalLogBeginner.beginLoggingTo([self._observer], redirectStandardIO=False)
         raise_file_limit()
-        main = MainProcess(self.channel, self._requests, limits, activity, workers, store)
-        node = build(config, self._reactor, _asked_elsewhere, no_failpoint, self._unable, main)
+        process_model = WorkerProcessModel(self.channel, self._requests, limits, activity, workers, store)
+        node = build(
+            config, self._reactor, _readiness_unavailable, no_failpoint, self._exit_with_error, process_model
+        )
         node.metrics.lost_log_events(self._observer.lost_events)
         if config.log.audit_path is not None:
             self._audit = AuditLog(config.log.audit_path, self._observer.masked)
-        node.others.verify_as(config)
+        node.peer_clients.configure_tls(config)
         self._requests.writer = BodyWriter(ThreadRunner(self._reactor, node.pools.disk))
         node.pools.start()
         # From here on, messages from the main process are applied to this node.
         self._node = node
-        for news in bucket_news:
-            self._hear_of_bucket(news)
+        for event in bucket_events:
+            self._apply_bucket_event(event)
         if node.disk is not None:
-            self._repeat(partial(self._look_at_disk, node.disk.watch), INTERVAL_SECONDS, at_once=True)
+            self._repeat(partial(self._check_disk, node.disk.watch), INTERVAL_SECONDS, immediately=True)
         await node.store.open()
         node.site.ready = True
         self._serve(node)
-        self._repeat(lambda: self.channel.note("samples", self._samples()), _SAMPLES_SECONDS)
+        self._repeat(lambda: self.channel.notify("samples", self._samples()), _SAMPLES_INTERVAL_SECONDS)
         return str(os.getpid()).encode()
 
     def _serve(self, node: Node) -> None:
@@ -237,35 +239,35 @@ class Worker:
         if self._clients.type == socket.SOCK_DGRAM and tls is not None:
             serve_port(self._clients, node.site, lambda: tls.credentials, self._reactor, self.channel)
         else:
-            Arrivals(self._clients, node.site, self._reactor, self._connection_ended).start()
+            ConnectionReceiver(self._clients, node.site, self._reactor, self._connection_ended).start()
 
     @returns_deferred
-    async def _look_at_disk(self, watch: DiskWatch) -> None:
+    async def _check_disk(self, watch: DiskWatch) -> None:
         if await watch.measure():
-            self.channel.note("disk_refuses")
+            self.channel.notify("disk_refuses")
 
-    def _repeat(self, work: Callable[[], object], seconds: float, at_once: bool = False) -> None:
+    def _repeat(self, work: Callable[[], object], seconds: float, immediately: bool = False) -> None:
         repeating = LoopingCall(work)
         repeating.clock = self._reactor
-        repeating.start(seconds, now=at_once)
+        repeating.start(seconds, now=immediately)
 
-    def _unable(self, reason: str) -> None:
+    def _exit_with_error(self, reason: str) -> None:
         _log.critical("a worker process can't continue: {reason}", reason=reason)
         os._exit(1)
 
     def _connection_ended(self, number: int) -> None:
-        self.channel.note("ended", str(number).encode())
+        self.channel.notify("ended", str(number).encode())
 
-    def _use_log_settings(self, config: Config) -> None:
+    def _apply_log_settings(self, config: Config) -> None:
         self._observer.set_secrets((*self._config.secrets(), *config.secrets()))
         self._observer.set_level(config.log.level)
         self._observer.set_format(config.log.format)
 
     def _reload(self, data: bytes) -> None:
-        (config,) = unpacked(data)
-        self._use_log_settings(config)
+        (config,) = unpack(data)
+        self._apply_log_settings(config)
         if self._node is not None:
-            take_over(self._node, config)
+            apply_config(self._node, config)
         self._config = config
 
     def _reopen(self, _body: bytes) -> None:
@@ -275,22 +277,22 @@ class Worker:
     def _samples(self) -> bytes:
         return b"\x80" if self._node is None else encode_samples(self._node.metrics.registry)
 
-    def _hear_of_bucket(self, news: bytes) -> None:
+    def _apply_bucket_event(self, event: bytes) -> None:
         if self._node is not None:
-            hear_of_bucket(self._node.bucket, news)
+            apply_bucket_event(self._node.bucket, event)
 
     def _staged(self, _body: bytes) -> bytes:
         staged: list[str] = []
         if self._node is not None:
             disk, bucket = self._node.disk, self._node.bucket
-            staged += () if disk is None else disk.kept.staged
+            staged += () if disk is None else disk.raw_backend.staged
             staged += () if bucket is None else bucket.bucket.staged
         return msgspec.msgpack.encode(staged)
 
     @returns_deferred
-    async def _stop(self, patience_seconds: bytes) -> None:
+    async def _stop(self, grace_seconds: bytes) -> None:
         if self._node is not None and self._node.site.ready:
-            await Shutdown(self._node, self._reactor, float(patience_seconds)).run(None)
+            await Shutdown(self._node, self._reactor, float(grace_seconds)).run(None)
         os._exit(0)
 
 
@@ -303,8 +305,8 @@ def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequenc
     """
     from twisted.internet import reactor
 
-    anything: Any = reactor
-    prepare_reactor(anything)
-    worker = Worker(anything, socket.socket(fileno=clients_descriptor), shared)
-    connect(anything, socket.socket(fileno=channel_descriptor), worker.channel)
-    anything.run(installSignalHandlers=False)
+    untyped_reactor: Any = reactor
+    prepare_reactor(untyped_reactor)
+    worker = Worker(untyped_reactor, socket.socket(fileno=clients_descriptor), shared)
+    connect(untyped_reactor, socket.socket(fileno=channel_descriptor), worker.channel)
+    untyped_reactor.run(installSignalHandlers=False)

@@ -14,7 +14,7 @@ from callfs.backends.interfaces import BlobStat, IBlobBackend, ICopyingBackend
 from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import BackendConfig, Config
 from callfs.config.secret import Secret
-from callfs.daemon.storage import shared_bucket
+from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import PeerUnavailable
 from callfs.telemetry.metrics import Metrics
 from tests.backends.s3.support import FaultyServer, wall_clock
@@ -88,7 +88,7 @@ class AnswersAgainTests(FaultyServer, TestCase):
             s3_access_key=Secret(self.server.access_key),
             s3_secret_key=Secret(self.server.secret_key),
         )
-        shared = shared_bucket(
+        shared = build_shared_bucket(
             Config(backend=config), reactor, start_pool(self), Metrics(), wall_clock, lambda: told.append(None)
         )
         assert shared is not None

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.test.iosim import FakeTransport, connect
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.daemon.workers.body_writer import WITHDRAW, WRITE, BodyWriter, Order, ordered
+from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter, WriteInstruction, write_in_worker
 from callfs.daemon.workers.channel import Channel
 from callfs.runtime.threads import CallingThread
 from tests.backends.support import new_folder
@@ -29,13 +29,13 @@ class Tests(SynchronousTestCase):
             self.pieces.append(Deferred())
             yield await self.pieces[-1]
 
-    def written(self, order: Order) -> Deferred[Any]:
+    def written(self, order: WriteInstruction) -> Deferred[Any]:
         """What comes of an order."""
         return Deferred.fromCoroutine(self.writer.write(order, self.body()))
 
     def test_written(self) -> None:
         """A piece is written where it belongs, and its length is the answer."""
-        written = self.written(Order(1, str(self.path), 6, 100))
+        written = self.written(WriteInstruction(1, str(self.path), 6, 100))
         self.assertNoResult(written)
         self.pieces[0].callback(b"content")
         assert self.successResultOf(written) == 7
@@ -43,7 +43,7 @@ class Tests(SynchronousTestCase):
 
     def test_not_written(self) -> None:
         """What is too long, or can't be written, comes back."""
-        for order in (Order(1, str(self.path), 6, 3), Order(1, f"{self.path}.none", 0, 100)):
+        for order in (WriteInstruction(1, str(self.path), 6, 3), WriteInstruction(1, f"{self.path}.none", 0, 100)):
             written = self.written(order)
             self.pieces.pop().callback(b"content")
             assert self.successResultOf(written) == b"content"
@@ -54,17 +54,17 @@ class Tests(SynchronousTestCase):
         body = self.body()
 
         def write(order: bytes) -> Deferred[bytes]:
-            work = self.writer.write(msgspec.msgpack.decode(order, type=Order), body)
+            work = self.writer.write(msgspec.msgpack.decode(order, type=WriteInstruction), body)
             return Deferred.fromCoroutine(work).addCallback(msgspec.msgpack.encode)
 
         there = Channel(
-            {WRITE: write, WITHDRAW: lambda number: self.writer.withdraw(msgspec.msgpack.decode(number))},
+            {WRITE: write, CANCEL_WRITE: lambda number: self.writer.cancel(msgspec.msgpack.decode(number))},
             lambda: None,
         )
         here: Any = Channel({}, lambda: None)
         ends = [FakeTransport(end, isServer=end is there) for end in (there, here)]  # type: ignore[no-untyped-call]
         pump: Any = connect(there, ends[0], here, ends[1])  # type: ignore[no-untyped-call]
-        asked = Deferred.fromCoroutine(ordered(here, Order(1, str(self.path), 6, 100)))
+        asked = Deferred.fromCoroutine(write_in_worker(here, WriteInstruction(1, str(self.path), 6, 100)))
         pump.flush()
         asked.cancel()
         asked.cancel()

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from callfs.daemon.workers.channel import Channel
-from callfs.daemon.workers.leftovers import WAIT_SECONDS, remove_later, staged_by
+from callfs.daemon.workers.leftovers import CLEANUP_DELAY_SECONDS, collect_staged_blobs, schedule_cleanup
 from callfs.errors import MetadataUnavailable
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, new_id
@@ -31,9 +31,9 @@ class LeftoversTests(TestCase):
         for blob_id, seconds in ((written, 999), (left, 999), (begun_since, 1001)):
             (root / "staging" / blob_id).touch()
             os.utime(root / "staging" / blob_id, (seconds, seconds))
-        remove_later(backend, clock, ENDED_AT)
+        schedule_cleanup(backend, clock, ENDED_AT)
         assert len(os.listdir(root / "staging")) == 3
-        clock.advance(WAIT_SECONDS)
+        clock.advance(CLEANUP_DELAY_SECONDS)
         # With one thread a second look ends after the first.
         await backend.remove_stale_staged(0)
         assert sorted(os.listdir(root / "staging")) == sorted([written, begun_since])
@@ -41,4 +41,4 @@ class LeftoversTests(TestCase):
     async def test_a_worker_has_ended(self) -> None:
         """Without its answer nobody knows what is left over."""
         with pytest.raises(MetadataUnavailable):
-            await staged_by([Channel({}, lambda: None)])
+            await collect_staged_blobs([Channel({}, lambda: None)])

@@ -8,7 +8,7 @@ from klein import Klein
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.daemon.workers.requests import RequestsOfWorker, RequestsToMain
+from callfs.daemon.workers.requests import ForwardedRequestHandler, RequestForwarder
 from callfs.errors import BadRequest
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
@@ -55,10 +55,10 @@ class RequestTests(SynchronousTestCase):
     def setUp(self) -> None:
         """A worker and its main process."""
         self.notes = Notes()
-        main = RequestsOfWorker({"Notes": self.notes})
-        main.channel, worker = immediate_channels(main.answers, {"body": lambda number: asked.body(number)})
-        asked = RequestsToMain(worker)
-        self.standing_in: Any = asked.standing_for(self.notes)
+        main = ForwardedRequestHandler({"Notes": self.notes})
+        main.channel, worker = immediate_channels(main.handlers, {"body": lambda number: asked.body(number)})
+        asked = RequestForwarder(worker)
+        self.standing_in: Any = asked.make_proxy(self.notes)
 
     def request(self, **changes: Any) -> Request:
         """A request of an administrator."""

@@ -9,19 +9,19 @@ from twisted.test.iosim import FakeTransport, IOPump, connect
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.daemon.workers.channel import Channel
-from callfs.daemon.workers.turns import TurnsInMain, TurnsOfWorker
+from callfs.daemon.workers.turns import RemoteSemaphore, WorkerPermits
 
 
 class Worker:
     """A worker's side, and the channel to the main process."""
 
     def __init__(self, turns: DeferredSemaphore) -> None:
-        known = TurnsOfWorker(turns)
-        here, there = Channel({}, lambda: None), Channel(known.answers, known.lost)
+        known = WorkerPermits(turns)
+        here, there = Channel({}, lambda: None), Channel(known.handlers, known.lost)
         ends: list[Any] = [here, there]
         transports = [FakeTransport(end, isServer=end is there) for end in ends]  # type: ignore[no-untyped-call]
         self.pump: IOPump = connect(there, transports[1], here, transports[0])  # type: ignore[no-untyped-call]
-        self.turns = TurnsInMain(here)
+        self.turns = RemoteSemaphore(here)
 
     def asks(self) -> Any:
         """Ask for a turn; the main process hears of it."""
