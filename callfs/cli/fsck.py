@@ -33,7 +33,7 @@ from callfs.fs.maintenance.fsck import (
     Progress,
     Report,
 )
-from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyUnnamed
+from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.fs.placement import LOCAL_BACKEND, S3_BACKEND
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.file_owner import owner_kept
@@ -253,7 +253,7 @@ async def _run_and_exit(run: Coroutine[Deferred[Any], Any, bool]) -> None:
     """Run the check and exit with the status that reflects its outcome."""
     try:
         clean = await run
-    except (StartupError, TooManyUnnamed, CallFSError) as error:
+    except (StartupError, TooManyOrphans, CallFSError) as error:
         click.echo(f"callfs fsck: {error}", err=True)
         clean = False
     except OSError as error:
@@ -304,10 +304,10 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
         )
 
     results, backends = Findings(), storage.backends()
-    await _consume("Database", check(backends).store(), results)
-    await _consume("Files", check(backends).files(), results)
+    await _consume("Database", check(backends).check_store(), results)
+    await _consume("Files", check(backends).check_files(), results)
     for name, backend in backends.items():
-        checked = await _consume(f"Blobs ({name})", check({name: backend}).blobs(), results)
+        checked = await _consume(f"Blobs ({name})", check({name: backend}).check_orphans(), results)
         results.blobs_checked += checked if name == LOCAL_BACKEND else 0
     for finding in results.findings:
         click.echo(_format_finding(finding))
@@ -353,7 +353,7 @@ async def _consume(label: str, report: Report, results: Findings) -> int:
 
 
 async def _restore_quarantined(repair: Repair, results: Findings) -> int:
-    restored = set(await repair.put_back())
+    restored = set(await repair.restore_referenced())
     if restored:
         click.echo(f"Restored {len(restored)} referenced blobs from quarantine.")
     return sum(finding.blob_id in restored for finding in results.of(FindingKind.SET_ASIDE_BLOB))
@@ -361,7 +361,7 @@ async def _restore_quarantined(repair: Repair, results: Findings) -> int:
 
 async def _quarantine_orphans(repair: Repair, results: Findings, force: bool) -> int:
     orphans = [finding for finding in results.of(FindingKind.UNNAMED_BLOB) if finding.backend == LOCAL_BACKEND]
-    quarantined = await repair.set_aside(orphans, results.blobs_checked, force)
+    quarantined = await repair.quarantine(orphans, results.blobs_checked, force)
     if quarantined:
         click.echo(f"Quarantined {len(quarantined)} blobs; they will be deleted in seven days.")
     return len(quarantined)
@@ -373,7 +373,7 @@ async def _remove_lost(repair: Repair, check: ConsistencyCheck, results: Finding
     for finding in results.of(*_LOST):
         # Check again. The scan may have taken hours, and a server that restarted during it may have given wrong
         # results.
-        current = await check.look_again(finding)
+        current = await check.recheck(finding)
         if current is not None and current.kind not in _LOST:
             click.echo(f"kept {finding.path}: {current.detail}")
             continue

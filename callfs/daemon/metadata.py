@@ -18,7 +18,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.config.schema import Config, DlmConfig, MetadataStoreConfig
 from callfs.daemon.process import wall_clock
 from callfs.errors import CannotTakePart
-from callfs.fs.context import always
+from callfs.fs.context import always_true
 from callfs.locks.instrumented import InstrumentedLocks
 from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
@@ -134,7 +134,7 @@ def inline_space_check(
     """Return a function that reports whether the disk or the database has free space for inline content."""
     path = config.metadata_path
     if path is None:
-        return always
+        return always_true
     gauge = RoomGauge(path, config.server.min_free_bytes, now_seconds)
     if isinstance(store, SqliteStore):
         return lambda: gauge.has_room() or store.has_free_pages()

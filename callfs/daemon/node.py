@@ -30,7 +30,7 @@ from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
-from callfs.fs.context import S3_CODINGS, JanitorSettings, StorageContext
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, JanitorSettings, StorageContext
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.maintenance.replication import Replicator
@@ -248,11 +248,11 @@ def build(
         peers=peer_clients.peers,
         on_garbage_queued=processes.notifier("garbage", janitor.kick),
         on_replication_queued=processes.notifier("replication", replicator.kick),
-        has_inline_room=inline_space_check(config, raw_store, reactor.seconds),
+        has_inline_space=inline_space_check(config, raw_store, reactor.seconds),
         failpoint=failpoint,
         jobs=ThreadRunner(reactor, pools.disk),
-        s3_codings=processes.semaphore(S3_CODINGS),
-        growing=None if disk is None else disk.growing,
+        s3_upload_slots=processes.semaphore(MAX_S3_CODED_UPLOADS),
+        upload_store=None if disk is None else disk.growing,
         upload_expiry_seconds=config.server.upload_expiry,
     )
     keys = ApiKeys(secrets.token_bytes(PEPPER_BYTES), {})

@@ -46,8 +46,8 @@ async def register(
         now=wall_clock,
         clock=reactor,
         metrics=node.metrics,
-        displaced=displaced,
-        has_root=has_root,
+        on_displaced=displaced,
+        has_data_directory=has_root,
     )
     try:
         await heartbeat.register()

@@ -276,7 +276,7 @@ class NodeService(Service):
             self._log.info("S3 is available", event="bucket_recognised")
             if self._node.site.ready:
                 self._report_ready()
-            self._node.janitor.backend_came()
+            self._node.janitor.on_backend_available()
             self._node.replicator.retry_now()
         except _Interrupted:
             pass

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from callfs.config.schema import Config
 from callfs.fs.context import StorageContext
-from callfs.fs.maintenance.bucket_census import BucketCensus
+from callfs.fs.maintenance.bucket_census import BucketScanner
 from callfs.fs.maintenance.scrub import Scrubber
-from callfs.fs.maintenance.shard_watch import ShardWatch
+from callfs.fs.maintenance.shard_watch import ShardMonitor
 from callfs.fs.placement import S3_BACKEND
 
-ShardServices = tuple[ShardWatch | Scrubber | BucketCensus, ...]
+ShardServices = tuple[ShardMonitor | Scrubber | BucketScanner, ...]
 
 
 def build_shard_services(config: Config, context: StorageContext) -> ShardServices:
@@ -19,9 +19,9 @@ def build_shard_services(config: Config, context: StorageContext) -> ShardServic
     :param context: this node's storage context, which must be open before the services start.
     """
     erasure, root = config.erasure, config.backend.localfs_root_path
-    services: list[ShardWatch | Scrubber | BucketCensus] = [ShardWatch(context, erasure.repair_delay)]
+    services: list[ShardMonitor | Scrubber | BucketScanner] = [ShardMonitor(context, erasure.repair_delay)]
     if erasure.enabled and root is not None:
         services.append(Scrubber(context, erasure.scrub_rate, erasure.scrub_interval, root / "scrubbed"))
     if erasure.enabled and erasure.shard_backend == S3_BACKEND:
-        services.append(BucketCensus(context, erasure.scrub_interval))
+        services.append(BucketScanner(context, erasure.scrub_interval))
     return tuple(services)

@@ -55,7 +55,7 @@ class Shutdown:
         await gatherResults([node.site.stop(self._remaining_seconds()), node.transfers.stop(), workers_stopped])
         await node.metrics_site.stop(0)
         # Uploads that were complete when their client disconnected may still be committing.
-        await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.settled()))
+        await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.wait_for_background_tasks()))
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
         if heartbeat is not None:
             await self._run_step("the heartbeat", heartbeat.stopService)

@@ -12,13 +12,19 @@ from callfs.backends.interfaces import BlobMissing, Hasher, IBlobReader, IStaged
 from callfs.errors import CallFSError, InsufficientShards, PayloadTooLarge, ServiceUnavailable
 from callfs.fs.context import StorageContext, do_nothing
 from callfs.fs.erasure.interfaces import CodedBlob
-from callfs.fs.erasure.reader import PATIENCE_SECONDS, S3_PATIENCE_SECONDS, CodedContent, CodedReader, ShardAccess
+from callfs.fs.erasure.reader import (
+    HEDGE_DELAY_SECONDS,
+    S3_HEDGE_DELAY_SECONDS,
+    CodedContent,
+    CodedReader,
+    ShardAccess,
+)
 from callfs.fs.erasure.rebuild import rebuild
 from callfs.fs.erasure.staged_shards import StagedShards
-from callfs.fs.erasure.stripes import Stripes, longest_content
+from callfs.fs.erasure.stripes import Stripes, max_content_size
 from callfs.fs.erasure.upload import CodedUpload
-from callfs.fs.maintenance.repair_orders import order_repair
-from callfs.fs.shard_places import ShardPlaces, places_for_shards
+from callfs.fs.maintenance.repair_orders import queue_repair
+from callfs.fs.shard_places import BackendShardStorage, shard_placements
 from callfs.model import BlobRef, ErasurePlacement, S3Placement, Shard
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 
@@ -42,41 +48,41 @@ async def begin_coded(
     :raises callfs.errors.CallFSError: as for :func:`callfs.fs.shard_storage.shard_placements` and
         :meth:`callfs.fs.erasure.staged_shards.StagedShards.stage`.
     """
-    if declared_size is not None and declared_size > longest_content(placement):
-        raise PayloadTooLarge(f"the maximum file size for this shard layout is {longest_content(placement)} bytes")
-    places = await places_for_shards(context, blob_id, instances)
-    ended = await _s3_turn(context) if S3Placement() in places else do_nothing
+    if declared_size is not None and declared_size > max_content_size(placement):
+        raise PayloadTooLarge(f"the maximum file size for this shard layout is {max_content_size(placement)} bytes")
+    placements = await shard_placements(context, blob_id, instances)
+    release_slot = await _acquire_s3_slot(context) if S3Placement() in placements else do_nothing
     shard_size = None if declared_size is None else Stripes(placement, declared_size).shard_size
-    staged = StagedShards(ShardPlaces(context), placement.data_shards)
+    staged = StagedShards(BackendShardStorage(context), placement.data_shards)
     try:
-        await staged.stage(range(placement.total_shards), places, declared_size=shard_size)
+        await staged.stage(range(placement.total_shards), placements, declared_size=shard_size)
     except BaseException:
-        ended()
+        release_slot()
         raise
 
     @returns_deferred
-    async def make_whole(coded: CodedBlob) -> CodedBlob:
-        return await _made_whole(context, blob_id, placement, coded, instances)
+    async def ensure_min_shards(coded: CodedBlob) -> CodedBlob:
+        return await _ensure_min_shards(context, blob_id, placement, coded, instances)
 
-    return CodedUpload(placement, staged, context.jobs, hashers, make_whole, ended)
+    return CodedUpload(placement, staged, context.jobs, hashers, ensure_min_shards, release_slot)
 
 
-async def _s3_turn(context: StorageContext) -> Callable[[], None]:
+async def _acquire_s3_slot(context: StorageContext) -> Callable[[], None]:
     """
     Wait for a slot to upload shards to S3, which bounds memory use, and return a function that releases it.
 
     :raises callfs.errors.ServiceUnavailable: no slot became free in time.
     """
     await with_timeout(
-        context.s3_codings.acquire(),
+        context.s3_upload_slots.acquire(),
         context.settings.file_op_timeout_seconds,
         context.clock,
         lambda: ServiceUnavailable("too many erasure-coded uploads to S3 are in progress; retry later"),
     )
-    return context.s3_codings.release
+    return context.s3_upload_slots.release
 
 
-async def _made_whole(
+async def _ensure_min_shards(
     context: StorageContext,
     blob_id: str,
     placement: ErasurePlacement,
@@ -89,20 +95,20 @@ async def _made_whole(
     :raises callfs.errors.InsufficientShards: too few nodes are available.
     :raises callfs.errors.InsufficientStorage: there is not enough free space.
     """
-    least = context.settings.erasure.least_shards(placement)
-    if len(coded.shards) >= least:
+    min_shards = context.settings.erasure.min_shards(placement)
+    if len(coded.shards) >= min_shards:
         return coded
-    there = {shard.index for shard in coded.shards}
-    missing = [index for index in range(placement.total_shards) if index not in there]
-    storage = ShardPlaces(context)
+    present = {shard.index for shard in coded.shards}
+    missing = [index for index in range(placement.total_shards) if index not in present]
+    storage = BackendShardStorage(context)
     access = ShardAccess(storage=storage, jobs=context.jobs, clock=context.clock)
     content = CodedContent(placement=placement, size=coded.size, shards=coded.shards, checksums=coded.checksums)
     shards = coded.shards
     try:
-        places = await places_for_shards(context, blob_id, instances)
-        made = await rebuild(access, content, missing, places)
-        shards = tuple(sorted((*coded.shards, *made), key=lambda shard: shard.index))
-        if len(shards) < least:
+        placements = await shard_placements(context, blob_id, instances)
+        rebuilt = await rebuild(access, content, missing, placements)
+        shards = tuple(sorted((*coded.shards, *rebuilt), key=lambda shard: shard.index))
+        if len(shards) < min_shards:
             raise InsufficientShards("too few nodes are currently available to store the file's shards")
     except Exception:
         for shard in shards:
@@ -127,8 +133,8 @@ async def open_coded(
     """
     placement = blob.placement
     assert isinstance(placement, ErasurePlacement)
-    known = checksums or (await context.metadata.get_content(blob.id) if blob.size else b"")
-    if known is None:
+    chunk_checksums = checksums or (await context.metadata.get_content(blob.id) if blob.size else b"")
+    if chunk_checksums is None:
         raise BlobMissing(blob.id)
 
     @returns_deferred
@@ -138,14 +144,14 @@ async def open_coded(
         return None if inode is None or inode.blob is None else inode.blob.shards
 
     @returns_deferred
-    async def order(shard_ids: Sequence[str]) -> None:
+    async def request_repair(shard_ids: Sequence[str]) -> None:
         # Failures can be ignored: a minute later, a reader reports the same damage again.
         with suppress(CallFSError):
             if (inode := await context.metadata.get_by_blob(blob.id)) is not None:
-                await order_repair(context, inode, shard_ids)
+                await queue_repair(context, inode, shard_ids)
 
-    def damaged(shards: Collection[Shard]) -> None:
-        shard_ids = context.damage_reports.new([shard.id for shard in shards], context.clock.seconds())
+    def on_damaged(shards: Collection[Shard]) -> None:
+        shard_ids = context.damage_reports.take_unreported([shard.id for shard in shards], context.clock.seconds())
         if not shard_ids:
             return
         context.metrics.error("engine", "shard_damaged")
@@ -155,9 +161,9 @@ async def open_coded(
             path=path,
             blob_ids=shard_ids,
         )
-        context.background.shield(order(shard_ids))
+        context.background.shield(request_repair(shard_ids))
 
-    def lost() -> None:
+    def on_lost() -> None:
         context.metrics.error("engine", "blob_missing")
         _log.critical(
             "the content of {path} is lost: too many shards are missing. Restore the file from a backup, or "
@@ -168,15 +174,15 @@ async def open_coded(
         )
 
     access = ShardAccess(
-        storage=ShardPlaces(context),
+        storage=BackendShardStorage(context),
         jobs=context.jobs,
         clock=context.clock,
-        damaged=damaged,
-        lost=lost,
+        on_damaged=on_damaged,
+        on_lost=on_lost,
         look_up=look_up,
-        patience_seconds=S3_PATIENCE_SECONDS
+        hedge_delay_seconds=S3_HEDGE_DELAY_SECONDS
         if any(isinstance(shard.placement, S3Placement) for shard in blob.shards)
-        else PATIENCE_SECONDS,
+        else HEDGE_DELAY_SECONDS,
     )
-    content = CodedContent(placement=placement, size=blob.size, shards=blob.shards, checksums=known)
+    content = CodedContent(placement=placement, size=blob.size, shards=blob.shards, checksums=chunk_checksums)
     return CodedReader(access, content)

@@ -68,12 +68,12 @@ class StagedContent:
 
     def __init__(self, context: StorageContext) -> None:
         self._context = context
-        self._places: list[tuple[str, Placement]] = []
+        self._placements: list[tuple[str, Placement]] = []
         self._staged: list[IStagedBlob] = []
 
     def add(self, blob_id: str, placement: Placement, staged: IStagedBlob) -> None:
         """Add a location. This is allowed only before the first write."""
-        self._places.append((blob_id, placement))
+        self._placements.append((blob_id, placement))
         self._staged.append(staged)
 
     def write(self, data: bytes) -> Deferred[None]:
@@ -84,7 +84,7 @@ class StagedContent:
 
     @returns_deferred
     async def _write_all(self, data: bytes) -> None:
-        for failure in _failures(await _ended([staged.write(data) for staged in self._staged])):
+        for failure in _failures(await _gather_outcomes([staged.write(data) for staged in self._staged])):
             failure.raiseException()
 
     @returns_deferred
@@ -95,11 +95,11 @@ class StagedContent:
         :return: the primary copy, with the other copies as its replicas.
         """
         if len(self._staged) == 1:
-            return NewContent.committed(*self._places[0], await self._staged[0].commit())
-        outcomes = await _ended([staged.commit() for staged in self._staged])
+            return NewContent.committed(*self._placements[0], await self._staged[0].commit())
+        outcomes = await _gather_outcomes([staged.commit() for staged in self._staged])
         copies = [
             NewContent.committed(*place, outcome).blob
-            for place, outcome in zip(self._places, outcomes, strict=True)
+            for place, outcome in zip(self._placements, outcomes, strict=True)
             if isinstance(outcome, CommittedBlob)
         ]
         failures = _failures(outcomes)
@@ -118,7 +118,7 @@ class StagedContent:
             await staged.abort()
 
 
-async def _ended(work: Sequence[Deferred[Any]]) -> list[Any]:
+async def _gather_outcomes(work: Sequence[Deferred[Any]]) -> list[Any]:
     """Wait for all Deferreds, even if some fail, and return the result or failure of each."""
     return [outcome for _, outcome in await DeferredList(work, consumeErrors=True)]
 
@@ -132,7 +132,7 @@ R = TypeVar("R")
 
 PublishCommand = CreateFile | PutFile
 
-_FOLLOWED = 100
+_MAX_PUBLISH_ATTEMPTS = 100
 """
 Maximum number of attempts to publish content while its file is being relocated.
 
@@ -186,15 +186,15 @@ async def apply_publishing(context: StorageContext, path: str, blob_ids: Sequenc
     raise CommandOutcomeUnknown(OutcomeUnknown(f"the outcome of the write to {path} is unknown")) from error
 
 
-def write_placements(context: FileContext, first: Placement) -> tuple[Placement, ...]:
+def write_placements(context: FileContext, primary: Placement) -> tuple[Placement, ...]:
     """Return the locations that a write stores to: the primary, plus the replica if replication is synchronous."""
     settings = context.settings
     backend = settings.replica_backend
-    if backend is None or not settings.require_replica_success or backend == backend_of(first):
-        return (first,)
-    if isinstance(first, ErasurePlacement):
-        return (first,)  # shards take the place of replicas
-    return first, placement_for(backend, context.home_id)
+    if backend is None or not settings.require_replica_success or backend == backend_of(primary):
+        return (primary,)
+    if isinstance(primary, ErasurePlacement):
+        return (primary,)  # shards take the place of replicas
+    return primary, placement_for(backend, context.write_target_id)
 
 
 async def publish_content(
@@ -202,7 +202,7 @@ async def publish_content(
     path: str,
     content: NewContent,
     command: Callable[[BlobRef], PublishCommand],
-    follows: bool = True,
+    follow_relocation: bool = True,
 ) -> Written:
     """
     Publish committed content, and delete it if the command is rejected. This must not be cancelled.
@@ -217,10 +217,10 @@ async def publish_content(
         publishing, written = await _publish(context, path, content, command)
     except CommandOutcomeUnknown as unknown:
         raise unknown.error from unknown.__cause__
-    except Exception as refusal:
+    except Exception as error:
         # Not "finally": if the coroutine is closed without an error, the outcome of the pending command is unknown.
-        if follows and isinstance(refusal, ContentMoved):
-            return await _publish_elsewhere(context, path, content, command)
+        if follow_relocation and isinstance(error, ContentMoved):
+            return await _publish_relocated(context, path, content, command)
         await discard_all(context, [content.blob])
         raise
     _report_published(context, publishing, written)
@@ -275,7 +275,7 @@ def _report_published(context: FileContext, publishing: PublishCommand, written:
         context.on_replication_queued()
 
 
-async def _publish_elsewhere(
+async def _publish_relocated(
     context: FileContext, path: str, content: NewContent, command: Callable[[BlobRef], PublishCommand]
 ) -> Written:
     """
@@ -285,10 +285,10 @@ async def _publish_elsewhere(
     copying, and there is at most one copy per location.
     """
     copies = [NewContent(without_replicas(copy)) for copy in content.blob.copies()]
-    made = copies or [content]  # erasure-coded content has no complete copies
+    available = copies or [content]  # erasure-coded content has no complete copies
     try:
-        for _ in range(_FOLLOWED):
-            content = await _followed(context, path, content, made)
+        for _ in range(_MAX_PUBLISH_ATTEMPTS):
+            content = await _copy_to_current_placement(context, path, content, available)
             try:
                 publishing, written = await _publish(context, path, content, command)
                 break
@@ -297,17 +297,19 @@ async def _publish_elsewhere(
         else:
             raise Conflict(f"{path} is being relocated too frequently to be written; retry later")
     except CommandOutcomeUnknown as unknown:
-        await _discard_others(context, made, content.blob)
+        await _discard_others(context, available, content.blob)
         raise unknown.error from unknown.__cause__
     except Exception:
-        await discard_all(context, [each.blob for each in made])
+        await discard_all(context, [each.blob for each in available])
         raise
-    await _discard_others(context, made, content.blob)
+    await _discard_others(context, available, content.blob)
     _report_published(context, publishing, written)
     return written
 
 
-async def _followed(context: FileContext, path: str, content: NewContent, made: list[NewContent]) -> NewContent:
+async def _copy_to_current_placement(
+    context: FileContext, path: str, content: NewContent, available: list[NewContent]
+) -> NewContent:
     """
     Return the same content in the file's current location, copying it if necessary.
 
@@ -319,24 +321,24 @@ async def _followed(context: FileContext, path: str, content: NewContent, made: 
         return content
     copies: list[NewContent] = []
     for placement in write_placements(context, inode.blob.placement):
-        copy = next((each for each in made if each.blob.placement == placement), None)
+        copy = next((each for each in available if each.blob.placement == placement), None)
         if copy is None:
-            copy = await _copied_to(context, path, made, placement)
-            made.append(copy)
+            copy = await _copy_to(context, path, available, placement)
+            available.append(copy)
         copies.append(copy)
     return copies[0] if len(copies) == 1 else NewContent(with_copies([each.blob for each in copies]))
 
 
-async def _copied_to(
-    context: FileContext, path: str, made: Sequence[NewContent], placement: Placement
+async def _copy_to(
+    context: FileContext, path: str, available: Sequence[NewContent], placement: Placement
 ) -> NewContent:
-    for source in made:
+    for source in available:
         with suppress(Unreadable):
             return await copy_blob(context, path, source.blob, placement, source.checksums)
     raise PeerUnavailable(f"the new content of {path} cannot be read back at the moment")
 
 
-async def _discard_others(context: StorageContext, made: Iterable[NewContent], named: BlobRef) -> None:
+async def _discard_others(context: StorageContext, available: Iterable[NewContent], published: BlobRef) -> None:
     """Delete the intermediate copies, except those of ``published``, which are or may be referenced."""
-    kept = {named.id, *(copy.id for copy in named.copies())}
-    await discard_all(context, [each.blob for each in made if each.blob.id not in kept])
+    kept = {published.id, *(copy.id for copy in published.copies())}
+    await discard_all(context, [each.blob for each in available if each.blob.id not in kept])

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from callfs.backends.interfaces import IBlobBackend, IPeers
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.erasure.damage_reports import DamageReports
-from callfs.fs.erasure.interfaces import Jobs
+from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.placement import LOCAL_BACKEND, backend_of
 from callfs.ids import TokenBytes, new_inode_id, new_inode_ids
 from callfs.locks.interfaces import ILease, ILockService
@@ -62,7 +62,7 @@ class ErasureSettings:
     automatic: bool = False
     min_file_size: int = 1024 * 1024
 
-    def least_shards(self, placement: ErasurePlacement) -> int:
+    def min_shards(self, placement: ErasurePlacement) -> int:
         """Return the number of shards that must be durable before a write succeeds."""
         parity_shards = placement.parity_shards
         wanted = (parity_shards + 1) // 2 if self.write_parity is None else self.write_parity
@@ -135,8 +135,8 @@ class JanitorSettings:
     staged_age_seconds: float = _DAY_SECONDS
     sweep_interval_seconds: float = 6 * _HOUR_SECONDS
     sweep_grace_seconds: float = _HOUR_SECONDS
-    set_aside_seconds: float = 7 * _DAY_SECONDS
-    turn_wait_seconds: float = _HOUR_SECONDS
+    quarantine_seconds: float = 7 * _DAY_SECONDS
+    sweep_lock_timeout_seconds: float = _HOUR_SECONDS
 
 
 _log = Logger()
@@ -146,12 +146,12 @@ def do_nothing() -> None:
     """Ignore a notification. This is the default for the callbacks below."""
 
 
-def always() -> bool:
+def always_true() -> bool:
     """Return ``True``. This is the default for free space checks."""
     return True
 
 
-class Turns(Protocol):
+class Semaphore(Protocol):
     """A limit on concurrent operations. Operations over the limit wait."""
 
     def acquire(self) -> Deferred[Any]:
@@ -161,12 +161,12 @@ class Turns(Protocol):
         """Release the slot."""
 
 
-S3_CODINGS = 2
+MAX_S3_CODED_UPLOADS = 2
 """Maximum number of concurrent erasure-coded uploads to S3 per node. Each uses up to 32 MiB of memory per shard."""
 
 
 @dataclass
-class Home:
+class WriteTarget:
     """
     The cached choice of the node whose disk receives this node's new blobs.
 
@@ -176,7 +176,7 @@ class Home:
     """
 
     instance_id: str | None = None
-    known_since: float = -math.inf
+    refreshed_seconds: float = -math.inf
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -206,38 +206,38 @@ class StorageContext:
     metrics: Metrics
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
-    jobs: Jobs = field(default_factory=CallingThread)
-    s3_codings: Turns = field(default_factory=lambda: DeferredSemaphore(S3_CODINGS))
+    jobs: JobRunner = field(default_factory=CallingThread)
+    s3_upload_slots: Semaphore = field(default_factory=lambda: DeferredSemaphore(MAX_S3_CODED_UPLOADS))
     damage_reports: DamageReports = field(default_factory=DamageReports)
     on_replication_queued: Callable[[], None] = do_nothing
-    home: Home = field(default_factory=Home)
+    write_target: WriteTarget = field(default_factory=WriteTarget)
 
     @property
-    def home_id(self) -> str:
+    def write_target_id(self) -> str:
         """The ID of the node whose disk receives new blobs. This is normally this node."""
-        return self.home.instance_id or self.settings.instance_id
+        return self.write_target.instance_id or self.settings.instance_id
 
-    def own_blobs(self, placement: Placement) -> IBlobBackend | None:
+    def own_backend(self, placement: Placement) -> IBlobBackend | None:
         """Return this node's backend for a placement, or ``None`` if it has none."""
         if isinstance(placement, LocalPlacement) and placement.instance_id != self.settings.instance_id:
             return None
         return self.backends.get(backend_of(placement))
 
-    def blobs_at(self, placement: Placement) -> Deferred[IBlobBackend]:
+    def backend_at(self, placement: Placement) -> Deferred[IBlobBackend]:
         """
         Return the backend for a placement, whether it is on this node or on a peer.
 
         :raises callfs.errors.PeerUnavailable: the placement is temporarily or permanently unreachable from this
             node.
         """
-        own = self.own_blobs(placement)
+        own = self.own_backend(placement)
         if own is not None:
             return succeed(own)
         if isinstance(placement, LocalPlacement) and placement.instance_id != self.settings.instance_id:
             return self.peers.blobs(placement.instance_id)
         return fail(PeerUnavailable(f"this node has no backend {backend_of(placement)}"))
 
-    def known_backend(self, name: str) -> str:
+    def require_backend(self, name: str) -> str:
         """
         Check that this node has the named backend, and return the name.
 
@@ -265,7 +265,7 @@ class FileContext(StorageContext):
 
     locks: ILockService
     on_garbage_queued: Callable[[], None]
-    has_inline_room: Callable[[], bool] = always
+    has_inline_space: Callable[[], bool] = always_true
 
     def parent_ids(self, path: str) -> tuple[str, ...]:
         """Return enough new inode IDs for all ancestors of ``path``."""
@@ -319,9 +319,9 @@ class _Locks(AbstractAsyncContextManager[None]):
             # The release has usually completed already, and adding a callback would cost as much as the lock
             # itself.
             if not is_settled(released) or released.result is not None:
-                self._context.background.shield(released.addErrback(_not_released, lease.key))
+                self._context.background.shield(released.addErrback(_log_release_failure, lease.key))
 
 
-def _not_released(failure: Failure, key: str) -> None:
+def _log_release_failure(failure: Failure, key: str) -> None:
     # The lease will expire. Work done under it remains valid, because the command itself checks for conflicts.
     log_failed(_log, "the lock {lock} could not be released", failure, event="lock_release_failed", lock=key)

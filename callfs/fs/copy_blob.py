@@ -14,7 +14,7 @@ from callfs.errors import PeerUnavailable
 from callfs.fs.coded_content import begin_coded, open_coded
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.interfaces import CodedBlob
-from callfs.fs.read import Gone, Unreadable, open_copy, readable_copies
+from callfs.fs.read import AllCopiesMissing, Unreadable, open_copy, readable_copies
 from callfs.ids import new_blob_id
 from callfs.model import BlobRef, ErasurePlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
@@ -24,10 +24,10 @@ from callfs.telemetry.metrics import Metrics
 
 _log = Logger()
 
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 
 
-async def pieces_of(source: IBlobReader | IPartialUpload) -> AsyncGenerator[bytes, None]:
+async def iter_chunks(source: IBlobReader | IPartialUpload) -> AsyncGenerator[bytes, None]:
     """
     Yield the entire content of ``source`` in chunks.
 
@@ -35,11 +35,11 @@ async def pieces_of(source: IBlobReader | IPartialUpload) -> AsyncGenerator[byte
     """
     offset = 0
     while offset < source.size:
-        piece = await source.read(offset, PIECE_BYTES)
-        if not piece:
+        chunk = await source.read(offset, CHUNK_BYTES)
+        if not chunk:
             raise PeerUnavailable("the content ended unexpectedly")
-        offset += len(piece)
-        yield piece
+        offset += len(chunk)
+        yield chunk
 
 
 class NewContent(msgspec.Struct, frozen=True):
@@ -83,32 +83,32 @@ async def copy_blob(
     missing = 0
     for source in readable_copies(context, blob):
         try:
-            reader = await _opened(context, path, source, checksums)
+            reader = await _open_source(context, path, source, checksums)
         except _BadSource as bad:
             missing += isinstance(bad.__cause__, BlobMissing)
             continue
         try:
-            return await _copied(context, path, reader, source, target)
+            return await _copy_from(context, path, reader, source, target)
         except _BadSource:
             continue
         finally:
             reader.close()
-    raise Gone if missing == (len(blob.copies()) or 1) else Unreadable
+    raise AllCopiesMissing if missing == (len(blob.copies()) or 1) else Unreadable
 
 
 async def is_intact(context: StorageContext, path: str, copy: BlobRef) -> bool:
     """Read one copy in full and return whether it matches its digest."""
     try:
-        reader = await _opened(context, path, copy)
+        reader = await _open_source(context, path, copy)
     except _BadSource:
         return False
     try:
         hasher = hashlib.sha256()
         offset = 0
         while offset < reader.size:
-            piece = await _piece(reader, offset)
-            hasher.update(piece)
-            offset += len(piece)
+            chunk = await _read_chunk(reader, offset)
+            hasher.update(chunk)
+            offset += len(chunk)
     except _BadSource:
         return False
     finally:
@@ -122,14 +122,14 @@ async def is_intact(context: StorageContext, path: str, copy: BlobRef) -> bool:
 async def discard(context: StorageContext, copy: BlobRef) -> None:
     """Delete a committed copy that will never be published. If that fails, the orphan sweep removes it."""
     try:
-        await (await context.blobs_at(copy.placement)).delete(copy.id)
+        await (await context.backend_at(copy.placement)).delete(copy.id)
     except Exception as error:
         context.metrics.error("engine", "discard_failed")
         text = "unpublished blob {blob_id} could not be deleted"
         log_failed(_log, text, error, event="discard_failed", blob_id=copy.id)
 
 
-async def _opened(context: StorageContext, path: str, source: BlobRef, checksums: bytes = b"") -> IBlobReader:
+async def _open_source(context: StorageContext, path: str, source: BlobRef, checksums: bytes = b"") -> IBlobReader:
     if checksums:
         return await open_coded(context, path, source, checksums)
     try:
@@ -138,7 +138,7 @@ async def _opened(context: StorageContext, path: str, source: BlobRef, checksums
         raise _BadSource from error
 
 
-async def _copied(
+async def _copy_from(
     context: StorageContext, path: str, reader: IBlobReader, source: BlobRef, target: Placement
 ) -> NewContent:
     blob_id = new_blob_id(context.now(), context.token_bytes)
@@ -147,20 +147,20 @@ async def _copied(
     try:
         offset = 0
         while offset < reader.size:
-            piece = await _piece(reader, offset)
-            await staged.write(piece)
-            offset += len(piece)
+            chunk = await _read_chunk(reader, offset)
+            await staged.write(chunk)
+            offset += len(chunk)
     except Exception:
         await context.background.shield(staged.abort())
         raise
     context.failpoint("copy.complete")
     copy = await release_if_cancelled(
         context.background.shield(_commit(blob_id, target, staged)),
-        lambda late: context.background.shield(discarding(context, late.blob)),
+        lambda late: context.background.shield(discard_deferred(context, late.blob)),
     )
     if (copy.blob.size, copy.blob.sha256) == (source.size, source.sha256):
         return copy
-    await context.background.shield(discarding(context, copy.blob))
+    await context.background.shield(discard_deferred(context, copy.blob))
     report_damage(context.metrics, path, source)
     raise _BadSource
 
@@ -183,12 +183,12 @@ def begin_blob(
     if isinstance(placement, ErasurePlacement):
         staging = begin_coded(context, blob_id, placement, declared_size, hashers, instances)
         return release_if_cancelled(staging, lambda late: late.abort())
-    own = context.own_blobs(placement)
+    own = context.own_backend(placement)
     if own is not None:
         return release_if_cancelled(own.stage(blob_id, declared_size, hashers), lambda late: late.abort())
     return with_timeout(
         release_if_cancelled(
-            _begin_elsewhere(context, blob_id, placement, declared_size, hashers), lambda late: late.abort()
+            _begin_remote_blob(context, blob_id, placement, declared_size, hashers), lambda late: late.abort()
         ),
         context.settings.file_op_timeout_seconds,
         context.clock,
@@ -197,14 +197,14 @@ def begin_blob(
 
 
 @returns_deferred
-async def _begin_elsewhere(
+async def _begin_remote_blob(
     context: StorageContext,
     blob_id: str,
     placement: Placement,
     declared_size: int | None,
     hashers: Sequence[Hasher],
 ) -> IStagedBlob:
-    return await (await context.blobs_at(placement)).stage(blob_id, declared_size, hashers)
+    return await (await context.backend_at(placement)).stage(blob_id, declared_size, hashers)
 
 
 async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None:
@@ -215,7 +215,7 @@ async def discard_all(context: StorageContext, blobs: Iterable[BlobRef]) -> None
 
 
 @returns_deferred
-async def discarding(context: StorageContext, blob: BlobRef) -> None:
+async def discard_deferred(context: StorageContext, blob: BlobRef) -> None:
     """Call :func:`discard_all` for one blob and return a Deferred."""
     await discard_all(context, [blob])
 
@@ -229,14 +229,14 @@ async def _commit(blob_id: str, target: Placement, staged: IStagedBlob) -> NewCo
         raise
 
 
-async def _piece(reader: IBlobReader, offset: int) -> bytes:
+async def _read_chunk(reader: IBlobReader, offset: int) -> bytes:
     try:
-        piece = await reader.read(offset, PIECE_BYTES)
+        chunk = await reader.read(offset, CHUNK_BYTES)
     except PeerUnavailable as error:
         raise _BadSource from error
-    if not piece:
+    if not chunk:
         raise _BadSource
-    return piece
+    return chunk
 
 
 def report_damage(metrics: Metrics, path: str, blob: BlobRef) -> None:

@@ -11,10 +11,10 @@ from zope.interface import implementer
 from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
 from callfs.fs import namespace, read, shard_places, write
-from callfs.fs.context import S3_CODINGS, EngineSettings, FileContext, Turns, always, do_nothing
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, EngineSettings, FileContext, Semaphore, always_true, do_nothing
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.unfinished import UnfinishedCopies
-from callfs.fs.erasure.interfaces import Jobs
+from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
@@ -118,11 +118,11 @@ class Filesystem:
         peers: IPeers | None = None,
         on_garbage_queued: Callable[[], None] = do_nothing,
         on_replication_queued: Callable[[], None] = do_nothing,
-        has_inline_room: Callable[[], bool] = always,
+        has_inline_space: Callable[[], bool] = always_true,
         failpoint: Failpoint = no_failpoint,
-        jobs: Jobs | None = None,
-        s3_codings: Turns | None = None,
-        growing: IPartialUploadStore | None = None,
+        jobs: JobRunner | None = None,
+        s3_upload_slots: Semaphore | None = None,
+        upload_store: IPartialUploadStore | None = None,
         upload_expiry_seconds: float = 7 * 24 * 3600.0,
     ) -> None:
         tokens = self._tokens = LinkTokens(link_secrets)
@@ -138,16 +138,16 @@ class Filesystem:
             metrics=metrics,
             on_garbage_queued=on_garbage_queued,
             on_replication_queued=on_replication_queued,
-            has_inline_room=has_inline_room,
+            has_inline_space=has_inline_space,
             failpoint=failpoint,
             jobs=jobs or CallingThread(),
-            s3_codings=s3_codings or DeferredSemaphore(S3_CODINGS),
+            s3_upload_slots=s3_upload_slots or DeferredSemaphore(MAX_S3_CODED_UPLOADS),
         )
-        self.uploads = UnfinishedUploads(self._context, growing, upload_expiry_seconds)
+        self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
         self.links = SharedLinks(self._context, tokens)
         self.copies = UnfinishedCopies(self._context)
 
-    async def settled(self) -> None:
+    async def wait_for_background_tasks(self) -> None:
         """
         Wait for the changes that are still running in the background after their clients disconnected.
 
@@ -376,7 +376,7 @@ class Filesystem:
         """Let a node receive new content again, and return whether it was draining."""
         return await closed_nodes.mark_draining(self._context, instance_id, False)
 
-    async def forget_instance(self, instance_id: str, although_alive: bool = False) -> int:
+    async def forget_instance(self, instance_id: str, force: bool = False) -> int:
         """
         Remove the registration of a decommissioned node.
 
@@ -386,7 +386,7 @@ class Filesystem:
         :raises callfs.errors.Conflict: the node still holds copies of files or has queued replicas, or it appears
             to be running and would register again.
         """
-        return await drain.forget_instance(self._context, instance_id, although_alive)
+        return await drain.forget_instance(self._context, instance_id, force)
 
     async def scan_replicas(self, after: str = "", limit: int = 1000, queue: bool = False) -> ReplicaScan:
         """

@@ -70,13 +70,13 @@ async def list_page(
     One extra entry is read so that a full last page does not announce another page. The directory is looked up
     again afterwards, because the page is invalid if the directory was moved or removed between the two reads.
     """
-    directory = await _directory(context, principal, path)
+    directory = await _stat_directory(context, principal, path)
     while True:
         if recursive:
             entries = await _walk(context, principal, directory.path, after, max_depth, limit + 1)
         else:
             entries = await context.metadata.list_children(directory.id, name(after), limit + 1)
-        before, directory = directory, await _directory(context, principal, path)
+        before, directory = directory, await _stat_directory(context, principal, path)
         if before.id == directory.id:
             break
     if len(entries) <= limit:
@@ -84,7 +84,7 @@ async def list_page(
     return Page(directory, entries[:limit], entries[limit - 1].path)
 
 
-_STEP_AFTER_LEAP = 8
+_PAGE_SIZE_AFTER_SKIP = 8
 """
 Page size after skipping an unreadable directory.
 
@@ -101,32 +101,32 @@ async def _walk(
     metadata = context.metadata
     if principal.is_admin or not metadata.enforces_mode:
         return await metadata.walk(directory, after, max_depth, limit)
-    closed = {
+    unreadable = {
         inode.path for inode in await metadata.get_chain(after or directory) if not may_read(principal, inode)
     }
     found: list[Inode] = []
-    step = limit
+    page_size = limit
     while len(found) < limit:
-        asked = min(step, limit - len(found))
-        page = await metadata.walk(directory, after, max_depth, asked)
-        step *= 2
+        requested = min(page_size, limit - len(found))
+        page = await metadata.walk(directory, after, max_depth, requested)
+        page_size *= 2
         for inode in page:
             after = inode.path
-            if not closed.isdisjoint(ancestors(after)):
+            if not unreadable.isdisjoint(ancestors(after)):
                 # Skip the unreadable directory's contents: no name sorts after the highest code point.
-                after = next(above for above in ancestors(after) if above in closed) + "/\U0010ffff"
-                step = _STEP_AFTER_LEAP
+                after = next(ancestor for ancestor in ancestors(after) if ancestor in unreadable) + "/\U0010ffff"
+                page_size = _PAGE_SIZE_AFTER_SKIP
                 break
             found.append(inode)
             if inode.is_directory and not may_read(principal, inode):
-                closed.add(inode.path)
+                unreadable.add(inode.path)
         else:
-            if len(page) < asked:
+            if len(page) < requested:
                 break
     return found
 
 
-async def _directory(context: FileContext, principal: Principal, path: str) -> Inode:
+async def _stat_directory(context: FileContext, principal: Principal, path: str) -> Inode:
     directory = await stat(context, principal, path)
     if not directory.is_directory:
         raise NotADirectory(f"{path} is a file")
@@ -173,10 +173,10 @@ async def _remove(
     context.on_garbage_queued()
 
 
-_PAGE = 1000
+_PAGE_SIZE = 1000
 
 
-class _Unread(Exception):
+class _NotPrefetched(Exception):
     """The decision needs a path that was not prefetched, namely that of a conflicting lock."""
 
     def __init__(self, path: str) -> None:
@@ -184,7 +184,7 @@ class _Unread(Exception):
         self.path = path
 
 
-class _Read:
+class _PrefetchedFacts:
     """The subset of facts that a move decision needs, read in advance."""
 
     counts_foreign = False
@@ -205,10 +205,10 @@ class _Read:
 
     def chain(self, path: str) -> Sequence[Inode]:
         if path not in self._chains:
-            raise _Unread(path)
+            raise _NotPrefetched(path)
         return self._chains[path]
 
-    async def read(self, context: FileContext, path: str) -> None:
+    async def fetch(self, context: FileContext, path: str) -> None:
         self._chains[path] = await context.metadata.get_chain(path)
 
     def has_children(self, directory_id: str) -> bool:
@@ -226,13 +226,13 @@ async def check_move(context: FileContext, command: Move) -> None:
 
     :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.Move`.
     """
-    read = await _facts(context, command)
-    facts = cast(Facts, read)
+    prefetched = await _prefetch_facts(context, command)
+    facts = cast(Facts, prefetched)
     while command.destination != command.source or command.attributes.any():
         try:
             decide_move(command, facts)
-        except _Unread as unread:
-            await read.read(context, unread.path)
+        except _NotPrefetched as missing:
+            await prefetched.fetch(context, missing.path)
         else:
             return
     inode, _ = existing_inode(facts, command.source, command.principal, command.directory_expected)
@@ -241,25 +241,25 @@ async def check_move(context: FileContext, command: Move) -> None:
     check_preconditions(inode, command.preconditions)
 
 
-async def _facts(context: FileContext, command: Move) -> _Read:
+async def _prefetch_facts(context: FileContext, command: Move) -> _PrefetchedFacts:
     chains = {path: await context.metadata.get_chain(path) for path in (command.source, command.destination)}
     source, destination = (chains[path][-1] for path in (command.source, command.destination))
     with_children: set[str] = set()
     if destination.is_directory and await context.metadata.list_children(destination.id, limit=1):
         with_children.add(destination.id)
     rules = context.metadata.rules
-    return _Read(
+    return _PrefetchedFacts(
         rules,
         context.metadata.enforces_mode,
         chains,
         with_children,
-        await _longest(context, source) if rules == 1 else 0,
+        await _longest_path_bytes(context, source) if rules == 1 else 0,
     )
 
 
-async def _longest(context: FileContext, directory: Inode) -> int:
+async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
     after, longest = "", 0
-    while directory.is_directory and (page := await context.metadata.walk(directory.path, after, limit=_PAGE)):
+    while directory.is_directory and (page := await context.metadata.walk(directory.path, after, limit=_PAGE_SIZE)):
         longest = max(longest, *(len(inode.path.encode()) for inode in page))
         after = page[-1].path
     return longest
@@ -289,9 +289,9 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
     if source is None:
         raise FileNotFound(f"{request.source} does not exist")
     relocation = Relocation(context, principal, source, request)
-    if not await relocation.needed():
+    if not await relocation.is_needed():
         return None
-    await check_move(context, _command(context, principal, request))
+    await check_move(context, _move_command(context, principal, request))
     await relocation.run()
     relocated = await context.metadata.get_by_id(source.id)
     if relocated is None:
@@ -302,7 +302,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
 @returns_deferred
 async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
     async with locked(context, request.source, request.destination):
-        moved = await context.metadata.apply(_command(context, principal, request))
+        moved = await context.metadata.apply(_move_command(context, principal, request))
     in_place = request.source == request.destination
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))
     if request.overwrite or request.overwrite_tree:
@@ -310,7 +310,7 @@ async def _move(context: FileContext, principal: Principal, request: MoveRequest
     return moved.inode
 
 
-def _command(context: FileContext, principal: Principal, request: MoveRequest) -> Move:
+def _move_command(context: FileContext, principal: Principal, request: MoveRequest) -> Move:
     at = context.now()
     return Move(
         at=at,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.errors import BadRequest, PeerUnavailable, ServiceUnavailable
 from callfs.fs.context import FileContext
-from callfs.fs.erasure.stripes import fitting_chunk_size, longest_content
+from callfs.fs.erasure.stripes import fitting_chunk_size, max_content_size
 from callfs.fs.placement import is_reachable, placement_for
 from callfs.fs.types import Coding, Upload
 from callfs.model import INLINE, MAX_SHARDS, ErasurePlacement, Inode, Placement
@@ -22,10 +22,10 @@ def new_file_placement(context: FileContext, upload: Upload) -> Placement:
 def may_be_inline(context: FileContext, upload: Upload) -> bool:
     """Return whether a new file may be stored inline, provided that it turns out to be small enough."""
     limit_bytes = context.settings.inline_max_size
-    if not limit_bytes or upload.backend is not None or upload.asks_for_coding:
+    if not limit_bytes or upload.backend is not None or upload.requests_coding:
         return False
     size = _known_size(upload)
-    return (size is None or size <= limit_bytes) and context.has_inline_room()
+    return (size is None or size <= limit_bytes) and context.has_inline_space()
 
 
 def blob_placement(context: FileContext, upload: Upload) -> Placement:
@@ -37,13 +37,13 @@ def blob_placement(context: FileContext, upload: Upload) -> Placement:
     """
     if is_coded(context, upload):
         return coded_placement(context, upload.coding or Coding())
-    backend = context.known_backend(upload.backend or context.settings.default_backend)
-    return placement_for(backend, context.home_id)
+    backend = context.require_backend(upload.backend or context.settings.default_backend)
+    return placement_for(backend, context.write_target_id)
 
 
 def is_coded(context: FileContext, upload: Upload) -> bool:
     """Return whether a new file that is not inline is to be erasure-coded, either on request or automatically."""
-    return upload.asks_for_coding or _is_coded_unasked(context, upload)
+    return upload.requests_coding or _is_coded_automatically(context, upload)
 
 
 def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
@@ -65,7 +65,7 @@ def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
     return ErasurePlacement(data_shards, parity_shards, fitting_chunk_size(data_shards, settings.chunk_size))
 
 
-def _is_coded_unasked(context: FileContext, upload: Upload) -> bool:
+def _is_coded_automatically(context: FileContext, upload: Upload) -> bool:
     """
     Return whether a new file is erasure-coded without the client requesting it.
 
@@ -80,7 +80,7 @@ def _is_coded_unasked(context: FileContext, upload: Upload) -> bool:
     size = _known_size(upload)
     if size is None:
         return True
-    return settings.min_file_size <= size <= longest_content(coded_placement(context, Coding()))
+    return settings.min_file_size <= size <= max_content_size(coded_placement(context, Coding()))
 
 
 def _known_size(upload: Upload) -> int | None:

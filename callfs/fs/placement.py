@@ -87,7 +87,7 @@ def is_reachable(placement: Placement, instance_id: str, backends: Container[str
             assert_never(placement)
 
 
-def sources(blob: BlobRef, instance_id: str, backends: Container[str]) -> tuple[BlobRef, ...]:
+def read_sources(blob: BlobRef, instance_id: str, backends: Container[str]) -> tuple[BlobRef, ...]:
     """
     Return the copies that this node can read, in order of preference.
 
@@ -96,8 +96,8 @@ def sources(blob: BlobRef, instance_id: str, backends: Container[str]) -> tuple[
     :param instance_id: this node's ID.
     :param backends: the names of this node's backends.
     """
-    whole = blob.copies() or (blob,)  # erasure-coded content is read as a single source
-    reachable = [copy for copy in whole if is_reachable(copy.placement, instance_id, backends)]
+    candidates = blob.copies() or (blob,)  # erasure-coded content is read as a single source
+    reachable = [copy for copy in candidates if is_reachable(copy.placement, instance_id, backends)]
     return tuple(sorted(reachable, key=lambda copy: copy.placement != LocalPlacement(instance_id)))
 
 
@@ -118,11 +118,11 @@ def without_replicas(copy: BlobRef) -> BlobRef:
 
 def with_copies(copies: Sequence[BlobRef]) -> BlobRef:
     """Return a blob whose primary is the first of ``copies`` and whose replicas are the rest."""
-    first, *others = (without_replicas(copy) for copy in copies)
-    return msgspec.structs.replace(first, replicas=tuple(others))
+    primary, *others = (without_replicas(copy) for copy in copies)
+    return msgspec.structs.replace(primary, replicas=tuple(others))
 
 
-def without(blob: BlobRef, blob_id: str) -> BlobRef | None:
+def without_blob(blob: BlobRef, blob_id: str) -> BlobRef | None:
     """
     Return the blob without one copy or shard, or ``None`` if the rest cannot provide the content.
 
@@ -146,7 +146,7 @@ def with_replica(blob: BlobRef, copy: BlobRef) -> BlobRef:
     return with_copies([blob, *others, copy])
 
 
-def moved(blob: BlobRef, copy: BlobRef, replica_backend: str | None) -> BlobRef:
+def with_new_primary(blob: BlobRef, copy: BlobRef, replica_backend: str | None) -> BlobRef:
     """
     Return the blob with ``copy`` as its new primary. Replicas in other locations are kept.
 
@@ -157,8 +157,8 @@ def moved(blob: BlobRef, copy: BlobRef, replica_backend: str | None) -> BlobRef:
         return copy
     replicas = [other for other in blob.replicas if other.placement != copy.placement]
     old = backend_of(blob.placement)
-    has_one = any(backend_of(other.placement) == replica_backend for other in replicas)
-    if old == replica_backend != backend_of(copy.placement) and not has_one:
+    has_replica = any(backend_of(other.placement) == replica_backend for other in replicas)
+    if old == replica_backend != backend_of(copy.placement) and not has_replica:
         replicas.append(blob)
     return with_copies([copy, *replicas])
 
@@ -169,12 +169,12 @@ def replace_copy_at(blob: BlobRef, copy: BlobRef, leaving: Placement) -> BlobRef
 
     :param copy: a new copy, or one that the file already has in another location. It is listed only once.
     """
-    stay = [other for other in blob.copies() if other.placement not in (leaving, copy.placement)]
-    is_first = blob.placement in (leaving, copy.placement)
-    return with_copies([copy, *stay] if is_first else [*stay, copy])
+    remaining = [other for other in blob.copies() if other.placement not in (leaving, copy.placement)]
+    is_primary = blob.placement in (leaving, copy.placement)
+    return with_copies([copy, *remaining] if is_primary else [*remaining, copy])
 
 
-def replica_order(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
+def replica_task(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
     """
     Return the task that creates a blob's missing replica, or ``None`` if no replica is missing.
 
@@ -188,16 +188,16 @@ def replica_order(blob: BlobRef, replica_backend: str | None, instance_id: str) 
     return ReplicationTask(placement_for(replica_backend, instance_id), owner_instance(blob.placement, instance_id))
 
 
-def order_for_new(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
+def task_for_new_content(blob: BlobRef, replica_backend: str | None, instance_id: str) -> ReplicationTask | None:
     """
     Return the task that completes new content with its replica or unwritten shards, or ``None`` if it is complete.
 
     :param instance_id: the node that wrote the content.
     """
     if isinstance(blob.placement, ErasurePlacement):
-        is_whole = len(blob.shards) == blob.placement.total_shards
-        return None if is_whole else ReplicationTask(DamagedShards(), instance_id)
-    return replica_order(blob, replica_backend, instance_id)
+        is_complete = len(blob.shards) == blob.placement.total_shards
+        return None if is_complete else ReplicationTask(DamagedShards(), instance_id)
+    return replica_task(blob, replica_backend, instance_id)
 
 
 def _lacks_replica(blob: BlobRef, replica_backend: str) -> bool:
@@ -237,12 +237,12 @@ def move_target(blob: BlobRef, backend: str | None, instance: str | None, instan
     return None if blob.placement == target else target
 
 
-def recoded(blob: BlobRef, wanted: ErasurePlacement) -> ErasurePlacement | None:
+def recode_target(blob: BlobRef, wanted: ErasurePlacement) -> ErasurePlacement | None:
     """
     Return ``wanted`` if the content has different shard counts or is not erasure-coded, and ``None`` otherwise.
     """
-    now = blob.placement
-    if isinstance(now, ErasurePlacement) and (now.data_shards, now.parity_shards) == (
+    current = blob.placement
+    if isinstance(current, ErasurePlacement) and (current.data_shards, current.parity_shards) == (
         wanted.data_shards,
         wanted.parity_shards,
     ):

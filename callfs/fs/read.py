@@ -17,8 +17,8 @@ from callfs.backends.interfaces import BlobMissing, ContentReader, DetachedSocke
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable, PermissionDenied
 from callfs.fs.coded_content import open_coded
 from callfs.fs.context import FileContext, StorageContext
-from callfs.fs.placement import backend_type, sources
-from callfs.fs.small_content import open_small_content
+from callfs.fs.placement import backend_type, read_sources
+from callfs.fs.small_content import open_inline_content
 from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import (
@@ -44,7 +44,7 @@ class Unreadable(Exception):
         self.reason = reason
 
 
-class Gone(Unreadable):
+class AllCopiesMissing(Unreadable):
     """Every copy is missing. Either the file's content has just been replaced, or it is lost."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Gone(Unreadable):
 
 def readable_copies(context: StorageContext, blob: BlobRef) -> tuple[BlobRef, ...]:
     """Return the copies that this node can read, in order of preference."""
-    return sources(blob, context.settings.instance_id, context.backends)
+    return read_sources(blob, context.settings.instance_id, context.backends)
 
 
 async def open_blob(context: StorageContext, path: str, blob: BlobRef) -> IBlobReader:
@@ -69,24 +69,24 @@ async def open_blob(context: StorageContext, path: str, blob: BlobRef) -> IBlobR
         try:
             return await open_copy(context, path, blob, context.settings.file_op_timeout_seconds)
         except BlobMissing:
-            raise Gone from None
+            raise AllCopiesMissing from None
         except PeerUnavailable as error:
             raise Unreadable(error.message) from None
-    copies = _Copies(context, path, readable_copies(context, blob))
+    copies = _UntriedCopies(context, path, readable_copies(context, blob))
     reader = await copies.next_reader()
     if reader is None:
         # A copy that this node cannot reach may still exist, so the blob is lost only if all copies are missing.
-        raise Gone if copies.missing == len(blob.copies()) else Unreadable
-    return FailoverReader(reader, copies) if copies.left else reader
+        raise AllCopiesMissing if copies.missing == len(blob.copies()) else Unreadable
+    return FailoverReader(reader, copies) if copies.remaining else reader
 
 
-class _Copies:
+class _UntriedCopies:
     """The copies of a blob that have not been tried yet."""
 
     def __init__(self, context: StorageContext, path: str, copies: Sequence[BlobRef]) -> None:
         self._context = context
         self._path = path
-        self.left = list(copies)
+        self.remaining = list(copies)
         self.missing = 0
 
     async def next_reader(self) -> IBlobReader | None:
@@ -97,9 +97,9 @@ class _Copies:
         """
         clock = self._context.clock
         deadline = clock.seconds() + self._context.settings.file_op_timeout_seconds
-        while self.left:
-            share = max(deadline - clock.seconds(), 0.0) / len(self.left)
-            copy = self.left.pop(0)
+        while self.remaining:
+            share = max(deadline - clock.seconds(), 0.0) / len(self.remaining)
+            copy = self.remaining.pop(0)
             try:
                 return await open_copy(self._context, self._path, copy, share)
             except BlobMissing:
@@ -108,21 +108,21 @@ class _Copies:
                 _log.debug("{path}: a copy can't be opened: {reason}", path=self._path, reason=error.message)
         return None
 
-    def within_time(self, reading: Deferred[bytes]) -> Deferred[bytes]:
+    def with_read_timeout(self, reading: Deferred[bytes]) -> Deferred[bytes]:
         """Apply a timeout to a read if there is another copy to fail over to."""
-        if reading.called or not self.left:
+        if reading.called or not self.remaining:
             return reading
         seconds, clock = self._context.settings.file_op_timeout_seconds, self._context.clock
         return with_timeout(reading, seconds, clock, lambda: PeerUnavailable("the read timed out"))
 
-    def lost(self, copy_failed: PeerUnavailable) -> None:
+    def report_failover(self, error: PeerUnavailable) -> None:
         """Log and count a failover to another copy."""
         self._context.metrics.error("engine", "copy_changed")
         _log.warn(
             "reading a copy of {path} failed: {reason}; failing over to another copy",
             event="copy_changed",
             path=self._path,
-            reason=copy_failed.message,
+            reason=error.message,
         )
 
 
@@ -137,12 +137,12 @@ class FailoverReader:
     Failed readers are only closed at the end, with the others, because reads on them may still be in flight.
     """
 
-    def __init__(self, reader: IBlobReader, copies: _Copies) -> None:
+    def __init__(self, reader: IBlobReader, copies: _UntriedCopies) -> None:
         self.size = reader.size
         self._reader = reader
         self._opened = [reader]
         self._copies = copies
-        self._changing = DeferredLock()
+        self._failover_lock = DeferredLock()
         self._closed = False
 
     @returns_deferred
@@ -150,9 +150,9 @@ class FailoverReader:
         while True:
             reader = self._reader
             try:
-                return await self._copies.within_time(reader.read(offset, length))
+                return await self._copies.with_read_timeout(reader.read(offset, length))
             except PeerUnavailable as error:
-                await self._changing.run(self._change, reader, error)
+                await self._failover_lock.run(self._fail_over, reader, error)
 
     def fileno(self) -> int | None:
         return self._reader.fileno()
@@ -169,7 +169,7 @@ class FailoverReader:
             reader.close()
 
     @returns_deferred
-    async def _change(self, failed: IBlobReader, error: PeerUnavailable) -> None:
+    async def _fail_over(self, failed: IBlobReader, error: PeerUnavailable) -> None:
         """Fail over to another copy, unless a concurrent read has already done so."""
         if self._reader is not failed:
             return
@@ -179,12 +179,12 @@ class FailoverReader:
         if self._closed:
             reader.close()
             raise error
-        self._copies.lost(error)
+        self._copies.report_failover(error)
         self._opened.append(reader)
         self._reader = reader
 
 
-async def open_copy(context: StorageContext, path: str, copy: BlobRef, limit_seconds: float) -> IBlobReader:
+async def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds: float) -> IBlobReader:
     """
     Open one copy of a blob.
 
@@ -193,11 +193,11 @@ async def open_copy(context: StorageContext, path: str, copy: BlobRef, limit_sec
     :raises callfs.backends.interfaces.BlobMissing: the copy does not exist.
     :raises callfs.errors.PeerUnavailable: the backend did not respond in time, or the copy has the wrong size.
     """
-    opening = _opening(context, path, copy)
+    opening = _start_open(context, path, copy)
     if not is_settled(opening):
         claim = release_if_cancelled(opening, lambda reader: reader.close())
         opening = with_timeout(
-            claim, limit_seconds, context.clock, lambda: PeerUnavailable("the backend is not responding")
+            claim, timeout_seconds, context.clock, lambda: PeerUnavailable("the backend is not responding")
         )
     reader = await opening
     if reader.size == copy.size:
@@ -215,25 +215,25 @@ async def open_copy(context: StorageContext, path: str, copy: BlobRef, limit_sec
     raise PeerUnavailable(f"the content of {path} is corrupt")
 
 
-def _opening(context: StorageContext, path: str, copy: BlobRef) -> Deferred[IBlobReader]:
+def _start_open(context: StorageContext, path: str, copy: BlobRef) -> Deferred[IBlobReader]:
     match copy.placement:
         case InlinePlacement():
-            return open_small_content(context.metadata, copy.id)
+            return open_inline_content(context.metadata, copy.id)
         case ErasurePlacement():
             return open_coded(context, path, copy)
         case LocalPlacement() | S3Placement():
-            own = context.own_blobs(copy.placement)
-            return _open_elsewhere(context, copy) if own is None else own.open(copy.id)
+            own = context.own_backend(copy.placement)
+            return _open_remote(context, copy) if own is None else own.open(copy.id)
         case _:
             assert_never(copy.placement)
 
 
 @returns_deferred
-async def _open_elsewhere(context: StorageContext, copy: BlobRef) -> IBlobReader:
-    return await (await context.blobs_at(copy.placement)).open(copy.id)
+async def _open_remote(context: StorageContext, copy: BlobRef) -> IBlobReader:
+    return await (await context.backend_at(copy.placement)).open(copy.id)
 
 
-LOOKUPS = 8
+MAX_LOOKUP_ATTEMPTS = 8
 """Maximum number of consecutive times that a file may change between looking up its inode and opening its blob."""
 
 
@@ -270,12 +270,12 @@ async def open_file(
         _check_readable(context, principal, found.inode, directory_expected)
         return found
 
-    opened = await open_found(context, find)
+    opened = await open_with_retry(context, find)
     context.metrics.file_operation("read", backend_type(opened.inode))
     return opened
 
 
-async def open_found(context: FileContext, find: Callable[[], Awaitable[StoredFile]]) -> OpenFile:
+async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[StoredFile]]) -> OpenFile:
     """
     Open the file that ``find`` returns. Repeat the lookup if its copies change before the first byte is read.
 
@@ -286,8 +286,8 @@ async def open_found(context: FileContext, find: Callable[[], Awaitable[StoredFi
     :raises callfs.errors.ContentLost: every holder of the content reports it missing.
     """
     found = await find()
-    for _ in range(LOOKUPS):
-        inode, blob = found.inode, content(found.inode)
+    for _ in range(MAX_LOOKUP_ATTEMPTS):
+        inode, blob = found.inode, require_blob(found.inode)
         if found.content is not None and len(found.content) == blob.size:
             return OpenFile(inode, ContentReader(found.content))
         try:
@@ -297,13 +297,13 @@ async def open_found(context: FileContext, find: Callable[[], Awaitable[StoredFi
         found = await find()
         if found.inode.blob == blob:
             report_unreadable(context, found.inode.path, blob, failure)
-            if isinstance(failure, Gone):
+            if isinstance(failure, AllCopiesMissing):
                 raise ContentLost(f"the content of {found.inode.path} is lost")
             raise PeerUnavailable(f"the content of {found.inode.path} is temporarily unavailable")
     raise PeerUnavailable(f"{found.inode.path} is being replaced faster than it can be opened")
 
 
-def content(inode: Inode) -> BlobRef:
+def require_blob(inode: Inode) -> BlobRef:
     """
     Return the blob of a file.
 
@@ -320,7 +320,7 @@ def report_unreadable(context: StorageContext, path: str, blob: BlobRef, failure
 
     :param blob: the blob, which the file must still reference.
     """
-    if isinstance(failure, Gone):
+    if isinstance(failure, AllCopiesMissing):
         context.metrics.error("engine", "blob_missing")
         _log.critical(
             "the content of {path} is lost: every copy of blob {blob_id} is missing. Restore the file from a "

@@ -19,18 +19,18 @@ from callfs.errors import BadRequest, Conflict, FileNotFound, PeerUnavailable, P
 from callfs.fs.commit import CommandOutcomeUnknown, apply_publishing
 from callfs.fs.context import FileContext, StorageContext
 from callfs.fs.copy_blob import NewContent, copy_blob, discard_all, is_intact
-from callfs.fs.erasure.stripes import longest_content
-from callfs.fs.maintenance.closed_nodes import draining_nodes, find_home
-from callfs.fs.maintenance.whole_tree import pages_below
+from callfs.fs.erasure.stripes import max_content_size
+from callfs.fs.maintenance.closed_nodes import draining_nodes, refresh_write_target
+from callfs.fs.maintenance.whole_tree import descendant_pages
 from callfs.fs.new_placement import coded_placement
 from callfs.fs.placement import (
     ERASURE_BACKEND,
     LOCAL_BACKEND,
     copy_at,
     move_target,
-    moved,
-    order_for_new,
-    recoded,
+    recode_target,
+    task_for_new_content,
+    with_new_primary,
 )
 from callfs.fs.read import Unreadable, report_unreadable
 from callfs.fs.types import Coding, MoveRequest
@@ -39,7 +39,7 @@ from callfs.model import BlobRef, Inode, Placement, Principal, ReplicationTask
 from callfs.permissions import owns
 from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
 
-ATTEMPTS = 8
+MAX_RELOCATION_ATTEMPTS = 8
 """Maximum number of consecutive times that a file's content may change while it is being copied."""
 
 
@@ -53,7 +53,7 @@ class RelocationPlan:
     """
 
     target: Placement
-    place: Callable[[BlobRef, BlobRef], BlobRef]
+    arrange: Callable[[BlobRef, BlobRef], BlobRef]
 
 
 @dataclass(frozen=True)
@@ -74,7 +74,7 @@ async def relocate_copies(
     principal: Principal,
     inode: Inode,
     plan: Callable[[BlobRef], RelocationPlan | None],
-    order: Callable[[BlobRef], ReplicationTask | None],
+    task_for: Callable[[BlobRef], ReplicationTask | None],
 ) -> RelocationResult:
     """
     Rearrange a file's copies as ``plan`` specifies.
@@ -91,14 +91,14 @@ async def relocate_copies(
     :raises callfs.errors.CallFSError: as for :func:`callfs.fs.copy_blob.copy_blob` and the metadata store.
     """
     found: Inode | None = inode
-    for _ in range(ATTEMPTS):
+    for _ in range(MAX_RELOCATION_ATTEMPTS):
         if found is None or found.blob is None:
             return RelocationResult(None)
         blob, wanted = found.blob, plan(found.blob)
         if wanted is None:
             return RelocationResult(found)
         try:
-            copy, made = await _copy_at_target(context, found.path, blob, wanted.target)
+            copy, is_new = await _copy_at_target(context, found.path, blob, wanted.target)
         except Unreadable as failure:
             # A concurrent replacement or relocation deletes the old blob immediately, so reload the inode.
             found = await context.metadata.get_by_id(inode.id)
@@ -108,16 +108,18 @@ async def relocate_copies(
             continue
         context.failpoint("relocate.copied")
         switched = await context.background.shield(
-            switch_copies(context, principal, found, wanted.place(blob, copy.blob), order, copy if made else None)
+            switch_copies(
+                context, principal, found, wanted.arrange(blob, copy.blob), task_for, copy if is_new else None
+            )
         )
         if switched is not None:
-            return RelocationResult(switched, copy.blob.size if made else 0)
+            return RelocationResult(switched, copy.blob.size if is_new else 0)
         found = await context.metadata.get_by_id(inode.id)
     raise Conflict(f"the content of {inode.path} is being replaced faster than it can be copied")
 
 
 async def queue_replication(
-    context: StorageContext, principal: Principal, inode: Inode, order: ReplicationTask | None
+    context: StorageContext, principal: Principal, inode: Inode, task: ReplicationTask | None
 ) -> bool:
     """
     Replace a file's queued replication task without changing its copies.
@@ -127,7 +129,7 @@ async def queue_replication(
     """
     if inode.blob is None:
         return False
-    switching = switch_copies(context, principal, inode, inode.blob, lambda _: order, None)
+    switching = switch_copies(context, principal, inode, inode.blob, lambda _: task, None)
     return await context.background.shield(switching) is not None
 
 
@@ -147,8 +149,8 @@ async def switch_copies(
     principal: Principal,
     inode: Inode,
     blob: BlobRef,
-    order: Callable[[BlobRef], ReplicationTask | None],
-    made: NewContent | None,
+    task_for: Callable[[BlobRef], ReplicationTask | None],
+    new_copy: NewContent | None,
 ) -> Inode | None:
     """
     Publish a new arrangement of copies and return the inode, or ``None`` if the file has changed.
@@ -164,17 +166,17 @@ async def switch_copies(
         expected_blob_ids=inode.blob.ids(),
         blob=blob,
         garbage_not_before_at=context.garbage_not_before(at),
-        replicate=order(blob),
-        content=b"" if made is None else made.checksums,
+        replicate=task_for(blob),
+        content=b"" if new_copy is None else new_copy.checksums,
     )
-    new_blobs = () if made is None else made.blob.stored_blobs()
+    new_blobs = () if new_copy is None else new_copy.blob.stored_blobs()
     try:
         relocated = await apply_publishing(context, inode.path, [each.id for each in new_blobs], command)
     except (Conflict, FileNotFound):
         await discard_all(context, new_blobs)
         return None
-    except CommandOutcomeUnknown as undecided:
-        raise undecided.error from undecided.__cause__
+    except CommandOutcomeUnknown as unknown:
+        raise unknown.error from unknown.__cause__
     except Exception:
         await discard_all(context, new_blobs)
         raise
@@ -182,7 +184,7 @@ async def switch_copies(
     return relocated.inode
 
 
-_PASSES = 3
+_MAX_PASSES = 3
 """Maximum number of passes over a tree. Each pass picks up files added or changed during the previous one."""
 
 
@@ -193,8 +195,8 @@ async def check_target(context: FileContext, request: MoveRequest) -> None:
     :raises callfs.errors.BadRequest: the backend or instance is unknown, or the node does not have the backend.
     :raises callfs.errors.Conflict: the instance is being drained.
     """
-    here = context.settings.instance_id
-    await find_home(context)
+    own_id = context.settings.instance_id
+    await refresh_write_target(context)
     if request.instance is not None:
         if request.instance not in await context.peers.known():
             raise BadRequest(f"unknown instance {request.instance!r}")
@@ -205,9 +207,9 @@ async def check_target(context: FileContext, request: MoveRequest) -> None:
             raise BadRequest("shards are spread over all nodes; omit the instance")
         coded_placement(context, Coding())
     elif request.backend not in (None, LOCAL_BACKEND):
-        context.known_backend(request.backend)
-    elif request.instance in (None, here) and (request.backend, request.instance) != (None, None):
-        context.known_backend(LOCAL_BACKEND)
+        context.require_backend(request.backend)
+    elif request.instance in (None, own_id) and (request.backend, request.instance) != (None, None):
+        context.require_backend(LOCAL_BACKEND)
 
 
 class Relocation:
@@ -223,7 +225,7 @@ class Relocation:
         self._source = source
         self._request = request
 
-    async def needed(self) -> bool:
+    async def is_needed(self) -> bool:
         """
         Return whether any content must be relocated.
 
@@ -241,8 +243,8 @@ class Relocation:
     def _check_owner(self, inode: Inode) -> None:
         """Reject another user's file. The error omits its path, because its directory may be unreadable."""
         if not owns(self._principal, inode.owner):
-            what = "" if inode.id == self._source.id else "an entry in "
-            raise PermissionDenied(f"{what}{self._source.path} belongs to another user")
+            prefix = "" if inode.id == self._source.id else "an entry in "
+            raise PermissionDenied(f"{prefix}{self._source.path} belongs to another user")
 
     async def run(self) -> None:
         """
@@ -251,12 +253,12 @@ class Relocation:
         :raises callfs.errors.PeerUnavailable: a file's content is unreadable, or the target is unreachable.
         :raises callfs.errors.CallFSError: as for :func:`callfs.fs.relocate.relocate_copies`.
         """
-        for _ in range(_PASSES):
+        for _ in range(_MAX_PASSES):
             relocated = 0
             async for page in self._pages():
-                lacking = [inode for inode in page if inode.blob is not None and self._plan(inode.blob) is not None]
-                await in_waves(lacking, self._relocate)
-                relocated += len(lacking)
+                pending = [inode for inode in page if inode.blob is not None and self._plan(inode.blob) is not None]
+                await run_in_batches(pending, self._relocate)
+                relocated += len(pending)
             if not relocated:
                 return
 
@@ -267,25 +269,25 @@ class Relocation:
             return
         yield [source]
         if source.is_directory:
-            async for page in pages_below(self._context.metadata, source):
+            async for page in descendant_pages(self._context.metadata, source):
                 yield page
 
     def _plan(self, blob: BlobRef) -> RelocationPlan | None:
         settings = self._context.settings
         if self._request.backend == ERASURE_BACKEND:
-            target: Placement | None = self._coded(blob)
+            target: Placement | None = self._erasure_target(blob)
         else:
-            target = move_target(blob, self._request.backend, self._request.instance, self._context.home_id)
+            target = move_target(blob, self._request.backend, self._request.instance, self._context.write_target_id)
         if target is None:
             return None
-        return RelocationPlan(target, lambda blob, copy: moved(blob, copy, settings.replica_backend))
+        return RelocationPlan(target, lambda blob, copy: with_new_primary(blob, copy, settings.replica_backend))
 
-    def _coded(self, blob: BlobRef) -> Placement | None:
+    def _erasure_target(self, blob: BlobRef) -> Placement | None:
         """Return the shard layout to convert a file to. In a tree, files too large for the layout are skipped."""
         wanted = coded_placement(self._context, Coding())
-        if self._source.is_directory and blob.size > longest_content(wanted):
+        if self._source.is_directory and blob.size > max_content_size(wanted):
             return None
-        return recoded(blob, wanted)
+        return recode_target(blob, wanted)
 
     @returns_deferred
     async def _relocate(self, inode: Inode) -> None:
@@ -297,7 +299,7 @@ class Relocation:
                 self._principal,
                 inode,
                 self._plan,
-                lambda blob: order_for_new(blob, settings.replica_backend, context.home_id),
+                lambda blob: task_for_new_content(blob, settings.replica_backend, context.write_target_id),
             )
         except Unreadable:
             raise PeerUnavailable(f"the content of {inode.path} is temporarily unavailable") from None
@@ -306,12 +308,14 @@ class Relocation:
             context.on_replication_queued()
 
 
-async def in_waves(inodes: Sequence[Inode], act: Callable[[Inode], Deferred[None]]) -> None:
+async def run_in_batches(inodes: Sequence[Inode], action: Callable[[Inode], Deferred[None]]) -> None:
     """
     Apply ``action`` to all inodes in concurrent batches. On failure, let the batch finish and raise the error.
     """
     for start in range(0, len(inodes), MAX_CONCURRENT):
-        wave = DeferredList([act(inode) for inode in inodes[start : start + MAX_CONCURRENT]], consumeErrors=True)
-        for succeeded, outcome in await wave:
+        batch = DeferredList(
+            [action(inode) for inode in inodes[start : start + MAX_CONCURRENT]], consumeErrors=True
+        )
+        for succeeded, outcome in await batch:
             if not succeeded:
                 cast(Failure, outcome).raiseException()

@@ -25,7 +25,7 @@ _log = Logger()
 T = TypeVar("T")
 
 
-async def places_for_shards(
+async def shard_placements(
     context: StorageContext, content_id: str, instances: Sequence[str] = ()
 ) -> list[BlobPlacement]:
     """
@@ -42,27 +42,27 @@ async def places_for_shards(
         if instances:
             raise BadRequest("this server stores shards in S3, not on nodes; omit the instances")
         return [S3Placement()]
-    here = context.settings.instance_id
+    own_id = context.settings.instance_id
     registered = {node.id: node.last_seen_at for node in await context.metadata.instances() if node.root_id}
     if LOCAL_BACKEND in context.backends:
-        registered[here] = context.now()
+        registered[own_id] = context.now()
     for instance in instances:
         if instance not in registered:
             raise BadRequest(f"instance {instance!r} is unknown or has no disk for shards")
-    silent_since = context.now() - microseconds(ALIVE_SECONDS)
+    heartbeat_cutoff = context.now() - microseconds(ALIVE_SECONDS)
     alive = [
         node
         for node, seen_at in registered.items()
-        if seen_at >= silent_since and (not instances or node in instances)
+        if seen_at >= heartbeat_cutoff and (not instances or node in instances)
     ]
     if not alive:
         raise PeerUnavailable("none of the nodes for the shards has sent a recent heartbeat")
     draining = await draining_nodes(context)
-    staying = [node for node in alive if node not in draining]
-    return [LocalPlacement(node) for node in node_order(content_id, here, staying or alive)]
+    not_draining = [node for node in alive if node not in draining]
+    return [LocalPlacement(node) for node in node_order(content_id, own_id, not_draining or alive)]
 
 
-class ShardPlaces:
+class BackendShardStorage:
     """The :class:`callfs.fs.erasure.interfaces.ShardStorage` that uses this node's backends and its peers."""
 
     def __init__(self, context: StorageContext) -> None:
@@ -73,15 +73,15 @@ class ShardPlaces:
 
     def stage(self, shard_id: str, placement: BlobPlacement, declared_size: int | None) -> Deferred[IStagedBlob]:
         staging = release_if_cancelled(self._stage(shard_id, placement, declared_size), lambda late: late.abort())
-        return self._in_time(staging)
+        return self._with_timeout(staging)
 
     def open(self, shard: Shard, offset: int) -> Deferred[IBlobReader]:
-        return self._in_time(release_if_cancelled(self._open(shard, offset), lambda late: late.close()))
+        return self._with_timeout(release_if_cancelled(self._open(shard, offset), lambda late: late.close()))
 
     @returns_deferred
     async def delete(self, shard: Shard) -> None:
         try:
-            await (await self._context.blobs_at(shard.placement)).delete(shard.id)
+            await (await self._context.backend_at(shard.placement)).delete(shard.id)
         except Exception as error:
             self._context.metrics.error("engine", "discard_failed")
             text = "unpublished shard {blob_id} could not be deleted; the orphan sweep will remove it"
@@ -89,15 +89,15 @@ class ShardPlaces:
 
     @returns_deferred
     async def _stage(self, shard_id: str, placement: BlobPlacement, declared_size: int | None) -> IStagedBlob:
-        return await (await self._context.blobs_at(placement)).stage(shard_id, declared_size)
+        return await (await self._context.backend_at(placement)).stage(shard_id, declared_size)
 
     @returns_deferred
     async def _open(self, shard: Shard, offset: int) -> IBlobReader:
-        blobs = await self._context.blobs_at(shard.placement)
+        blobs = await self._context.backend_at(shard.placement)
         seeking = ISeekingBackend(blobs, None) if offset else None
         return await (blobs.open(shard.id) if seeking is None else seeking.open_at(shard.id, shard.size, offset))
 
-    def _in_time(self, deferred: Deferred[T]) -> Deferred[T]:
+    def _with_timeout(self, deferred: Deferred[T]) -> Deferred[T]:
         context = self._context
         return with_timeout(
             deferred,
@@ -114,7 +114,7 @@ async def open_shard(context: StorageContext, shard: Shard) -> IBlobReader:
     :raises callfs.errors.PeerUnavailable: the shard is temporarily unreadable, missing or damaged.
     """
     try:
-        reader = await ShardPlaces(context).open(shard, 0)
+        reader = await BackendShardStorage(context).open(shard, 0)
     except BlobMissing:
         raise PeerUnavailable("the shard is missing until it is repaired; use another shard") from None
     if reader.size != shard.size:

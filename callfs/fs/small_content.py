@@ -8,7 +8,7 @@ from callfs.runtime.deferreds import returns_deferred
 
 
 @returns_deferred
-async def open_small_content(metadata: IMetadataStore, blob_id: str) -> IBlobReader:
+async def open_inline_content(metadata: IMetadataStore, blob_id: str) -> IBlobReader:
     """
     Open a file's inline content.
 

@@ -67,16 +67,16 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     mode: int | None = None
 
     @property
-    def asks_for_coding(self) -> bool:
+    def requests_coding(self) -> bool:
         """Whether the client requests erasure coding for a new file."""
         return self.coding is not None and self.coding.wanted
 
-    def pieces(self) -> AsyncIterator[bytes]:
+    def chunks(self) -> AsyncIterator[bytes]:
         """Return an iterator over the body in non-empty chunks."""
-        return _piece(self.body) if isinstance(self.body, bytes) else self.body
+        return _single_chunk(self.body) if isinstance(self.body, bytes) else self.body
 
 
-async def _piece(data: bytes) -> AsyncIterator[bytes]:
+async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
     if data:
         yield data
 

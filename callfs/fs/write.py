@@ -35,7 +35,7 @@ from callfs.fs.commit import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.copy_blob import NewContent, discard_all
-from callfs.fs.maintenance.closed_nodes import find_home
+from callfs.fs.maintenance.closed_nodes import refresh_write_target
 from callfs.fs.new_placement import (
     blob_placement,
     is_coded,
@@ -43,7 +43,7 @@ from callfs.fs.new_placement import (
     new_file_placement,
     placement_of_content,
 )
-from callfs.fs.placement import LOCAL_BACKEND, order_for_new, placement_for
+from callfs.fs.placement import LOCAL_BACKEND, placement_for, task_for_new_content
 from callfs.fs.types import Upload
 from callfs.fs.write_checks import check_create, check_put, check_upload, too_large
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
@@ -65,10 +65,12 @@ def create_file(
         await check_create(context, principal, path, upload)
         return new_file_placement(context, upload)
 
-    return _write(context, path, upload, decide, creation(context, principal, path, upload, content_id))
+    return _write(
+        context, path, upload, decide, create_command_factory(context, principal, path, upload, content_id)
+    )
 
 
-def creation(
+def create_command_factory(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
 ) -> Callable[[BlobRef], CreateFile]:
     """Return a function that builds the command to create a file from a blob."""
@@ -86,20 +88,20 @@ def creation(
             headers=upload.headers if upload.headers is not None and context.metadata.keeps_headers else None,
             parent_ids=ids[1:],
             preconditions=upload.preconditions,
-            replicate=_order(context, blob),
+            replicate=_replication_task(context, blob),
             mode=upload.mode if upload.mode is not None and context.metadata.knows_copies else None,
         )
 
     return command
 
 
-def _order(context: FileContext, blob: BlobRef) -> ReplicationTask | None:
+def _replication_task(context: FileContext, blob: BlobRef) -> ReplicationTask | None:
     """Return the replication task to queue with new content, if any."""
     if context.settings.replica_backend is None and not blob.shards:
         return None
-    order = order_for_new(blob, context.settings.replica_backend, context.home_id)
+    task = task_for_new_content(blob, context.settings.replica_backend, context.write_target_id)
     can_be_queued = context.metadata.queues_repairs or not blob.shards
-    return order if can_be_queued else None
+    return task if can_be_queued else None
 
 
 def put_file(
@@ -115,10 +117,10 @@ def put_file(
         existing = await check_put(context, principal, path, upload)
         return placement_of_content(context, existing, upload)
 
-    return _write(context, path, upload, decide, replacement(context, principal, path, upload, content_id))
+    return _write(context, path, upload, decide, put_command_factory(context, principal, path, upload, content_id))
 
 
-def replacement(
+def put_command_factory(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
 ) -> Callable[[BlobRef], PutFile]:
     """Return a function that builds the command to make a blob the content of a new or existing file."""
@@ -138,7 +140,7 @@ def replacement(
             parent_ids=ids[1:],
             garbage_not_before_at=context.garbage_not_before(at),
             preconditions=upload.preconditions,
-            replicate=_order(context, blob),
+            replicate=_replication_task(context, blob),
             mode=upload.mode if upload.mode is not None and context.metadata.knows_copies else None,
         )
 
@@ -167,11 +169,11 @@ async def _write(
     if not isinstance(upload.body, bytes) or not (is_inline or _is_guess_cheap(context, upload)):
         return await write.store(await decide())
     guessed: Placement | None = None
-    asked = False
+    command_built = False
 
     def guess(blob: BlobRef) -> PublishCommand:
-        nonlocal asked
-        asked = True
+        nonlocal command_built
+        command_built = True
         return command(blob)
 
     try:
@@ -179,13 +181,13 @@ async def _write(
         if is_inline:
             guessed = INLINE
         else:
-            await find_home(context)
-            guessed = placement_for(LOCAL_BACKEND, context.home_id)
-        return await _Write(context, path, upload, guess, follows=False).store(guessed)
+            await refresh_write_target(context)
+            guessed = placement_for(LOCAL_BACKEND, context.write_target_id)
+        return await _Write(context, path, upload, guess, follow_relocation=False).store(guessed)
     except (CancelledError, OutcomeUnknown, MetadataUnavailable):
         raise
     except Exception as error:
-        if asked and isinstance(error, InternalError):
+        if command_built and isinstance(error, InternalError):
             raise
         failed = error
     placement = await decide()
@@ -202,10 +204,10 @@ def _is_guess_cheap(context: FileContext, upload: Upload) -> bool:
     blob. Writes to remote storage are also checked first. For them a query is cheap compared with the blob, and a
     wrong guess would wait needlessly for storage that the file may not even use.
     """
-    return upload.preconditions == NO_PRECONDITIONS and not _goes_far(context, upload)
+    return upload.preconditions == NO_PRECONDITIONS and not _uses_remote_storage(context, upload)
 
 
-def _goes_far(context: FileContext, upload: Upload) -> bool:
+def _uses_remote_storage(context: FileContext, upload: Upload) -> bool:
     """Return whether a new file or its synchronous replica goes anywhere other than this node's disk."""
     settings = context.settings
     if settings.require_replica_success and settings.replica_backend is not None:
@@ -225,36 +227,40 @@ class _Write(msgspec.Struct, frozen=True):
     path: str
     upload: Upload
     command: Callable[[BlobRef], PublishCommand]
-    follows: bool = True
+    follow_relocation: bool = True
 
     def store(self, placement: Placement) -> Awaitable[Written]:
         """Store the content in a location, and also in the replica's location if replication is synchronous."""
         next_blob_is_for(None if isinstance(placement, ErasurePlacement) else self.path)
         context, body = self.context, self.upload.body
         if placement == INLINE:
-            return context.background.run(self._put_inline(body)) if isinstance(body, bytes) else self._collect()
-        backend = context.own_blobs(placement)
+            return (
+                context.background.run(self._put_inline(body))
+                if isinstance(body, bytes)
+                else self._buffer_and_store()
+            )
+        backend = context.own_backend(placement)
         placements = write_placements(context, placement)
         if isinstance(body, bytes) and backend is not None and len(placements) == 1:
             return context.background.run(self._put_small(placement, backend, body))
         return self._stream(placements)
 
-    async def _collect(self) -> Written:
+    async def _buffer_and_store(self) -> Written:
         """Buffer a streamed body and store it inline, or as a blob if it turns out to be too large."""
         context, upload = self.context, self.upload
-        pieces = upload.pieces()
-        begin = await self._beginning(pieces, context.settings.inline_max_size)
-        if len(begin) <= context.settings.inline_max_size:
-            return await context.background.run(self._put_inline(begin))
-        return await self._with_body(_joined(begin, pieces)).store(blob_placement(context, upload))
+        chunks = upload.chunks()
+        prefix = await self._read_prefix(chunks, context.settings.inline_max_size)
+        if len(prefix) <= context.settings.inline_max_size:
+            return await context.background.run(self._put_inline(prefix))
+        return await self._with_body(_prepend(prefix, chunks)).store(blob_placement(context, upload))
 
-    async def _beginning(self, pieces: AsyncIterator[bytes], limit_bytes: int) -> bytes:
+    async def _read_prefix(self, chunks: AsyncIterator[bytes], limit_bytes: int) -> bytes:
         """Read until the body ends or exceeds the limit, and return what was read."""
         collected = bytearray()
         self.context.metrics.upload_started()
         try:
-            async for piece in pieces:
-                collected += piece
+            async for chunk in chunks:
+                collected += chunk
                 if len(collected) > limit_bytes:
                     break
         finally:
@@ -267,14 +273,14 @@ class _Write(msgspec.Struct, frozen=True):
     async def _put_inline(self, data: bytes) -> Written:
         """Store content inline, as part of the command that publishes it."""
         context = self.context
-        hashers = self._hashed(data)
+        hashers = self._hash_body(data)
         blob_id = new_blob_id(context.now(), context.token_bytes)
         blob = BlobRef(blob_id, len(data), hashlib.sha256(data).digest(), INLINE)
         self._verify(blob, len(data), hashers)
         try:
             return await publish_unlocked(context, replace(self.command(blob), content=data))
         except ContentMoved:
-            if not self.follows:
+            if not self.follow_relocation:
                 raise
         # The file has become a blob in the meantime, and must remain one.
         placement = placement_of_content(context, await context.metadata.get(self.path), self.upload)
@@ -285,14 +291,14 @@ class _Write(msgspec.Struct, frozen=True):
     async def _put_small(self, placement: Placement, backend: IBlobBackend, data: bytes) -> Written:
         """Store an in-memory body with one backend job and one command."""
         context = self.context
-        hashers = self._hashed(data)
+        hashers = self._hash_body(data)
         blob_id = new_small_blob_id(context.now(), context.token_bytes)
         stored = await backend.store(blob_id, data)
         blob = BlobRef(blob_id, stored.size, stored.sha256, placement)
-        await self._keep_if_right(blob, len(data), hashers)
-        if context.settings.has_one_writer and not self.follows:
+        await self._verify_or_discard(blob, len(data), hashers)
+        if context.settings.has_one_writer and not self.follow_relocation:
             return await publish_unlocked(context, self.command(blob))
-        return await publish_content(context, self.path, NewContent(blob), self.command, self.follows)
+        return await publish_content(context, self.path, NewContent(blob), self.command, self.follow_relocation)
 
     async def _stream(self, placements: Sequence[Placement]) -> Written:
         """Stream the body into a staged blob in each location."""
@@ -303,7 +309,7 @@ class _Write(msgspec.Struct, frozen=True):
         context.metrics.upload_started()
         try:
             size = 0
-            async for chunk in upload.pieces():
+            async for chunk in upload.chunks():
                 size += len(chunk)
                 if size > upload.max_size:
                     raise too_large(upload)
@@ -323,10 +329,10 @@ class _Write(msgspec.Struct, frozen=True):
         except Exception:
             await staged.abort()
             raise
-        await self._keep_if_right(content.blob, size, hashers)
-        return await publish_content(self.context, self.path, content, self.command, self.follows)
+        await self._verify_or_discard(content.blob, size, hashers)
+        return await publish_content(self.context, self.path, content, self.command, self.follow_relocation)
 
-    async def _keep_if_right(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
+    async def _verify_or_discard(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
         """Verify that a committed blob matches what was sent, and delete it if it does not."""
         try:
             self.context.failpoint("write.committed")
@@ -335,7 +341,7 @@ class _Write(msgspec.Struct, frozen=True):
             await discard_all(self.context, [blob])
             raise
 
-    def _hashed(self, data: bytes) -> dict[str, Hasher]:
+    def _hash_body(self, data: bytes) -> dict[str, Hasher]:
         """Check the length of a complete body and compute the declared digests."""
         self._check_size(len(data))
         hashers = self._hashers() if self.upload.digests else {}
@@ -368,8 +374,8 @@ class _Write(msgspec.Struct, frozen=True):
                 raise ChecksumMismatch(f"the body's {digest.algorithm} digest does not match the declared digest")
 
 
-async def _joined(begin: bytes, pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _prepend(prefix: bytes, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Yield the already consumed start of a body, followed by the rest."""
-    yield begin
-    async for piece in pieces:
-        yield piece
+    yield prefix
+    async for chunk in chunks:
+        yield chunk

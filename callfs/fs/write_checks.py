@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge, PermissionDenied
 from callfs.fs.context import FileContext
-from callfs.fs.maintenance.closed_nodes import find_home
+from callfs.fs.maintenance.closed_nodes import refresh_write_target
 from callfs.fs.types import Upload
 from callfs.metadata.decisions.lookup import already_there
 from callfs.metadata.decisions.preconditions import check_preconditions
@@ -22,7 +22,7 @@ async def check_create(context: FileContext, principal: Principal, path: str, up
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.CreateFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, deepest = await _surroundings(context, principal, path)
+    existing, deepest = await _resolve(context, principal, path)
     if existing is not None:
         raise already_there(existing)
     _check_parent(context, principal, deepest)
@@ -38,7 +38,7 @@ async def check_put(context: FileContext, principal: Principal, path: str, uploa
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, deepest = await _surroundings(context, principal, path)
+    existing, deepest = await _resolve(context, principal, path)
     if existing is None:
         _check_parent(context, principal, deepest)
     elif existing.is_directory:
@@ -58,7 +58,7 @@ def check_upload(context: FileContext, upload: Upload) -> None:
     :raises callfs.errors.PayloadTooLarge: the declared size exceeds the limit.
     """
     if upload.backend is not None:
-        context.known_backend(upload.backend)
+        context.require_backend(upload.backend)
     if upload.declared_size is not None and upload.declared_size > upload.max_size:
         raise too_large(upload)
     for digest in upload.digests:
@@ -71,10 +71,10 @@ def too_large(upload: Upload) -> PayloadTooLarge:
     return PayloadTooLarge(f"the body exceeds the limit of {upload.max_size} bytes")
 
 
-async def _surroundings(context: FileContext, principal: Principal, path: str) -> tuple[Inode | None, Inode]:
+async def _resolve(context: FileContext, principal: Principal, path: str) -> tuple[Inode | None, Inode]:
     """Return the inode at ``path``, if any, and the deepest inode along the path that the principal can see."""
     chain = await context.metadata.get_chain(path)
-    await find_home(context, chain[0])
+    await refresh_write_target(context, chain[0])
     deepest = (visible(principal, chain) if context.metadata.enforces_mode else chain)[-1]
     return (deepest if deepest.path == path else None), deepest
 

@@ -110,10 +110,10 @@ class Policy(enum.Enum):
 class Transfer(Protocol):
     """A handle for monitoring or aborting a response while it is being sent."""
 
-    def taken_bytes(self) -> int:
+    def acked_bytes(self) -> int:
         """Return a counter that increases as long as the client keeps acknowledging response data."""
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Abort the response, so that the client cannot mistake a partial body for a complete one."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs import paths
 from callfs.errors import LinkNotFound
-from callfs.fs.maintenance.whole_tree import pages_below
+from callfs.fs.maintenance.whole_tree import descendant_pages
 from callfs.metadata.decisions.imports import BeginImport, FinishImport, ImportRecords
 from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, Tally
 from callfs.metadata.export_reader import ExportReader
@@ -70,7 +70,7 @@ class DepthContract(StoreTests):
             return
         await self.deep(6)
         root, seen = await self.existing("/"), []
-        async for page in pages_below(self.store, root):
+        async for page in descendant_pages(self.store, root):
             seen += [inode.id for inode in page]
         statistics = await self.store.statistics()
         assert len(set(seen)) == len(seen) == statistics.files + statistics.directories - 1

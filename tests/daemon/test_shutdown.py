@@ -44,7 +44,7 @@ class TestTakingDown(SynchronousTestCase):
             metrics_site=SimpleNamespace(stop=self.step("metrics site")),
             transfers=SimpleNamespace(stop=self.step("transfers"), cut=self.step("transfers cut")),
             filesystem=SimpleNamespace(
-                settled=uploads, uploads=SimpleNamespace(stop=self.step("unfinished uploads"))
+                wait_for_background_tasks=uploads, uploads=SimpleNamespace(stop=self.step("unfinished uploads"))
             ),
             shard_services=(SimpleNamespace(stopService=self.step("shards")),),
             replicator=SimpleNamespace(stopService=self.step("replicator")),

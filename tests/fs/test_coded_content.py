@@ -24,7 +24,7 @@ from callfs.errors import (
     ServiceUnavailable,
 )
 from callfs.fs.context import ErasureSettings, microseconds
-from callfs.fs.erasure.damage_reports import AGAIN_SECONDS
+from callfs.fs.erasure.damage_reports import REPORT_INTERVAL_SECONDS
 from callfs.fs.erasure.placement import tolerance
 from callfs.fs.filesystem import NOT_CODED, Coding
 from callfs.fs.placement import backend_of
@@ -149,7 +149,7 @@ class TestCodedFiles(CodedCase):
             assert await self.read_at(NODE, "/f") == CONTENT
         assert self.metrics.of["error", "engine", "shard_damaged"] == 1
         await settled(lambda: self.ordered > ordered)
-        await self.advance(AGAIN_SECONDS)
+        await self.advance(REPORT_INTERVAL_SECONDS)
         assert await self.read_at(NODE, "/f") == CONTENT
         assert self.metrics.of["error", "engine", "shard_damaged"] == 2
 

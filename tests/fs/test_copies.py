@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 from callfs.fs.placement import (
     copy_at,
     move_target,
-    moved,
     replace_copy_at,
-    replica_order,
+    replica_task,
     with_copies,
+    with_new_primary,
     with_replica,
-    without,
+    without_blob,
 )
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement, ReplicationTask, S3Placement, Shard
 
@@ -52,17 +52,17 @@ class TestArrangements:
 
     def test_without(self) -> None:
         """One copy less; the next is the first then, and without the last one there is no content."""
-        assert without(blob(A, S3, B), f"at {A}") == blob(S3, B)
-        assert without(blob(A, S3, B), f"at {S3}") == blob(A, B)
-        assert without(blob(A), f"at {A}") is None
+        assert without_blob(blob(A, S3, B), f"at {A}") == blob(S3, B)
+        assert without_blob(blob(A, S3, B), f"at {S3}") == blob(A, B)
+        assert without_blob(blob(A), f"at {A}") is None
 
     def test_without_a_shard(self) -> None:
         """One shard less, as long as the others have the content."""
         shards = tuple(Shard(index, f"{index}", 1, b"s", A) for index in range(3))
         coded = BlobRef("coded", 2, b"x", ErasurePlacement(2, 1, 4096), shards=shards)
-        left = without(coded, "1")
+        left = without_blob(coded, "1")
         assert left == msgspec.structs.replace(coded, shards=(shards[0], shards[2]))
-        assert without(left, "0") is None
+        assert without_blob(left, "0") is None
 
     def test_with_replica(self) -> None:
         """One copy more, or instead of the one in the same place."""
@@ -89,7 +89,7 @@ class TestArrangements:
         self, before: list[Placement], to: Placement, replica_backend: str | None, after: list[Placement]
     ) -> None:
         """The new first copy; second copies stay, and the old first one where it is the second that is wanted."""
-        assert places(moved(blob(*before), new(to), replica_backend)) == after
+        assert places(with_new_primary(blob(*before), new(to), replica_backend)) == after
 
     @pytest.mark.parametrize(
         ("before", "to", "after"),
@@ -115,13 +115,13 @@ class TestArrangements:
     def test_laws(self, before: list[Placement], to: Placement, replica_backend: str | None) -> None:
         """No place has two copies, the new copy is among them, and nothing is where it shouldn't be."""
         whole = blob(*before)
-        for after in (moved(whole, new(to), replica_backend), with_replica(whole, new(to))):
+        for after in (with_new_primary(whole, new(to), replica_backend), with_replica(whole, new(to))):
             assert new(to) in [BlobRef(copy.id, 1, b"x", copy.placement) for copy in after.copies()] or (
                 after.placement == to == whole.placement
             )
             assert all(copy.replicas == () for copy in after.replicas)
-        assert len(set(places(moved(whole, new(to), replica_backend)))) == len(
-            places(moved(whole, new(to), replica_backend))
+        assert len(set(places(with_new_primary(whole, new(to), replica_backend)))) == len(
+            places(with_new_primary(whole, new(to), replica_backend))
         )
         for leaving in set(before) - {to}:
             left = places(replace_copy_at(whole, new(to), leaving))
@@ -133,16 +133,16 @@ class TestArrangements:
 class TestOrders:
     def test_lacking(self) -> None:
         """The node with the first copy makes the second; of shared storage the node that gets it."""
-        assert replica_order(blob(A), "s3", "b") == ReplicationTask(S3, "a")
-        assert replica_order(blob(S3), "localfs", "b") == ReplicationTask(B, "b")
+        assert replica_task(blob(A), "s3", "b") == ReplicationTask(S3, "a")
+        assert replica_task(blob(S3), "localfs", "b") == ReplicationTask(B, "b")
 
     def test_nothing_lacking(self) -> None:
         """None is wanted; the first copy is on such a backend already; or there is one."""
-        assert replica_order(blob(A), None, "a") is None
-        assert replica_order(blob(S3), "s3", "a") is None
-        assert replica_order(blob(A), "localfs", "b") is None
-        assert replica_order(blob(A, S3), "s3", "a") is None
-        assert replica_order(blob(S3, C), "localfs", "a") is None
+        assert replica_task(blob(A), None, "a") is None
+        assert replica_task(blob(S3), "s3", "a") is None
+        assert replica_task(blob(A), "localfs", "b") is None
+        assert replica_task(blob(A, S3), "s3", "a") is None
+        assert replica_task(blob(S3, C), "localfs", "a") is None
 
 
 class TestMoveTargets:

@@ -139,6 +139,6 @@ class TestCopying(NodesCase):
         copying.cancel()
         await self.refused(CancelledError, copying)
         self.s3.steps.release("copy")
-        await self.nodes[SECOND].settled()
+        await self.nodes[SECOND].wait_for_background_tasks()
         assert (await self.nodes[NODE].stat(ALICE, "/g")).size == 7
         await self.all_named()

@@ -37,7 +37,7 @@ class TestTogether(NodesCase):
         await gatherResults([self.actor(number) for number in range(ACTORS)])
         self.mend()
         for name in NODES:
-            await self.nodes[name].settled()
+            await self.nodes[name].wait_for_background_tasks()
         await self.come_to_rest()
         for service in (*replicators, *janitors):
             await service.stopService()

@@ -260,7 +260,7 @@ class TestChangesOfNames(EngineCase):
         for change in self.changes().values():
             await self.put("/d/f")
             await change()
-        ended = started(self.filesystem.settled())
+        ended = started(self.filesystem.wait_for_background_tasks())
         assert not ended.called
         self.locks.steps.release("release")
         await ended

@@ -9,7 +9,7 @@ from callfs.fs.placement import (
     is_reachable,
     owner_instance,
     placement_for,
-    sources,
+    read_sources,
 )
 from callfs.model import ROOT_INODE, BlobRef, LocalPlacement, S3Placement
 
@@ -26,19 +26,19 @@ def blob(name: str, placement: LocalPlacement | S3Placement, *replicas: BlobRef)
 class TestRouting:
     def test_sources(self) -> None:
         """A copy on a disk is a source on every node, one in a backend that isn't on is none."""
-        assert [copy.id for copy in sources(blob("a", HERE), "here", {"localfs"})] == ["a"]
-        assert [copy.id for copy in sources(blob("a", THERE), "here", {"localfs"})] == ["a"]
-        assert [copy.id for copy in sources(blob("a", S3), "here", {"s3"})] == ["a"]
-        assert sources(blob("a", S3), "here", {"localfs"}) == ()
-        assert sources(blob("a", HERE), "here", {"s3"}) == ()
+        assert [copy.id for copy in read_sources(blob("a", HERE), "here", {"localfs"})] == ["a"]
+        assert [copy.id for copy in read_sources(blob("a", THERE), "here", {"localfs"})] == ["a"]
+        assert [copy.id for copy in read_sources(blob("a", S3), "here", {"s3"})] == ["a"]
+        assert read_sources(blob("a", S3), "here", {"localfs"}) == ()
+        assert read_sources(blob("a", HERE), "here", {"s3"}) == ()
 
     def test_order(self) -> None:
         """What is on the node's own disk comes first, then the first copy, then replicas."""
         whole = blob("a", THERE, blob("b", S3), blob("c", HERE), blob("d", LocalPlacement("elsewhere")))
         both = {"localfs", "s3"}
-        assert [copy.id for copy in sources(whole, "here", both)] == ["c", "a", "b", "d"]
-        assert [copy.id for copy in sources(whole, "there", both)] == ["a", "b", "c", "d"]
-        assert [copy.id for copy in sources(whole, "fourth", {"localfs"})] == ["a", "c", "d"]
+        assert [copy.id for copy in read_sources(whole, "here", both)] == ["c", "a", "b", "d"]
+        assert [copy.id for copy in read_sources(whole, "there", both)] == ["a", "b", "c", "d"]
+        assert [copy.id for copy in read_sources(whole, "fourth", {"localfs"})] == ["a", "c", "d"]
 
     def test_holder(self) -> None:
         """The holder of local bytes is their node, of shared ones the node that answers."""

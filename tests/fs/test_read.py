@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable
 from callfs.fs.context import EngineSettings, FileContext
 from callfs.fs.filesystem import NoPeers
-from callfs.fs.read import LOOKUPS, open_found
+from callfs.fs.read import MAX_LOOKUP_ATTEMPTS, open_with_retry
 from callfs.metadata.commands import CreateFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import BlobRef, LocalPlacement
@@ -91,7 +91,7 @@ class TestOpen(EngineCase):
 
     async def test_backend_fails(self) -> None:
         """A backend that can't tell just now: 503, and nothing is said to be lost."""
-        self.backend.steps.fail("open", *[PeerUnavailable("input/output error")] * LOOKUPS)
+        self.backend.steps.fail("open", *[PeerUnavailable("input/output error")] * MAX_LOOKUP_ATTEMPTS)
         await self.refused(PeerUnavailable, self.filesystem.open(ALICE, "/f"))
         assert self.metrics.of["error", "engine", "blob_missing"] == 0
 
@@ -143,8 +143,8 @@ class TestOpen(EngineCase):
             metrics=self.metrics,
             on_garbage_queued=lambda: None,
         )
-        await self.refused(PeerUnavailable, open_found(ports, find))
-        assert self.backend.steps.passed["open"] == LOOKUPS
+        await self.refused(PeerUnavailable, open_with_retry(ports, find))
+        assert self.backend.steps.passed["open"] == MAX_LOOKUP_ATTEMPTS
 
     async def test_on_another_node(self) -> None:
         """Bytes that another node holds can't be read through this one."""

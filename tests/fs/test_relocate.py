@@ -464,7 +464,7 @@ class TestFaults(NodesCase):
             moving.cancel()
             assert isinstance(await outcome(moving), CancelledError)
             self.s3.steps.release(step)
-            await self.filesystem.settled()
+            await self.filesystem.wait_for_background_tasks()
             await self.unchanged()
         self.store.steps.hold("Relocate")
         arrival = self.store.steps.arrival("Relocate")
@@ -473,7 +473,7 @@ class TestFaults(NodesCase):
         moving.cancel()
         await self.refused(CancelledError, moving)
         self.store.steps.release("Relocate")
-        await self.filesystem.settled()
+        await self.filesystem.wait_for_background_tasks()
         assert await self.places_of("/f") == [S3]
         await self.all_named()
 

@@ -58,7 +58,7 @@ class SmallContentCase(EngineCase):
         return super().make_filesystem(
             backends={"localfs": self.backend, "s3": self.s3},
             settings=EngineSettings(**settings),
-            has_inline_room=lambda: self.has_room,
+            has_inline_space=lambda: self.has_room,
             **changes,
         )
 
@@ -216,7 +216,7 @@ class TestWriting(SmallContentCase):
         write.cancel()
         await self.refused(CancelledError, write)
         self.store.steps.release("PutFile")
-        await self.filesystem.settled()
+        await self.filesystem.wait_for_background_tasks()
         assert await self.content("/late") == b"content"
         await self.no_blobs()
 
@@ -285,7 +285,7 @@ class TestReading(SmallContentCase):
         await self.refused(ContentLost, self.filesystem.open(ALICE, "/f"))
         assert self.metrics.of["error", "engine", "blob_missing"] == 1
         check = ConsistencyCheck(metadata=self.store, backends={}, instance_id=NODE, now=self.now)
-        findings = {each.path: each.kind async for each in check.files() if isinstance(each, Finding)}
+        findings = {each.path: each.kind async for each in check.check_files() if isinstance(each, Finding)}
         assert findings == {"/f": FindingKind.MISSING_BLOB, "/g": FindingKind.WRONG_CHECKSUM}
 
     async def test_links(self) -> None:

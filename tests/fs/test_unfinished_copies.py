@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 
 from callfs.errors import FileNotFound, MetadataUnavailable, ServiceUnavailable
-from callfs.fs.copies.unfinished import LIFE_SECONDS, RENEWED_EVERY_SECONDS
+from callfs.fs.copies.unfinished import LEASE_SECONDS, RENEWAL_INTERVAL_SECONDS
 from callfs.fs.filesystem import MoveRequest
 from callfs.fs.maintenance.abandoned_copies import remove_abandoned
 from callfs.metadata.decisions.unfinished_copies import copies_in
@@ -22,7 +22,7 @@ class TestUnfinishedCopies(EngineCase):
 
     async def copy(self, destination: str = "/d/copy") -> None:
         """A copy that is under way until ``end``."""
-        async with self.filesystem.copies.folder(ALICE, "/d", NO_PRECONDITIONS) as folder:
+        async with self.filesystem.copies.temporary_directory(ALICE, "/d", NO_PRECONDITIONS) as folder:
             self.path = folder.path
             await self.filesystem.copy_file(ALICE, "/d/source", f"{folder.path}/f")
             await self.end
@@ -60,8 +60,8 @@ class TestUnfinishedCopies(EngineCase):
         copy = started(self.copy())
         await self.until_copied()
         await self.refused(FileNotFound, self.filesystem.stat(BOB, f"{self.path}/f"))
-        for _ in range(int(3 * LIFE_SECONDS / RENEWED_EVERY_SECONDS)):
-            await self.advance(RENEWED_EVERY_SECONDS)
+        for _ in range(int(3 * LEASE_SECONDS / RENEWAL_INTERVAL_SECONDS)):
+            await self.advance(RENEWAL_INTERVAL_SECONDS)
             assert await self.clean() == 0
         self.end.callback(None)
         await copy
@@ -74,7 +74,7 @@ class TestUnfinishedCopies(EngineCase):
         await self.killed()
         assert await self.clean() == 0
         assert await self.names() == [self.path, "/d/source"]
-        await self.advance(LIFE_SECONDS)
+        await self.advance(LEASE_SECONDS)
         assert await self.clean() == 1
         assert await self.names() == ["/d/source"]
         assert await self.noted() == 0
@@ -85,7 +85,7 @@ class TestUnfinishedCopies(EngineCase):
         await self.killed()
         await self.filesystem.move(ALICE, MoveRequest(source=self.path, destination="/d/kept"))
         await self.put(f"{self.path}/mine")
-        await self.advance(LIFE_SECONDS)
+        await self.advance(LEASE_SECONDS)
         assert await self.clean() == 0
         assert await self.names() == sorted(["/d/.copy-0123456789abcdef", self.path, "/d/kept", "/d/source"])
         assert await self.noted() == 0
@@ -98,7 +98,7 @@ class TestUnfinishedCopies(EngineCase):
         self.end.callback(None)
         await copy
         assert await self.noted() == 1
-        await self.advance(LIFE_SECONDS)
+        await self.advance(LEASE_SECONDS)
         assert await self.clean() == 0
         assert await self.names() == ["/d/.copy-of-source", "/d/source"]
         assert await self.noted() == 0
@@ -108,7 +108,7 @@ class TestUnfinishedCopies(EngineCase):
         self.store.steps.fail("NoteCopy", None, *[MetadataUnavailable("no answer")] * 20)
         copy = started(self.copy())
         await self.until_copied()
-        await self.advance(LIFE_SECONDS)
+        await self.advance(LEASE_SECONDS)
         self.store.steps.fail("NoteCopy")
         assert await self.clean() == 1
         await self.put(f"{self.path}/more")

@@ -8,7 +8,7 @@ import pytest
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import InternalError
-from callfs.fs.uploads.joining import Part, join
+from callfs.fs.uploads.joining import Part, concatenate
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import new_blob_id
@@ -32,7 +32,7 @@ class TestUploads(EngineCase):
 
     def make_uploads(self) -> UnfinishedUploads:
         """Those on this disk."""
-        return self.make_filesystem(growing=self.local.partial_uploads, metrics=Metrics()).uploads
+        return self.make_filesystem(upload_store=self.local.partial_uploads, metrics=Metrics()).uploads
 
     def unfinished(self) -> set[str]:
         """The uploads that the disk has, by id."""
@@ -43,7 +43,7 @@ class TestUploads(EngineCase):
         uploads = self.make_uploads()
         part = await uploads.create(ALICE, plan(0))
         assert (part.offset, part.etag) == (0, None)
-        joined = await join(uploads, ALICE, plan(0, "/f"), [Part(part.id, 0)])
+        joined = await concatenate(uploads, ALICE, plan(0, "/f"), [Part(part.id, 0)])
         assert joined.etag is not None
         assert await self.content("/f") == b""
         assert self.unfinished() == set()
@@ -62,7 +62,7 @@ class TestUploads(EngineCase):
 
         self.at_point = fail
         with pytest.raises(InternalError):
-            await join(uploads, ALICE, plan(3, "/f"), [Part(part.id, 3)])
+            await concatenate(uploads, ALICE, plan(3, "/f"), [Part(part.id, 3)])
         assert self.unfinished() == {part.id}
 
     async def test_not_understood(self) -> None:

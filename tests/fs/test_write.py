@@ -473,14 +473,14 @@ class TestCancelled(EngineCase):
 
     async def test_waited_for_at_the_end(self) -> None:
         """A node that stops can wait for the writes whose clients have gone."""
-        await self.filesystem.settled()
+        await self.filesystem.wait_for_background_tasks()
         self.store.steps.hold("PutFile")
         arrival = self.store.steps.arrival("PutFile")
         write = started(self.put("/f", b"new"))
         await arrival
         write.cancel()
         await self.refused(CancelledError, write)
-        settling = started(self.filesystem.settled())
+        settling = started(self.filesystem.wait_for_background_tasks())
         assert not settling.called
         self.store.steps.release("PutFile")
         await settling
@@ -495,7 +495,7 @@ class TestCancelled(EngineCase):
         write.cancel()
         await self.refused(CancelledError, write)
         self.backend.steps.release("commit")
-        await self.filesystem.settled()
+        await self.filesystem.wait_for_background_tasks()
         assert len(self.flushLoggedErrors(OSError)) == 1
         await self.nothing_left()
 

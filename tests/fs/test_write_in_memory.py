@@ -230,7 +230,7 @@ class TestFaults(EngineCase):
         write.cancel()
         await self.refused(CancelledError, write)
         self.backend.steps.release("stage")
-        await self.filesystem.settled()
+        await self.filesystem.wait_for_background_tasks()
         assert await self.content("/f") == b"new"
         assert self.store.steps.passed["get_chain"] == 0
         await self.nothing_left()

@@ -67,7 +67,7 @@ class FaultyS3:
         for near in list(self._near):
             near.reset()
         # All first: while one is waited for another may end by itself.
-        for cut in [far.cut() for far in list(self.far)]:
+        for cut in [far.abort() for far in list(self.far)]:
             await cut
         await self._listening.stopListening()
 
@@ -295,7 +295,7 @@ class _Far(Protocol):
         self._server.far.add(self)
         self.transport.write(self._request)
 
-    def cut(self) -> Deferred[None]:
+    def abort(self) -> Deferred[None]:
         """End; fires when it has ended."""
         self._cut = Deferred()
         self.transport.abortConnection()

@@ -75,11 +75,11 @@ class MemoryBody:
 class _Taken:
     """A transfer that needs no time."""
 
-    def taken_bytes(self) -> int:
+    def acked_bytes(self) -> int:
         """See :class:`callfs.web.messages.Transfer`."""
         return 0
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """See :class:`callfs.web.messages.Transfer`."""
 
 
@@ -203,7 +203,7 @@ class RouteCase(EngineCase):
         answer = Answer(response.status, response.headers, await _read(response), response)
         if response.sent is not None:
             response.sent(taken)
-            await self.filesystem.settled()
+            await self.filesystem.wait_for_background_tasks()
         assert method != "HEAD" or response.status >= 400 or answer.body == b""
         return answer
 

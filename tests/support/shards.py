@@ -16,7 +16,7 @@ from callfs.fs.erasure.interfaces import CodedBlob
 from callfs.fs.erasure.placement import node_order
 from callfs.fs.erasure.reader import CodedContent, CodedReader, ShardAccess
 from callfs.fs.erasure.staged_shards import StagedShards
-from callfs.fs.erasure.upload import CodedUpload, MakeWhole
+from callfs.fs.erasure.upload import CodedUpload, EnsureMinShards
 from callfs.model import BlobPlacement, ErasurePlacement, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.memory_backend import MemoryBackend
@@ -26,7 +26,7 @@ class JobsAtOnce:
     """Runs each job when it is asked for."""
 
     def run(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Deferred[Any]:
-        """See :class:`callfs.fs.erasure.interfaces.Jobs`."""
+        """See :class:`callfs.fs.erasure.interfaces.JobRunner`."""
         return maybeDeferred(function, *args, **kwargs)
 
 
@@ -120,7 +120,7 @@ class MemoryShards:
         """How many shards there are."""
         return sum([len(await disk.list_blobs()) for disk in self.disks.values()])
 
-    async def upload(self, placement: ErasurePlacement, make_whole: MakeWhole | None = None) -> CodedUpload:
+    async def upload(self, placement: ErasurePlacement, make_whole: EnsureMinShards | None = None) -> CodedUpload:
         """Begin an upload."""
         staged = StagedShards(self, placement.data_shards)
         await staged.stage(range(placement.total_shards), self.places)

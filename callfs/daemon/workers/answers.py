@@ -18,7 +18,7 @@ from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
 from callfs.daemon.workers.requests import ForwardedRequestHandler
 from callfs.daemon.workers.turns import WorkerPermits
 from callfs.errors import CallFSError, InternalError
-from callfs.fs.context import Turns
+from callfs.fs.context import Semaphore
 from callfs.metadata.raft.codec import decode_command, encode_refusal, encode_result
 from callfs.metadata.sqlite.activity import WriterActivity, shared_memory
 from callfs.metadata.sqlite.store import SqliteStore
@@ -69,7 +69,7 @@ class MainProcessModel(ProcessModel):
         self._listeners[event] = listener
         return listener
 
-    def semaphore(self, count: int) -> Turns:
+    def semaphore(self, count: int) -> Semaphore:
         """See :class:`ProcessModel`."""
         self._semaphore = DeferredSemaphore(count)
         return self._semaphore

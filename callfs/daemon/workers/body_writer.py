@@ -16,7 +16,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from callfs.daemon.workers.channel import Channel
-from callfs.fs.erasure.interfaces import Jobs
+from callfs.fs.erasure.interfaces import JobRunner
 from callfs.runtime.deferreds import Signal
 
 WRITE = "write"
@@ -44,7 +44,7 @@ class BodyWriter:
     :param jobs: runs the blocking file writes.
     """
 
-    def __init__(self, jobs: Jobs) -> None:
+    def __init__(self, jobs: JobRunner) -> None:
         self._jobs = jobs
         self._waiting: dict[int, Deferred[bytes]] = {}
 

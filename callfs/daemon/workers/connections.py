@@ -105,7 +105,7 @@ class HandoffConnection(Protocol):
         if self._local_protocol is not None:
             self._local_protocol.finish_soon()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """See :class:`callfs.web.http.door.SiteConnection`. A worker enforces the same deadline itself."""
         if self._local_protocol is not None:
             self._local_protocol.cut()

@@ -62,7 +62,7 @@ class _RemoteConnection:
     def finish_soon(self) -> None:
         """Do nothing: the worker is notified separately."""
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Do nothing: the worker enforces the same deadline itself."""
 
 

@@ -12,7 +12,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.config.schema import Config
 from callfs.daemon.metadata import Locks
 from callfs.daemon.storage import LocalDisk, SharedBucket
-from callfs.fs.context import Turns
+from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.activity import WriterActivity
@@ -86,7 +86,7 @@ class ProcessModel:
         """Return the function that renders the metrics of the whole node."""
         return metrics.render
 
-    def semaphore(self, count: int) -> Turns:
+    def semaphore(self, count: int) -> Semaphore:
         """Create a node-wide semaphore with ``count`` permits. This may be called only once."""
         return DeferredSemaphore(count)
 

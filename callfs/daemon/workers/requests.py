@@ -242,12 +242,12 @@ class _RemoteBody(BodyStream):
         if forwarded.body is not None:
             self.received(forwarded.body, last=True)
 
-    async def write_next(self, path: str, offset: int, most_bytes: int) -> int | bytes:
+    async def write_next(self, path: str, offset: int, max_bytes: int) -> int | bytes:
         """See :data:`callfs.backends.write_next.WriteNext`."""
         if self._cancelled is not None:
             raise self._cancelled
         if not (self.complete or self._pieces or self._error):
-            instruction = WriteInstruction(self._number, path, offset, most_bytes)
+            instruction = WriteInstruction(self._number, path, offset, max_bytes)
             reply, self._cancelled = await write_in_worker(self._channel, instruction)
             chunk = msgspec.msgpack.decode(reply, type=_Chunk)
             if chunk.written:

@@ -34,7 +34,7 @@ from callfs.daemon.workers.requests import RequestForwarder
 from callfs.daemon.workers.stores import StoreShare, uses_database_server, with_connections
 from callfs.daemon.workers.turns import RemoteSemaphore
 from callfs.errors import MetadataUnavailable
-from callfs.fs.context import Turns
+from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
@@ -157,7 +157,7 @@ class WorkerProcessModel(ProcessModel):
         """See :class:`ProcessModel`."""
         return lambda: self._channel.notify(event)
 
-    def semaphore(self, _count: int) -> Turns:
+    def semaphore(self, _count: int) -> Semaphore:
         """See :class:`ProcessModel`."""
         return RemoteSemaphore(self._channel)
 

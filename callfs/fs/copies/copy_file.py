@@ -9,13 +9,13 @@ from callfs.backends.interfaces import BlobMissing, ICopyingBackend
 from callfs.errors import ChecksumMismatch, PeerUnavailable
 from callfs.fs.commit import publish_content, write_placements
 from callfs.fs.context import FileContext
-from callfs.fs.copy_blob import NewContent, discard, pieces_of, report_damage
-from callfs.fs.maintenance.closed_nodes import find_home
+from callfs.fs.copy_blob import NewContent, discard, iter_chunks, report_damage
+from callfs.fs.maintenance.closed_nodes import refresh_write_target
 from callfs.fs.new_placement import new_file_placement, placement_of_content
 from callfs.fs.placement import backend_type, copy_at
-from callfs.fs.read import content, open_file, stat
+from callfs.fs.read import open_file, require_blob, stat
 from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
-from callfs.fs.write import create_file, creation, put_file, replacement
+from callfs.fs.write import create_command_factory, create_file, put_command_factory, put_file
 from callfs.fs.write_checks import check_create, check_put
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
@@ -38,17 +38,17 @@ async def copy_file(
 
     The copy has the content that the source had at one point in time, and must match the source's digest.
     """
-    copied = await _copied_in_place(context, principal, source, path, preconditions, backend, coding, replace)
+    copied = await _copy_natively(context, principal, source, path, preconditions, backend, coding, replace)
     if copied is not None:
         return copied
     opened = await open_file(context, principal, source)
     try:
-        return await _streamed(context, principal, opened, path, preconditions, backend, coding, replace)
+        return await _copy_by_streaming(context, principal, opened, path, preconditions, backend, coding, replace)
     finally:
         opened.reader.close()
 
 
-async def _copied_in_place(
+async def _copy_natively(
     context: FileContext,
     principal: Principal,
     source: str,
@@ -60,31 +60,33 @@ async def _copied_in_place(
 ) -> Written | None:
     """Copy natively if source and destination share a backend that supports it. Otherwise return ``None``."""
     inode = await stat(context, principal, source)
-    blob = content(inode)
-    upload = _upload(inode, b"", preconditions, backend, coding)
+    blob = require_blob(inode)
+    upload = _make_upload(inode, b"", preconditions, backend, coding)
     if replace:
         # A replaced file keeps its placement.
-        place = placement_of_content(context, await check_put(context, principal, path, upload), upload)
+        placement = placement_of_content(context, await check_put(context, principal, path, upload), upload)
     else:
-        await find_home(context)
-        place = new_file_placement(context, upload)
-    placements = write_placements(context, place)
-    own, there = context.own_blobs(placements[0]), copy_at(blob, placements[0])
+        await refresh_write_target(context)
+        placement = new_file_placement(context, upload)
+    placements = write_placements(context, placement)
+    own, source_copy = context.own_backend(placements[0]), copy_at(blob, placements[0])
     copying = None if own is None else ICopyingBackend(own, None)
-    if copying is None or there is None or len(placements) > 1:
+    if copying is None or source_copy is None or len(placements) > 1:
         return None
     if not replace:
         await check_create(context, principal, path, upload)
-    command = (replacement if replace else creation)(context, principal, path, upload, inode.content_id)
-    copy = BlobRef(new_blob_id(context.now(), context.token_bytes), blob.size, blob.sha256, there.placement)
+    command = (put_command_factory if replace else create_command_factory)(
+        context, principal, path, upload, inode.content_id
+    )
+    copy = BlobRef(new_blob_id(context.now(), context.token_bytes), blob.size, blob.sha256, source_copy.placement)
 
     @returns_deferred
     async def finish() -> Written | None:
         try:
-            made = await copying.copy(there.id, copy.id)
+            result = await copying.copy(source_copy.id, copy.id)
         except BlobMissing:
             return None
-        if made.size != copy.size:
+        if result.size != copy.size:
             await discard(context, copy)
             return None
         return await publish_content(context, path, NewContent(copy), command)
@@ -95,7 +97,7 @@ async def _copied_in_place(
     return written
 
 
-async def _streamed(
+async def _copy_by_streaming(
     context: FileContext,
     principal: Principal,
     opened: OpenFile,
@@ -107,23 +109,23 @@ async def _streamed(
 ) -> Written:
     inode = opened.inode
     try:
-        async with aclosing(pieces_of(opened.reader)) as body:
-            upload = _upload(inode, body, preconditions, backend, coding)
+        async with aclosing(iter_chunks(opened.reader)) as body:
+            upload = _make_upload(inode, body, preconditions, backend, coding)
             write = put_file if replace else create_file
             return await write(context, principal, path, upload, inode.content_id)
     except ChecksumMismatch:
-        report_damage(context.metrics, inode.path, content(inode))
+        report_damage(context.metrics, inode.path, require_blob(inode))
         raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
 
 
-def _upload(
+def _make_upload(
     inode: Inode,
     body: AsyncGenerator[bytes, None] | bytes,
     preconditions: Preconditions,
     backend: str | None,
     coding: Coding | None,
 ) -> Upload:
-    blob = content(inode)
+    blob = require_blob(inode)
     mode = inode.mode & FILE_MODE
     return Upload(
         body=body,

@@ -18,21 +18,21 @@ from callfs.metadata.decisions.unfinished_copies import NoteCopy
 from callfs.model import Preconditions, Principal
 from callfs.runtime.deferreds import returns_deferred
 
-LIFE_SECONDS = 600.0
+LEASE_SECONDS = 600.0
 """Time without a lease renewal after which a copy counts as abandoned."""
-RENEWED_EVERY_SECONDS = 60.0
+RENEWAL_INTERVAL_SECONDS = 60.0
 
 _PREFIX = ".copy-"
 _NAME = re.compile(re.escape(_PREFIX) + r"[0-9a-f]{16}")
-_CLOSED = 0o700
+_PRIVATE_MODE = 0o700
 
 
-def is_hidden(path: str) -> bool:
+def has_temporary_name(path: str) -> bool:
     """Return whether a directory still has its generated name. A user's directory may have the same prefix."""
     return _NAME.fullmatch(paths.name(path)) is not None
 
 
-class HiddenFolder:
+class CopyDirectory:
     """
     A temporary directory in which a copy is assembled.
 
@@ -59,9 +59,9 @@ class HiddenFolder:
     async def renew(self) -> None:
         """Renew the lease. Failures are ignored, because the lease outlasts several renewals."""
         with suppress(CallFSError):
-            await self.note(self._context.now() + microseconds(LIFE_SECONDS))
+            await self.record_lease(self._context.now() + microseconds(LEASE_SECONDS))
 
-    async def note(self, ends_at: int) -> None:
+    async def record_lease(self, ends_at: int) -> None:
         """Record the lease. See :class:`callfs.metadata.decisions.unfinished_copies.NoteCopy`."""
         context = self._context
         # A Raft cluster enables this command only when all nodes support it.
@@ -76,7 +76,9 @@ class UnfinishedCopies:
         self._context = context
 
     @asynccontextmanager
-    async def folder(self, principal: Principal, parent: str, known: Preconditions) -> AsyncIterator[HiddenFolder]:
+    async def temporary_directory(
+        self, principal: Principal, parent: str, preconditions: Preconditions
+    ) -> AsyncIterator[CopyDirectory]:
         """
         Create a directory that other users cannot read, and remove whatever is at its path on exit.
 
@@ -87,25 +89,30 @@ class UnfinishedCopies:
         """
         context = self._context
         inode_id = context.new_inode_id()
-        folder = HiddenFolder(context, paths.join(parent, _PREFIX + context.token_bytes(8).hex()), inode_id)
-        await folder.note(context.now() + microseconds(LIFE_SECONDS))
-        renewal = LoopingCall(folder.renew)
+        directory = CopyDirectory(context, paths.join(parent, _PREFIX + context.token_bytes(8).hex()), inode_id)
+        await directory.record_lease(context.now() + microseconds(LEASE_SECONDS))
+        renewal = LoopingCall(directory.renew)
         renewal.clock = context.clock
-        ended = renewal.start(RENEWED_EVERY_SECONDS, now=False)
+        ended = renewal.start(RENEWAL_INTERVAL_SECONDS, now=False)
         try:
-            await namespace.create_directory(context, principal, folder.path, known, inode_id)
-            closed = AttributeChanges(mode=_CLOSED)
+            await namespace.create_directory(context, principal, directory.path, preconditions, inode_id)
+            private = AttributeChanges(mode=_PRIVATE_MODE)
             await namespace.move(
                 context,
                 principal,
-                MoveRequest(source=folder.path, destination=folder.path, attributes=closed, preconditions=known),
+                MoveRequest(
+                    source=directory.path,
+                    destination=directory.path,
+                    attributes=private,
+                    preconditions=preconditions,
+                ),
             )
-            yield folder
+            yield directory
         finally:
             renewal.stop()
             await ended
             # If the removal fails, the lease stays recorded and the janitor cleans up later.
             with suppress(CallFSError):
                 with suppress(FileNotFound):
-                    await namespace.remove(context, principal, folder.path, True, False, known)
-                await folder.note(0)
+                    await namespace.remove(context, principal, directory.path, True, False, preconditions)
+                await directory.record_lease(0)

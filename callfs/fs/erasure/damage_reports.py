@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-AGAIN_SECONDS = 60.0
+REPORT_INTERVAL_SECONDS = 60.0
 """Time after which a shard that is still damaged is reported again."""
 
 
@@ -14,14 +14,14 @@ class DamageReports:
     def __init__(self) -> None:
         self._reported: dict[str, float] = {}
 
-    def new(self, shard_ids: Iterable[str], seconds: float) -> list[str]:
+    def take_unreported(self, shard_ids: Iterable[str], seconds: float) -> list[str]:
         """
         Return the shards that have not been reported recently, and mark them as reported.
 
         :param seconds: the current time of a monotonic clock.
         """
-        while self._reported and next(iter(self._reported.values())) <= seconds - AGAIN_SECONDS:
+        while self._reported and next(iter(self._reported.values())) <= seconds - REPORT_INTERVAL_SECONDS:
             del self._reported[next(iter(self._reported))]
-        new = [shard_id for shard_id in shard_ids if shard_id not in self._reported]
-        self._reported.update(dict.fromkeys(new, seconds))
-        return new
+        unreported = [shard_id for shard_id in shard_ids if shard_id not in self._reported]
+        self._reported.update(dict.fromkeys(unreported, seconds))
+        return unreported

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from callfs.model import BlobPlacement, LocalPlacement, Shard
 
 
-def node_order(content_id: str, here: str, nodes: Iterable[str]) -> tuple[str, ...]:
+def node_order(content_id: str, own_id: str, nodes: Iterable[str]) -> tuple[str, ...]:
     """
     Return the nodes in the order in which they receive shards, starting with ``own_id`` if it is among them.
 
@@ -18,13 +18,13 @@ def node_order(content_id: str, here: str, nodes: Iterable[str]) -> tuple[str, .
     """
 
     def rank(node: str) -> tuple[bool, bytes]:
-        return node != here, hashlib.sha256(f"{content_id}/{node}".encode()).digest()
+        return node != own_id, hashlib.sha256(f"{content_id}/{node}".encode()).digest()
 
     return tuple(sorted(set(nodes), key=rank))
 
 
 def spread(
-    indexes: Iterable[int], places: Sequence[BlobPlacement], taken: Iterable[BlobPlacement] = ()
+    indexes: Iterable[int], placements: Sequence[BlobPlacement], taken: Iterable[BlobPlacement] = ()
 ) -> Mapping[int, BlobPlacement]:
     """
     Assign each shard to the location with the fewest shards, preferring earlier locations in a tie.
@@ -32,31 +32,33 @@ def spread(
     :param placements: the candidate locations, at least one.
     :param taken: the locations of the content's existing shards.
     """
-    counts = Counter(dict.fromkeys(places, 0))
-    counts.update(place for place in taken if place in counts)
+    counts = Counter(dict.fromkeys(placements, 0))
+    counts.update(placement for placement in taken if placement in counts)
     chosen: dict[int, BlobPlacement] = {}
     for index in indexes:
-        place = min(places, key=counts.__getitem__)
-        counts[place] += 1
-        chosen[index] = place
+        placement = min(placements, key=counts.__getitem__)
+        counts[placement] += 1
+        chosen[index] = placement
     return chosen
 
 
-def surplus(place: BlobPlacement, shards: Sequence[Shard], places: Sequence[BlobPlacement]) -> Sequence[Shard]:
+def surplus(
+    placement: BlobPlacement, shards: Sequence[Shard], placements: Sequence[BlobPlacement]
+) -> Sequence[Shard]:
     """
     Return the shards that should leave a location because another location has at least two fewer.
 
     :param placements: the locations that can receive shards, at least one.
     """
-    counts = Counter(dict.fromkeys(places, 0))
+    counts = Counter(dict.fromkeys(placements, 0))
     counts.update(shard.placement for shard in shards if shard.placement in counts)
-    there = [shard for shard in shards if shard.placement == place]
-    staying = len(there)
-    while staying - counts[fewest := min(places, key=counts.__getitem__)] >= 2:
+    held = [shard for shard in shards if shard.placement == placement]
+    staying = len(held)
+    while staying - counts[fewest := min(placements, key=counts.__getitem__)] >= 2:
         staying -= 1
-        counts[place] = staying
+        counts[placement] = staying
         counts[fewest] += 1
-    return there[staying:]
+    return held[staying:]
 
 
 def tolerance(shards: Sequence[Shard], data_shards: int) -> int | None:
@@ -68,9 +70,9 @@ def tolerance(shards: Sequence[Shard], data_shards: int) -> int | None:
     by_node = Counter(shard.placement for shard in shards if isinstance(shard.placement, LocalPlacement))
     if not by_node:
         return None
-    left = len(shards)
+    remaining = len(shards)
     for lost, (_, count) in enumerate(by_node.most_common()):
-        left -= count
-        if left < data_shards:
+        remaining -= count
+        if remaining < data_shards:
             return lost
     return len(by_node)

@@ -12,15 +12,15 @@ from zope.interface import implementer
 from callfs.backends.interfaces import ILazyReader
 from callfs.errors import CallFSError, ContentLost, InsufficientShards
 from callfs.fs.erasure.codec import decode
-from callfs.fs.erasure.interfaces import Jobs, ShardStorage
-from callfs.fs.erasure.shard_source import ShardSource, Usability
+from callfs.fs.erasure.interfaces import JobRunner, ShardStorage
+from callfs.fs.erasure.shard_source import ShardHealth, ShardSource
 from callfs.fs.erasure.stripe_reader import StripeFetch, TooFewChunks
 from callfs.fs.erasure.stripes import ChunkChecksums, Stripes
 from callfs.model import ErasurePlacement, Shard
 from callfs.runtime.deferreds import returns_deferred
 
-PATIENCE_SECONDS = 0.3
-S3_PATIENCE_SECONDS = 2.0
+HEDGE_DELAY_SECONDS = 0.3
+S3_HEDGE_DELAY_SECONDS = 2.0
 """Time to wait for a chunk before also reading parity to reconstruct it, if enough shards are available."""
 
 
@@ -52,12 +52,12 @@ class ShardAccess:
     """
 
     storage: ShardStorage
-    jobs: Jobs
+    jobs: JobRunner
     clock: IReactorTime
-    damaged: Callable[[Collection[Shard]], None] = lambda shards: None
-    lost: Callable[[], None] = lambda: None
+    on_damaged: Callable[[Collection[Shard]], None] = lambda shards: None
+    on_lost: Callable[[], None] = lambda: None
     look_up: Callable[[], Deferred[Sequence[Shard] | None]] | None = None
-    patience_seconds: float = PATIENCE_SECONDS
+    hedge_delay_seconds: float = HEDGE_DELAY_SECONDS
 
 
 class StripeReader:
@@ -71,7 +71,7 @@ class StripeReader:
         self._sources = [self._source(shard) for shard in content.shards]
         self._reported: set[str] = set()
 
-    async def data(self, stripe: int, wanted: Collection[int]) -> Mapping[int, bytes]:
+    async def read_chunks(self, stripe: int, wanted: Collection[int]) -> Mapping[int, bytes]:
         """
         Read data chunks of a stripe.
 
@@ -81,11 +81,11 @@ class StripeReader:
         :raises callfs.errors.InsufficientShards: too few shards are currently readable.
         """
         try:
-            chunks = await self._fetched(stripe, wanted)
+            chunks = await self._fetch(stripe, wanted)
         except TooFewChunks:
-            await self._renew()
+            await self._refresh_sources()
             try:
-                chunks = await self._fetched(stripe, wanted)
+                chunks = await self._fetch(stripe, wanted)
             except TooFewChunks:
                 raise self._failure() from None
         if all(index in chunks for index in wanted):
@@ -99,9 +99,9 @@ class StripeReader:
         for source in self._sources:
             source.close()
 
-    async def _fetched(self, stripe: int, wanted: Collection[int]) -> Mapping[int, bytes]:
+    async def _fetch(self, stripe: int, wanted: Collection[int]) -> Mapping[int, bytes]:
         access, needed = self._access, self._placement.data_shards
-        fetch = StripeFetch(self._sources, stripe, wanted, needed, access.clock, access.patience_seconds)
+        fetch = StripeFetch(self._sources, stripe, wanted, needed, access.clock, access.hedge_delay_seconds)
         try:
             return await fetch.chunks()
         finally:
@@ -111,30 +111,30 @@ class StripeReader:
         damaged = [
             source.shard
             for source in self._sources
-            if source.usability in (Usability.DAMAGED, Usability.MISSING) and source.shard.id not in self._reported
+            if source.health in (ShardHealth.DAMAGED, ShardHealth.MISSING) and source.shard.id not in self._reported
         ]
         if damaged:
             self._reported.update(shard.id for shard in damaged)
-            self._access.damaged(damaged)
+            self._access.on_damaged(damaged)
 
-    async def _renew(self) -> None:
+    async def _refresh_sources(self) -> None:
         """Switch to the content's current shards, which may have been repaired or relocated."""
         # Retry the known shards even without a lookup function, because a bad sector affects only one stripe.
         known = [source.shard for source in self._sources]
         shards = known if self._access.look_up is None else await self._access.look_up()
         if shards is None:
             raise InsufficientShards("the file was replaced or removed while it was being read")
-        gone = {source.shard.id for source in self._sources if source.usability is Usability.MISSING}
+        missing = {source.shard.id for source in self._sources if source.health is ShardHealth.MISSING}
         self.close()
-        self._sources = [self._source(shard) for shard in shards if shard.id not in gone]
+        self._sources = [self._source(shard) for shard in shards if shard.id not in missing]
 
     def _source(self, shard: Shard) -> ShardSource:
         return ShardSource(self._access.storage, self._access.jobs, shard, self.stripes, self._checksums)
 
     def _failure(self) -> CallFSError:
-        there = [source for source in self._sources if source.usability is not Usability.MISSING]
-        if len(there) < self._placement.data_shards:
-            self._access.lost()
+        present = [source for source in self._sources if source.health is not ShardHealth.MISSING]
+        if len(present) < self._placement.data_shards:
+            self._access.on_lost()
             return ContentLost("the file's content is lost: too many shards are missing")
         return InsufficientShards("too few of the file's shards are currently readable")
 
@@ -155,7 +155,7 @@ class CodedReader:
         self._lock = DeferredLock()
         self._stripe = -1
         self._chunks: Mapping[int, bytes] = {}
-        self._ahead: tuple[int, Deferred[Mapping[int, bytes]]] | None = None
+        self._prefetch: tuple[int, Deferred[Mapping[int, bytes]]] | None = None
         self._position = -1
         self._closed = False
 
@@ -163,7 +163,7 @@ class CodedReader:
     async def read(self, offset: int, length: int) -> bytes:
         """See :meth:`IBlobReader.read`. Raises the errors of :meth:`StripeReader.read_chunks`."""
         end = min(offset + length, self.size)
-        pieces: list[bytes] = []
+        parts: list[bytes] = []
         await self._lock.acquire()
         try:
             while offset < end:
@@ -171,12 +171,12 @@ class CodedReader:
                     raise ValueError("the reader is closed")
                 stripe, start = divmod(offset, self._stripes.full_length)
                 stop = min(start + end - offset, self._stripes.length(stripe))
-                pieces += await self._section(stripe, start, stop, offset == self._position)
+                parts += await self._read_section(stripe, start, stop, offset == self._position)
                 offset += stop - start
                 self._position = offset
         finally:
             self._lock.release()
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return parts[0] if len(parts) == 1 else b"".join(parts)
 
     @returns_deferred
     async def prepare(self, offset: int, length: int) -> None:
@@ -192,18 +192,18 @@ class CodedReader:
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            self._drop_ahead()
+            self._cancel_prefetch()
             self._reader.close()
             self._chunks = {}
 
-    async def _section(self, stripe: int, start: int, end: int, goes_on: bool) -> list[bytes]:
+    async def _read_section(self, stripe: int, start: int, end: int, is_sequential: bool) -> list[bytes]:
         """Return bytes ``start`` to ``end`` of a stripe's content, as a list of slices."""
         indexes = self._stripes.chunks_of(stripe, start, end)
         if stripe != self._stripe:
             self._stripe, self._chunks = stripe, {}
         if any(index not in self._chunks for index in indexes):
-            self._chunks = {**self._chunks, **await self._data(stripe, indexes, goes_on)}
-        if goes_on:
+            self._chunks = {**self._chunks, **await self._fetch_chunks(stripe, indexes, is_sequential)}
+        if is_sequential:
             self._read_ahead(stripe + 1)
         length = self._stripes.chunk_length(stripe)
         return [
@@ -213,26 +213,26 @@ class CodedReader:
             for index in indexes
         ]
 
-    async def _data(self, stripe: int, indexes: range, goes_on: bool) -> Mapping[int, bytes]:
-        if self._ahead is not None:
-            ahead, reading = self._ahead
-            if ahead == stripe:
-                self._ahead = None
+    async def _fetch_chunks(self, stripe: int, indexes: range, is_sequential: bool) -> Mapping[int, bytes]:
+        if self._prefetch is not None:
+            prefetched_stripe, reading = self._prefetch
+            if prefetched_stripe == stripe:
+                self._prefetch = None
                 return await reading
-            self._drop_ahead()
-        wanted = range(indexes.start, self._stripes.placement.data_shards) if goes_on else indexes
-        return await self._reader.data(stripe, [index for index in wanted if index not in self._chunks])
+            self._cancel_prefetch()
+        wanted = range(indexes.start, self._stripes.placement.data_shards) if is_sequential else indexes
+        return await self._reader.read_chunks(stripe, [index for index in wanted if index not in self._chunks])
 
     def _read_ahead(self, stripe: int) -> None:
-        if self._ahead is None and stripe < self._stripes.count:
-            self._ahead = stripe, Deferred.fromCoroutine(self._reader.data(stripe, self._all()))
+        if self._prefetch is None and stripe < self._stripes.count:
+            self._prefetch = stripe, Deferred.fromCoroutine(self._reader.read_chunks(stripe, self._data_indexes()))
 
-    def _all(self) -> range:
+    def _data_indexes(self) -> range:
         return range(self._stripes.placement.data_shards)
 
-    def _drop_ahead(self) -> None:
-        if self._ahead is not None:
-            _, reading = self._ahead
-            self._ahead = None
+    def _cancel_prefetch(self) -> None:
+        if self._prefetch is not None:
+            _, reading = self._prefetch
+            self._prefetch = None
             reading.addErrback(lambda failure: None)
             reading.cancel()

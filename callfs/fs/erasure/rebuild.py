@@ -13,7 +13,7 @@ from callfs.model import BlobPlacement, Shard
 
 
 async def rebuild(
-    access: ShardAccess, content: CodedContent, indexes: Sequence[int], places: Sequence[BlobPlacement]
+    access: ShardAccess, content: CodedContent, indexes: Sequence[int], placements: Sequence[BlobPlacement]
 ) -> tuple[Shard, ...]:
     """
     Rebuild shards. If a location fails, its shards go to the remaining locations.
@@ -29,56 +29,56 @@ async def rebuild(
         one.
     :raises callfs.errors.InsufficientStorage: no location has enough free space.
     """
-    made: list[Shard] = []
-    usable = list(places)
+    rebuilt: list[Shard] = []
+    usable = list(placements)
     try:
-        while missing := [index for index in indexes if index not in {shard.index for shard in made}]:
-            taken = [shard.placement for shard in (*content.shards, *made) if shard.index not in missing]
+        while missing := [index for index in indexes if index not in {shard.index for shard in rebuilt}]:
+            taken = [shard.placement for shard in (*content.shards, *rebuilt) if shard.index not in missing]
             staged = StagedShards(access.storage, needed=1)
             failure: CallFSError | None = None
             try:
-                made += await _attempt(access, content, missing, usable, taken, staged)
+                rebuilt += await _attempt(access, content, missing, usable, taken, staged)
             except (InsufficientShards, InsufficientStorage) as error:
                 failure = error
-            usable = [place for place in usable if place not in staged.failed_places]
-            if not staged.failed_places or not usable:
-                if failure is not None and not made:
+            usable = [placement for placement in usable if placement not in staged.failed_placements]
+            if not staged.failed_placements or not usable:
+                if failure is not None and not rebuilt:
                     raise failure
                 break
     except BaseException:
-        for shard in made:
+        for shard in rebuilt:
             await access.storage.delete(shard)
         raise
-    return tuple(sorted(made, key=lambda shard: shard.index))
+    return tuple(sorted(rebuilt, key=lambda shard: shard.index))
 
 
 async def _attempt(
     access: ShardAccess,
     content: CodedContent,
     indexes: Sequence[int],
-    places: Sequence[BlobPlacement],
+    placements: Sequence[BlobPlacement],
     taken: Sequence[BlobPlacement],
     staged: StagedShards,
 ) -> tuple[Shard, ...]:
     reader = StripeReader(access, content)
     try:
-        await staged.stage(indexes, places, taken, reader.stripes.shard_size)
+        await staged.stage(indexes, placements, taken, reader.stripes.shard_size)
         for stripe in range(reader.stripes.count):
-            data = await reader.data(stripe, range(content.placement.data_shards))
-            await staged.write(await access.jobs.run(_made, content, stripe, data, indexes))
+            data = await reader.read_chunks(stripe, range(content.placement.data_shards))
+            await staged.write(await access.jobs.run(_rebuild_chunks, content, stripe, data, indexes))
         return await staged.commit()
     finally:
         reader.close()
         await staged.abort()
 
 
-def _made(
+def _rebuild_chunks(
     content: CodedContent, stripe: int, data: Mapping[int, bytes], indexes: Sequence[int]
 ) -> Mapping[int, bytes]:
     """Compute and verify the requested chunks of a stripe. This runs in a thread."""
     total = content.placement.total_shards
     chunks = encode([data[index] for index in range(content.placement.data_shards)], total, indexes)
-    known = ChunkChecksums(content.checksums, total)
-    if not all(known.is_intact(chunk, stripe, index) for index, chunk in zip(indexes, chunks, strict=True)):
+    checksums = ChunkChecksums(content.checksums, total)
+    if not all(checksums.is_intact(chunk, stripe, index) for index, chunk in zip(indexes, chunks, strict=True)):
         raise PeerUnavailable("the data reconstructed from the file's shards does not match its checksums")
     return dict(zip(indexes, chunks, strict=True))

@@ -8,16 +8,16 @@ from twisted.internet.defer import Deferred
 
 from callfs.backends.interfaces import BlobMissing, IBlobReader
 from callfs.errors import PeerUnavailable
-from callfs.fs.erasure.interfaces import Jobs, ShardStorage
+from callfs.fs.erasure.interfaces import JobRunner, ShardStorage
 from callfs.fs.erasure.stripes import ChunkChecksums, Stripes
 from callfs.model import Shard
 from callfs.runtime.deferreds import returns_deferred
 
-_INLINE_BYTES = 256 * 1024
+_MAX_SYNC_VERIFY_BYTES = 256 * 1024
 """Maximum size of a chunk that is verified in the reactor thread, which is faster than waking another thread."""
 
 
-class Usability(enum.IntEnum):
+class ShardHealth(enum.IntEnum):
     """The health of a shard, best first. ``UNREACHABLE`` and ``MISSING`` shards are not read."""
 
     GOOD = 0
@@ -27,7 +27,7 @@ class Usability(enum.IntEnum):
     MISSING = 4
 
 
-class ChunkLost(Exception):
+class ChunkUnavailable(Exception):
     """A chunk cannot be read from its shard. The source's health gives the reason."""
 
 
@@ -39,10 +39,10 @@ class ShardSource:
     """
 
     def __init__(
-        self, storage: ShardStorage, jobs: Jobs, shard: Shard, stripes: Stripes, checksums: ChunkChecksums
+        self, storage: ShardStorage, jobs: JobRunner, shard: Shard, stripes: Stripes, checksums: ChunkChecksums
     ) -> None:
         self.shard = shard
-        self.usability = Usability.GOOD
+        self.health = ShardHealth.GOOD
         self._storage = storage
         self._jobs = jobs
         self._stripes = stripes
@@ -51,7 +51,7 @@ class ShardSource:
         self._closed = False
 
     @returns_deferred
-    async def chunk(self, stripe: int) -> bytes:
+    async def read_chunk(self, stripe: int) -> bytes:
         """
         Read and verify this shard's chunk of a stripe. Calls must not overlap.
 
@@ -59,14 +59,14 @@ class ShardSource:
         """
         offset, length = self._stripes.chunk_offset(stripe), self._stripes.chunk_length(stripe)
         try:
-            chunk = await (await self._opened(offset)).read(offset, length)
+            chunk = await (await self._ensure_open(offset)).read(offset, length)
         except BlobMissing:
-            raise self._lost(Usability.MISSING) from None
+            raise self._mark_failed(ShardHealth.MISSING) from None
         except PeerUnavailable:
-            raise self._lost(Usability.UNREACHABLE) from None
+            raise self._mark_failed(ShardHealth.UNREACHABLE) from None
         if len(chunk) == length and await self._is_intact(chunk, stripe):
             return chunk
-        raise self._lost(Usability.DAMAGED)
+        raise self._mark_failed(ShardHealth.DAMAGED)
 
     def close(self) -> None:
         """Close the shard."""
@@ -75,25 +75,25 @@ class ShardSource:
         if reader is not None:
             reader.close()
 
-    async def _opened(self, offset: int) -> IBlobReader:
+    async def _ensure_open(self, offset: int) -> IBlobReader:
         if self._reader is None:
             reader = await self._storage.open(self.shard, offset)
             if reader.size != self.shard.size:
                 reader.close()
-                raise self._lost(Usability.MISSING)
+                raise self._mark_failed(ShardHealth.MISSING)
             if self._closed:
                 reader.close()
-                raise self._lost(Usability.UNREACHABLE)
+                raise self._mark_failed(ShardHealth.UNREACHABLE)
             self._reader = reader
         return self._reader
 
     async def _is_intact(self, chunk: bytes, stripe: int) -> bool:
         index = self.shard.index
-        if len(chunk) <= _INLINE_BYTES:
+        if len(chunk) <= _MAX_SYNC_VERIFY_BYTES:
             return self._checksums.is_intact(chunk, stripe, index)
         checking: Deferred[bool] = self._jobs.run(self._checksums.is_intact, chunk, stripe, index)
         return await checking
 
-    def _lost(self, usability: Usability) -> ChunkLost:
-        self.usability = usability
-        return ChunkLost(usability.name)
+    def _mark_failed(self, health: ShardHealth) -> ChunkUnavailable:
+        self.health = health
+        return ChunkUnavailable(health.name)

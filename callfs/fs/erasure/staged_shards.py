@@ -30,7 +30,7 @@ class StagedShards:
     """
 
     def __init__(self, storage: ShardStorage, needed: int) -> None:
-        self.failed_places: set[BlobPlacement] = set()
+        self.failed_placements: set[BlobPlacement] = set()
         self._storage = storage
         self._needed = needed
         self._staged: dict[int, tuple[str, BlobPlacement, IStagedBlob]] = {}
@@ -40,7 +40,7 @@ class StagedShards:
     async def stage(
         self,
         indexes: Iterable[int],
-        places: Sequence[BlobPlacement],
+        placements: Sequence[BlobPlacement],
         taken: Sequence[BlobPlacement] = (),
         declared_size: int | None = None,
     ) -> None:
@@ -53,23 +53,23 @@ class StagedShards:
         :raises callfs.errors.InsufficientStorage: too few shards could be staged because of a lack of space.
         :raises callfs.errors.InsufficientShards: too few shards could be staged.
         """
-        missing, usable = list(indexes), list(places)
+        missing, usable = list(indexes), list(placements)
         while missing and usable:
-            there = [*taken, *(placement for _, placement, _ in self._staged.values())]
-            chosen = spread(missing, usable, there)
+            occupied = [*taken, *(placement for _, placement, _ in self._staged.values())]
+            chosen = spread(missing, usable, occupied)
             ids = dict(zip(missing, self._storage.new_ids(len(missing)), strict=True))
-            outcomes = await _ended(
+            outcomes = await _gather_outcomes(
                 [self._storage.stage(ids[index], place, declared_size) for index, place in chosen.items()]
             )
             missing = []
             for (index, place), outcome in zip(chosen.items(), outcomes, strict=True):
                 if isinstance(outcome, Failure):
-                    self._note(index, place, outcome)
+                    self._record_failure(index, place, outcome)
                     missing.append(index)
                     usable = [other for other in usable if other != place]
                 else:
                     self._staged[index] = (ids[index], place, outcome)
-        await self._check()
+        await self._require_enough()
 
     @returns_deferred
     async def write(self, chunks: Mapping[int, bytes]) -> None:
@@ -80,9 +80,9 @@ class StagedShards:
         :raises callfs.errors.InsufficientShards: too few shards remain.
         """
         indexes = list(self._staged)
-        outcomes = await _ended([self._staged[index][2].write(chunks[index]) for index in indexes])
-        await self._give_up(dict(zip(indexes, outcomes, strict=True)))
-        await self._check()
+        outcomes = await _gather_outcomes([self._staged[index][2].write(chunks[index]) for index in indexes])
+        await self._drop_failed(dict(zip(indexes, outcomes, strict=True)))
+        await self._require_enough()
 
     @returns_deferred
     async def commit(self) -> tuple[Shard, ...]:
@@ -94,38 +94,38 @@ class StagedShards:
         :raises callfs.errors.InsufficientShards: too few shards are durable.
         """
         indexes = sorted(self._staged)
-        outcomes = await _ended([self._staged[index][2].commit() for index in indexes])
+        outcomes = await _gather_outcomes([self._staged[index][2].commit() for index in indexes])
         committed = []
         for index, outcome in zip(indexes, outcomes, strict=True):
             if isinstance(outcome, CommittedBlob):
                 shard_id, place, _ = self._staged.pop(index)
                 committed.append(Shard(index, shard_id, outcome.size, outcome.sha256, place))
-        await self._give_up(dict(zip(indexes, outcomes, strict=True)))
+        await self._drop_failed(dict(zip(indexes, outcomes, strict=True)))
         if len(committed) < self._needed:
             for shard in committed:
                 await self._storage.delete(shard)
-            raise self._insufficient()
+            raise self._insufficient_error()
         return tuple(committed)
 
     @returns_deferred
     async def abort(self) -> None:
         """Discard everything that is not committed. This never fails."""
         staged, self._staged = self._staged, {}
-        await _ended([each.abort() for _, _, each in staged.values()])
+        await _gather_outcomes([each.abort() for _, _, each in staged.values()])
 
-    def _insufficient(self) -> CallFSError:
+    def _insufficient_error(self) -> CallFSError:
         if any(isinstance(failure, InsufficientStorage) for failure in self._failures):
             return InsufficientStorage("there is not enough free space for the file's shards")
         return InsufficientShards("too few nodes are currently available to store the file's shards")
 
-    async def _give_up(self, outcomes: Mapping[int, Any]) -> None:
+    async def _drop_failed(self, outcomes: Mapping[int, Any]) -> None:
         for index, outcome in outcomes.items():
             if isinstance(outcome, Failure) and index in self._staged:
                 _, place, staged = self._staged.pop(index)
-                self._note(index, place, outcome)
+                self._record_failure(index, place, outcome)
                 await staged.abort()
 
-    def _note(self, index: int, place: BlobPlacement, failure: Failure) -> None:
+    def _record_failure(self, index: int, place: BlobPlacement, failure: Failure) -> None:
         error = failure.value
         if not isinstance(error, CallFSError):
             _log.failure("a shard could not be written", failure, event="shard_failed")
@@ -138,14 +138,14 @@ class StagedShards:
                 reason=error.message,
             )
         self._failures.append(error)
-        self.failed_places.add(place)
+        self.failed_placements.add(place)
 
-    async def _check(self) -> None:
+    async def _require_enough(self) -> None:
         if len(self._staged) < self._needed:
             await self.abort()
-            raise self._insufficient()
+            raise self._insufficient_error()
 
 
-async def _ended(work: Sequence[Deferred[Any]]) -> list[Any]:
+async def _gather_outcomes(work: Sequence[Deferred[Any]]) -> list[Any]:
     """Wait for all Deferreds and return the result or failure of each."""
     return [outcome for _, outcome in await DeferredList(work, consumeErrors=True)]

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from callfs.fs.erasure.shard_source import ChunkLost, ShardSource, Usability
+from callfs.fs.erasure.shard_source import ChunkUnavailable, ShardHealth, ShardSource
 from callfs.runtime.deferreds import Signal
 
 
@@ -38,19 +38,19 @@ class StripeFetch:
         wanted: Collection[int],
         needed: int,
         clock: IReactorTime,
-        patience_seconds: float,
+        hedge_delay_seconds: float,
     ) -> None:
         self._stripe = stripe
         self._wanted = frozenset(wanted)
         self._needed = needed
         self._clock = clock
-        self._patience_seconds = patience_seconds
-        self._left = sorted(sources, key=self._preference, reverse=True)
-        self._under_way: dict[ShardSource, Deferred[Any]] = {}
-        self._late: set[ShardSource] = set()
+        self._hedge_delay_seconds = hedge_delay_seconds
+        self._untried = sorted(sources, key=self._preference, reverse=True)
+        self._in_flight: dict[ShardSource, Deferred[Any]] = {}
+        self._slow: set[ShardSource] = set()
         self._chunks: dict[int, bytes] = {}
         self._changed = Signal()
-        self._fault: Failure | None = None
+        self._failure: Failure | None = None
 
     async def chunks(self) -> Mapping[int, bytes]:
         """
@@ -58,63 +58,63 @@ class StripeFetch:
 
         :raises TooFewChunks: neither set is available.
         """
-        self._timer = self._clock.callLater(self._patience_seconds, self._too_late)
+        self._timer = self._clock.callLater(self._hedge_delay_seconds, self._on_hedge_timer)
         try:
             while not self._is_enough():
-                self._begin()
-                if self._fault is not None:
-                    self._fault.raiseException()
+                self._start_reads()
+                if self._failure is not None:
+                    self._failure.raiseException()
                 if self._is_enough():
                     break
-                if not self._under_way:
+                if not self._in_flight:
                     raise TooFewChunks
                 await self._changed.wait()
         finally:
             if self._timer.active():
                 self._timer.cancel()
-            under_way, self._under_way = self._under_way, {}
-            for source, reading in under_way.items():
-                if source in self._late:
-                    source.usability = max(source.usability, Usability.SLOW)
+            in_flight, self._in_flight = self._in_flight, {}
+            for source, reading in in_flight.items():
+                if source in self._slow:
+                    source.health = max(source.health, ShardHealth.SLOW)
                 reading.cancel()
         return self._chunks
 
     def _preference(self, source: ShardSource) -> tuple[int, bool, int]:
-        return source.usability, source.shard.index not in self._wanted, source.shard.index
+        return source.health, source.shard.index not in self._wanted, source.shard.index
 
     def _is_enough(self) -> bool:
         return len(self._chunks) >= self._needed or self._wanted <= self._chunks.keys()
 
-    def _begin(self) -> None:
+    def _start_reads(self) -> None:
         """Start just enough reads to obtain the missing chunks, assuming that none is slow or fails."""
-        while self._left and not self._is_enough() and not self._may_suffice():
-            source = self._left.pop()
-            if source.usability < Usability.UNREACHABLE:
-                reading = source.chunk(self._stripe)
-                self._under_way[source] = reading  # before adding callbacks, which may run immediately
-                reading.addCallbacks(self._arrived, self._failed, (source,), {}, (source,), {})
+        while self._untried and not self._is_enough() and not self._may_suffice():
+            source = self._untried.pop()
+            if source.health < ShardHealth.UNREACHABLE:
+                reading = source.read_chunk(self._stripe)
+                self._in_flight[source] = reading  # before adding callbacks, which may run immediately
+                reading.addCallbacks(self._on_chunk, self._on_failure, (source,), {}, (source,), {})
 
     def _may_suffice(self) -> bool:
-        coming = {source.shard.index for source in self._under_way if source not in self._late}
-        expected = coming | self._chunks.keys()
+        pending = {source.shard.index for source in self._in_flight if source not in self._slow}
+        expected = pending | self._chunks.keys()
         return len(expected) >= self._needed or self._wanted <= expected
 
-    def _arrived(self, chunk: bytes, source: ShardSource) -> None:
+    def _on_chunk(self, chunk: bytes, source: ShardSource) -> None:
         self._chunks[source.shard.index] = chunk
-        self._ended(source)
+        self._on_read_done(source)
 
-    def _failed(self, failure: Failure, source: ShardSource) -> None:
-        if source in self._under_way and not failure.check(ChunkLost):
-            self._fault = failure
-        self._ended(source)
+    def _on_failure(self, failure: Failure, source: ShardSource) -> None:
+        if source in self._in_flight and not failure.check(ChunkUnavailable):
+            self._failure = failure
+        self._on_read_done(source)
 
-    def _ended(self, source: ShardSource) -> None:
-        self._under_way.pop(source, None)
+    def _on_read_done(self, source: ShardSource) -> None:
+        self._in_flight.pop(source, None)
         self._changed.fire()
 
-    def _too_late(self) -> None:
+    def _on_hedge_timer(self) -> None:
         """Mark the in-flight reads as slow and start others. Shards that prove unnecessary get a lower priority."""
-        self._late.update(self._under_way)
-        if self._left:  # the additional reads may also be slow
-            self._timer = self._clock.callLater(self._patience_seconds, self._too_late)
+        self._slow.update(self._in_flight)
+        if self._untried:  # the additional reads may also be slow
+            self._timer = self._clock.callLater(self._hedge_delay_seconds, self._on_hedge_timer)
         self._changed.fire()

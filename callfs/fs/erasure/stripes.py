@@ -14,17 +14,17 @@ import msgspec
 
 from callfs.model import CHECKSUM_BYTES, MAX_CHECKSUM_BYTES, ErasurePlacement
 
-MOST_STRIPE_BYTES = 4 * 1024 * 1024
+MAX_STRIPE_BYTES = 4 * 1024 * 1024
 _CHUNK_STEP_BYTES = 4096
 
 
 def fitting_chunk_size(data_shards: int, wanted_bytes: int) -> int:
     """Return the chunk size for new content: the configured size, reduced if a stripe would be too large."""
-    fitting = min(wanted_bytes, MOST_STRIPE_BYTES // data_shards)
+    fitting = min(wanted_bytes, MAX_STRIPE_BYTES // data_shards)
     return max(fitting // _CHUNK_STEP_BYTES, 1) * _CHUNK_STEP_BYTES
 
 
-def longest_content(placement: ErasurePlacement) -> int:
+def max_content_size(placement: ErasurePlacement) -> int:
     """Return the maximum content size in bytes for a shard layout."""
     stripes = MAX_CHECKSUM_BYTES // (CHECKSUM_BYTES * placement.total_shards)
     return stripes * placement.data_shards * placement.chunk_size
@@ -75,34 +75,34 @@ class Stripes(msgspec.Struct, frozen=True):
         return range(start // length, -(-end // length)) if start < end else range(0)
 
 
-class Cutter:
+class StripeSplitter:
     """
     A splitter of content into data chunks that copies the content at most once.
 
     :param buffers: the content, as buffers of any length.
     """
 
-    def __init__(self, pieces: Sequence[bytes]) -> None:
-        self._left = [memoryview(piece) for piece in reversed(pieces) if piece]
-        self.size = sum(map(len, pieces))
+    def __init__(self, buffers: Sequence[bytes]) -> None:
+        self._remaining = [memoryview(buffer) for buffer in reversed(buffers) if buffer]
+        self.size = sum(map(len, buffers))
 
-    def stripe(self, placement: ErasurePlacement) -> list[bytes]:
+    def next_stripe(self, placement: ErasurePlacement) -> list[bytes]:
         """Return the data chunks of the next stripe, which is partial at the end of the content."""
         content_bytes = min(self.size, placement.data_shards * placement.chunk_size)
         length = -(-content_bytes // placement.data_shards)
-        return [self._chunk(length) for _ in range(placement.data_shards)]
+        return [self._next_chunk(length) for _ in range(placement.data_shards)]
 
-    def _chunk(self, length: int) -> bytes:
+    def _next_chunk(self, length: int) -> bytes:
         """Return the next ``length`` bytes, padded with zeros beyond the end of the content."""
         parts: list[memoryview | bytes] = []
         missing = length
-        while missing and self._left:
-            piece = self._left.pop()
-            if len(piece) > missing:
-                self._left.append(piece[missing:])
-                piece = piece[:missing]
-            parts.append(piece)
-            missing -= len(piece)
+        while missing and self._remaining:
+            buffer = self._remaining.pop()
+            if len(buffer) > missing:
+                self._remaining.append(buffer[missing:])
+                buffer = buffer[:missing]
+            parts.append(buffer)
+            missing -= len(buffer)
         self.size -= length - missing
         return b"".join([*parts, bytes(missing)])
 
@@ -119,11 +119,11 @@ class ChunkChecksums:
     :param packed: the concatenated checksums, ordered by stripe and then by shard index.
     """
 
-    def __init__(self, known: bytes, total_shards: int) -> None:
-        self._known = known
+    def __init__(self, packed: bytes, total_shards: int) -> None:
+        self._packed = packed
         self._total_shards = total_shards
 
     def is_intact(self, chunk: bytes, stripe: int, index: int) -> bool:
         """Return whether a chunk matches its checksum."""
         start = (stripe * self._total_shards + index) * CHECKSUM_BYTES
-        return zlib.crc32(chunk).to_bytes(CHECKSUM_BYTES) == self._known[start : start + CHECKSUM_BYTES]
+        return zlib.crc32(chunk).to_bytes(CHECKSUM_BYTES) == self._packed[start : start + CHECKSUM_BYTES]

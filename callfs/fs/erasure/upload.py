@@ -11,20 +11,20 @@ from zope.interface import implementer
 from callfs.backends.interfaces import CommittedBlob, Hasher, IStagedBlob
 from callfs.errors import PayloadTooLarge
 from callfs.fs.erasure.codec import encode
-from callfs.fs.erasure.interfaces import CodedBlob, Jobs
+from callfs.fs.erasure.interfaces import CodedBlob, JobRunner
 from callfs.fs.erasure.staged_shards import StagedShards
-from callfs.fs.erasure.stripes import Cutter, checksums, longest_content
+from callfs.fs.erasure.stripes import StripeSplitter, checksums, max_content_size
 from callfs.model import ErasurePlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, shielded
 
-_PORTION_BYTES = 1024 * 1024
+_BATCH_BYTES = 1024 * 1024
 """Target amount of content per encoding job. Small stripes are batched up to this size."""
 
-MakeWhole = Callable[[CodedBlob], Deferred[CodedBlob]]
+EnsureMinShards = Callable[[CodedBlob], Deferred[CodedBlob]]
 """A function that rebuilds shards lost during an upload until enough are durable, or deletes all and fails."""
 
 
-class StripeCoder:
+class StripeEncoder:
     """
     An encoder that processes content stripe by stripe. Its methods are slow, and calls must not overlap.
 
@@ -38,7 +38,7 @@ class StripeCoder:
         self._checksums = bytearray()
         self.size = 0
 
-    def code(self, pieces: Sequence[bytes]) -> Mapping[int, bytes]:
+    def encode_stripes(self, buffers: Sequence[bytes]) -> Mapping[int, bytes]:
         """
         Encode stripes, which must be complete except at the end of the content.
 
@@ -46,13 +46,13 @@ class StripeCoder:
         """
         total = self._placement.total_shards
         chunks: list[list[bytes]] = [[] for _ in range(total)]
-        for piece in pieces:
+        for buffer in buffers:
             for hasher in self._hashers:
-                hasher.update(piece)
-        content = Cutter(pieces)
+                hasher.update(buffer)
+        content = StripeSplitter(buffers)
         self.size += content.size
         while content.size:
-            data = content.stripe(self._placement)
+            data = content.next_stripe(self._placement)
             stripe = [*data, *encode(data, total, range(len(data), total))]
             self._checksums += checksums(stripe)
             for shard, chunk in zip(chunks, stripe, strict=True):
@@ -79,25 +79,25 @@ class CodedUpload:
         self,
         placement: ErasurePlacement,
         staged: StagedShards,
-        jobs: Jobs,
+        jobs: JobRunner,
         hashers: Sequence[Hasher],
-        make_whole: MakeWhole,
-        ended: Callable[[], None] = lambda: None,
+        ensure_min_shards: EnsureMinShards,
+        on_finished: Callable[[], None] = lambda: None,
     ) -> None:
         stripe_bytes = placement.data_shards * placement.chunk_size
-        self._portion_bytes = max(_PORTION_BYTES // stripe_bytes, 1) * stripe_bytes
-        self._most_bytes = longest_content(placement)
-        self._coder = StripeCoder(placement, hashers)
+        self._batch_bytes = max(_BATCH_BYTES // stripe_bytes, 1) * stripe_bytes
+        self._max_bytes = max_content_size(placement)
+        self._encoder = StripeEncoder(placement, hashers)
         self._staged = staged
         self._jobs = jobs
-        self._make_whole = make_whole
-        self._ended: Callable[[], None] | None = ended
-        self._pieces: list[bytes] = []
-        self._gathered = 0
+        self._ensure_min_shards = ensure_min_shards
+        self._on_finished: Callable[[], None] | None = on_finished
+        self._buffers: list[bytes] = []
+        self._buffered_bytes = 0
         self._size = 0
         self._sending: Deferred[None] = succeed(None)
         self._failure: Exception | None = None
-        self._spent = False
+        self._is_finished = False
 
     def write(self, data: bytes) -> Deferred[None]:
         """
@@ -105,8 +105,8 @@ class CodedUpload:
 
         :raises callfs.errors.PayloadTooLarge: the content exceeds the maximum size for this shard layout.
         """
-        if self._gathered + len(data) < self._portion_bytes and self._failure is None and not self._spent:
-            self._gather(data)
+        if self._buffered_bytes + len(data) < self._batch_bytes and self._failure is None and not self._is_finished:
+            self._append(data)
             return succeed(None)
         return self._write(data)
 
@@ -123,31 +123,31 @@ class CodedUpload:
         rest = memoryview(data)
         while rest:
             self._check_usable()
-            room = self._portion_bytes - self._gathered
-            self._gather(data if len(rest) == len(data) <= room else bytes(rest[:room]))
-            rest = rest[room:]
-            if self._gathered == self._portion_bytes:
-                await self._sent()
-                self._send()
+            space = self._batch_bytes - self._buffered_bytes
+            self._append(data if len(rest) == len(data) <= space else bytes(rest[:space]))
+            rest = rest[space:]
+            if self._buffered_bytes == self._batch_bytes:
+                await self._wait_for_batch()
+                self._send_batch()
 
-    def _gather(self, data: bytes) -> None:
-        self._pieces.append(data)
-        self._gathered += len(data)
+    def _append(self, data: bytes) -> None:
+        self._buffers.append(data)
+        self._buffered_bytes += len(data)
         self._size += len(data)
 
-    def _send(self) -> None:
+    def _send_batch(self) -> None:
         """Start encoding and sending the buffered content. A failure is stored for the next call."""
-        pieces, self._pieces, self._gathered = self._pieces, [], 0
-        self._sending = self._coded_and_sent(pieces)
+        buffers, self._buffers, self._buffered_bytes = self._buffers, [], 0
+        self._sending = self._encode_and_write(buffers)
 
     @returns_deferred
-    async def _coded_and_sent(self, pieces: Sequence[bytes]) -> None:
+    async def _encode_and_write(self, buffers: Sequence[bytes]) -> None:
         try:
-            await self._staged.write(await self._jobs.run(self._coder.code, pieces))
+            await self._staged.write(await self._jobs.run(self._encoder.encode_stripes, buffers))
         except Exception as error:
             self._failure = error
 
-    async def _sent(self) -> None:
+    async def _wait_for_batch(self) -> None:
         """Wait until the batch in flight has been written."""
         await shielded(self._sending)
         self._check_usable()
@@ -156,10 +156,10 @@ class CodedUpload:
     async def _commit(self) -> CommittedBlob:
         try:
             self._check_usable()
-            await self._sent()
-            self._spent = True
-            if self._pieces:
-                self._send()
+            await self._wait_for_batch()
+            self._is_finished = True
+            if self._buffers:
+                self._send_batch()
                 await shielded(self._sending)
             if self._failure is not None:
                 raise self._failure
@@ -167,27 +167,27 @@ class CodedUpload:
             await self._abort()
             raise
         try:
-            return await self._make_whole(self._coder.result(await self._staged.commit()))
+            return await self._ensure_min_shards(self._encoder.result(await self._staged.commit()))
         finally:
-            self._end()
+            self._finish()
 
     @returns_deferred
     async def _abort(self) -> None:
-        self._spent = True
-        self._pieces = []
+        self._is_finished = True
+        self._buffers = []
         await self._staged.abort()
         await shielded(self._sending)
-        self._end()
+        self._finish()
 
-    def _end(self) -> None:
-        ended, self._ended = self._ended, None
-        if ended is not None:
-            ended()
+    def _finish(self) -> None:
+        on_finished, self._on_finished = self._on_finished, None
+        if on_finished is not None:
+            on_finished()
 
     def _check_usable(self) -> None:
         if self._failure is not None:
             raise self._failure
-        if self._spent:
+        if self._is_finished:
             raise ValueError("this blob was committed or aborted")
-        if self._size > self._most_bytes:
-            raise PayloadTooLarge(f"the maximum file size for this shard layout is {self._most_bytes} bytes")
+        if self._size > self._max_bytes:
+            raise PayloadTooLarge(f"the maximum file size for this shard layout is {self._max_bytes} bytes")

@@ -9,7 +9,7 @@ from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
 from callfs.fs.placement import backend_type
-from callfs.fs.read import LOOKUPS, content, open_found, stat
+from callfs.fs.read import MAX_LOOKUP_ATTEMPTS, open_with_retry, require_blob, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.interfaces import StoredFile
@@ -34,7 +34,7 @@ async def issue(
         raise BadRequest(f"expiry_seconds must be from {MIN_EXPIRY_SECONDS} to {MAX_EXPIRY_SECONDS}")
     inode = await stat(context, principal, path)
     if terms.kind is LinkKind.FILE:
-        content(inode)
+        require_blob(inode)
     if principal.is_admin and context.metadata.keeps_link_terms and inode.owner != principal.user:
         terms = msgspec.structs.replace(terms, as_admin=True)
     random = tokens.new_random(context.token_bytes)
@@ -62,7 +62,7 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
     link = await context.metadata.get_link(token_hash(random))
     if link is None or not tokens.is_authentic(random, signature, link):
         raise LinkNotFound(NOT_FOUND)
-    inode = await _linked(context, link)
+    inode = await _link_target(context, link)
     if context.now() >= link.expires_at:
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
@@ -77,20 +77,20 @@ async def _check_readable(context: FileContext, link: Link, inode: Inode) -> Non
 
     Directory links need no such check, because their contents are read with the creator's permissions.
     """
-    maker = Principal(link.created_by, link.terms.as_admin or link.created_by == ROOT_USER)
-    if link.terms.kind is not LinkKind.FILE or not context.metadata.enforces_mode or owns(maker, inode.owner):
+    creator = Principal(link.created_by, link.terms.as_admin or link.created_by == ROOT_USER)
+    if link.terms.kind is not LinkKind.FILE or not context.metadata.enforces_mode or owns(creator, inode.owner):
         return
-    for _ in range(LOOKUPS):
+    for _ in range(MAX_LOOKUP_ATTEMPTS):
         chain = await context.metadata.get_chain(inode.path)
         if chain[-1].id == inode.id:
-            if visible(maker, chain)[-1] is chain[-1] and may_read(maker, chain[-1]):
+            if visible(creator, chain)[-1] is chain[-1] and may_read(creator, chain[-1]):
                 return
             break
-        inode = await _linked(context, link)  # it was renamed between the two lookups
+        inode = await _link_target(context, link)  # it was renamed between the two lookups
     raise LinkNotFound(NOT_FOUND)
 
 
-async def _linked(context: FileContext, link: Link) -> Inode:
+async def _link_target(context: FileContext, link: Link) -> Inode:
     inode = await context.metadata.get_by_id(link.inode_id)
     if inode is None or inode.path.startswith(ELLIPSIS):
         raise LinkNotFound(NOT_FOUND)
@@ -101,7 +101,7 @@ async def open_linked(context: FileContext, tokens: LinkTokens, token: str) -> O
     async def stored() -> StoredFile:
         return StoredFile(await look_up(context, tokens, token))
 
-    return await open_found(context, stored)
+    return await open_with_retry(context, stored)
 
 
 async def redeem(context: FileContext, tokens: LinkTokens, token: str) -> OpenFile:

@@ -17,8 +17,8 @@ from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.decisions.link_uses import RevokeLink
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkTerms, Principal
 
-PAGE = 1000
-_OLDER = "this feature is unavailable until all nodes run the same version of CallFS"
+PAGE_SIZE = 1000
+_UPGRADE_REQUIRED = "this feature is unavailable until all nodes run the same version of CallFS"
 
 
 class SharedLinks:
@@ -57,10 +57,10 @@ class SharedLinks:
         context = self._context
         if password is not None:
             salt = passwords.new_salt(context.token_bytes)
-            kept = await context.jobs.run(passwords.hashed, password, salt)
-            terms = msgspec.structs.replace(terms, password=kept)
+            password_hash = await context.jobs.run(passwords.hash_password, password, salt)
+            terms = msgspec.structs.replace(terms, password=password_hash)
         if terms != DEFAULT_LINK_TERMS and not self.counts_uses:
-            raise ServiceUnavailable(_OLDER, 60.0)
+            raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
         return await links.issue(context, self._tokens, principal, path, expiry_seconds, terms)
 
     async def find(self, token: str) -> FoundLink:
@@ -71,22 +71,24 @@ class SharedLinks:
         """
         return await links.find(self._context, self._tokens, token)
 
-    async def takes_password(self, found: FoundLink, password: str) -> bool:
+    async def accepts_password(self, found: FoundLink, password: str) -> bool:
         """Return whether the password is correct, or the link has none."""
-        kept = found.link.terms.password
-        return kept is None or await self._context.jobs.run(passwords.is_right, password, kept)
+        password_hash = found.link.terms.password
+        return password_hash is None or await self._context.jobs.run(
+            passwords.verify_password, password, password_hash
+        )
 
-    def unlocked(self, found: FoundLink) -> str:
+    def unlock_token(self, found: FoundLink) -> str:
         """Return the token that a browser stores after it has submitted the password."""
-        return self._tokens.unlocked(found.random, found.link)
+        return self._tokens.unlock_token(found.random, found.link)
 
-    def is_unlocked(self, found: FoundLink, kept: str | None) -> bool:
+    def is_unlocked(self, found: FoundLink, presented: str | None) -> bool:
         """Return whether the link has no password, or the browser has presented a valid unlock token."""
         if found.link.terms.password is None:
             return True
-        return kept is not None and self._tokens.is_unlocked(found.random, found.link, kept)
+        return presented is not None and self._tokens.is_unlocked(found.random, found.link, presented)
 
-    def check_free(self, found: FoundLink) -> None:
+    def check_available(self, found: FoundLink) -> None:
         """
         Check that a transfer could start now.
 
@@ -126,18 +128,18 @@ class SharedLinks:
         context.metrics.file_operation("read", backend_type(opened.inode))
         return opened, use
 
-    async def of_user(self, user: str) -> Sequence[tuple[Link, Inode]]:
+    async def list_for_user(self, user: str) -> Sequence[tuple[Link, Inode]]:
         """Return a user's usable links with their targets, ordered by expiry."""
         found: list[tuple[Link, Inode]] = []
         metadata, now = self._context.metadata, self._context.now()
         after = (now, b"")
         while True:
-            page = await metadata.list_links(user, after, PAGE)
+            page = await metadata.list_links(user, after, PAGE_SIZE)
             for link in page:
                 inode = None if link.used_at is not None else await metadata.get_by_id(link.inode_id)
                 if inode is not None:
                     found.append((link, inode))
-            if len(page) < PAGE:
+            if len(page) < PAGE_SIZE:
                 return found
             after = page[-1].expires_at, page[-1].token_hash
 
@@ -150,7 +152,7 @@ class SharedLinks:
         :raises callfs.errors.LinkNotFound: the user has no link with this ID.
         """
         if not self.counts_uses:
-            raise ServiceUnavailable(_OLDER, 60.0)
+            raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
         try:
             token_hash = bytes.fromhex(link_id)
         except ValueError:

@@ -24,7 +24,7 @@ RANDOM_BYTES = 16
 
 _SIGNATURE_BYTES = hashlib.sha256().digest_size
 NOT_FOUND = "there is no such link"
-_PASSWORD = b"the password of a link\0"
+_UNLOCK_DOMAIN = b"the password of a link\0"
 
 
 class LinkTokens:
@@ -35,11 +35,11 @@ class LinkTokens:
     """
 
     def __init__(self, secrets: Sequence[bytes]) -> None:
-        self._secrets = _usable(secrets)
+        self._secrets = _validate_secrets(secrets)
 
     def replace_secrets(self, secrets: Sequence[bytes]) -> None:
         """Replace the secrets. Tokens signed with a secret that is no longer listed become unknown."""
-        self._secrets = _usable(secrets)
+        self._secrets = _validate_secrets(secrets)
 
     def new_random(self, token_bytes: TokenBytes) -> bytes:
         """Return the random part of a new token."""
@@ -47,7 +47,7 @@ class LinkTokens:
 
     def token(self, random: bytes, link: Link) -> str:
         """Return the token of a link."""
-        return f"{_encoded(random)}.{_encoded(_signature(self._secrets[0], random, link))}"
+        return f"{_encode(random)}.{_encode(_signature(self._secrets[0], random, link))}"
 
     def is_authentic(self, random: bytes, signature: bytes, link: Link) -> bool:
         """
@@ -56,13 +56,13 @@ class LinkTokens:
         matches = [hmac.compare_digest(_signature(secret, random, link), signature) for secret in self._secrets]
         return any(matches)
 
-    def unlocked(self, random: bytes, link: Link) -> str:
+    def unlock_token(self, random: bytes, link: Link) -> str:
         """Return the token that a browser stores after submitting a link's password. It expires with the link."""
-        return _encoded(hmac.digest(self._secrets[0], _PASSWORD + random + link.token_hash, "sha256"))
+        return _encode(hmac.digest(self._secrets[0], _UNLOCK_DOMAIN + random + link.token_hash, "sha256"))
 
-    def is_unlocked(self, random: bytes, link: Link, kept: str) -> bool:
+    def is_unlocked(self, random: bytes, link: Link, presented: str) -> bool:
         """Return whether the presented unlock token is valid for the link."""
-        return hmac.compare_digest(self.unlocked(random, link).encode(), kept.encode())
+        return hmac.compare_digest(self.unlock_token(random, link).encode(), presented.encode())
 
 
 def parse_token(token: str) -> tuple[bytes, bytes]:
@@ -73,7 +73,7 @@ def parse_token(token: str) -> tuple[bytes, bytes]:
     :raises callfs.errors.LinkNotFound: the token is malformed. Only the canonical, unpadded encoding is accepted.
     """
     random, _, signature = token.partition(".")
-    return _decoded(random, RANDOM_BYTES), _decoded(signature, _SIGNATURE_BYTES)
+    return _decode(random, RANDOM_BYTES), _decode(signature, _SIGNATURE_BYTES)
 
 
 def token_hash(random: bytes) -> bytes:
@@ -81,7 +81,7 @@ def token_hash(random: bytes) -> bytes:
     return hashlib.sha256(random).digest()
 
 
-def _usable(secrets: Sequence[bytes]) -> tuple[bytes, ...]:
+def _validate_secrets(secrets: Sequence[bytes]) -> tuple[bytes, ...]:
     if not secrets or not all(secrets):
         raise ValueError("links need at least one secret, and none may be empty")
     return tuple(secrets)
@@ -93,16 +93,16 @@ def _signature(secret: bytes, random: bytes, link: Link) -> bytes:
     return hmac.digest(secret, message if link.terms.is_plain else message + b"+", "sha256")
 
 
-def _encoded(data: bytes) -> str:
+def _encode(data: bytes) -> str:
     return urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
 
 
-def _decoded(text: str, size: int) -> bytes:
+def _decode(text: str, size: int) -> bytes:
     """Decode base64url strictly. Python skips unknown characters and ignores spare bits, so re-encode to check."""
     try:
         data = urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
     except ValueError:
         raise LinkNotFound(NOT_FOUND) from None
-    if len(data) != size or _encoded(data) != text:
+    if len(data) != size or _encode(data) != text:
         raise LinkNotFound(NOT_FOUND)
     return data

@@ -28,19 +28,19 @@ from callfs.runtime.deferreds import release_if_cancelled, returns_deferred
 CLAIM_SECONDS = 30.0
 RENEWAL_SECONDS = 10.0
 STALL_SECONDS = 5.0
-_LOOK_SECONDS = 1.0
+_POLL_SECONDS = 1.0
 _CLAIM_BYTES = 8
-_SETTLING_ATTEMPTS = 30
+_MAX_SETTLE_ATTEMPTS = 30
 _log = Logger()
 
 
 class Transfer(Protocol):
     """The transport that delivers the content to the client."""
 
-    def taken_bytes(self) -> int:
+    def acked_bytes(self) -> int:
         """Return a byte count that increases as long as the client's system accepts data."""
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Abort the transfer."""
 
 
@@ -55,12 +55,12 @@ class LinkUse:
         self._context = context
         self._token_hash = token_hash
         self._id = context.token_bytes(_CLAIM_BYTES).hex()
-        self._look: IDelayedCall | None = None
-        self._renewed_at = self._moved_at = context.clock.seconds()
+        self._poll_timer: IDelayedCall | None = None
+        self._renewed_at = self._progressed_at = context.clock.seconds()
         self._transfer: Transfer | None = None
-        self._taken = 0
+        self._acked_bytes = 0
         self._is_stalled = False
-        self._turn = DeferredLock()
+        self._lock = DeferredLock()
         self._ended = False
 
     async def begin(self) -> None:
@@ -69,13 +69,13 @@ class LinkUse:
 
         :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.decisions.link_uses.ClaimLink`.
         """
-        claiming = self._context.background.shield(self._turn.run(self._claim))
+        claiming = self._context.background.shield(self._lock.run(self._claim))
         try:
-            await release_if_cancelled(claiming, lambda _: self.end(counts=False))
+            await release_if_cancelled(claiming, lambda _: self.end(completed=False))
         except OutcomeUnknown:
-            self.end(counts=False)
+            self.end(completed=False)
             raise
-        self._look_later()
+        self._schedule_poll()
 
     @returns_deferred
     async def _claim(self) -> None:
@@ -89,28 +89,28 @@ class LinkUse:
     def watch(self, transfer: Transfer) -> None:
         """Start monitoring the transfer's progress."""
         self._transfer = transfer
-        self._taken, self._moved_at = transfer.taken_bytes(), self._context.clock.seconds()
+        self._acked_bytes, self._progressed_at = transfer.acked_bytes(), self._context.clock.seconds()
 
-    def _look_later(self) -> None:
+    def _schedule_poll(self) -> None:
         if not self._ended:
-            self._look = self._context.clock.callLater(_LOOK_SECONDS, self._look_now)
+            self._poll_timer = self._context.clock.callLater(_POLL_SECONDS, self._poll)
 
-    def _look_now(self) -> None:
-        self._look = None
+    def _poll(self) -> None:
+        self._poll_timer = None
         now = self._context.clock.seconds()
-        taken = 0 if self._transfer is None else self._transfer.taken_bytes()
-        if self._transfer is None or taken != self._taken:
-            self._taken, self._moved_at = taken, now
-        is_stalled = now - self._moved_at >= STALL_SECONDS
+        acked = 0 if self._transfer is None else self._transfer.acked_bytes()
+        if self._transfer is None or acked != self._acked_bytes:
+            self._acked_bytes, self._progressed_at = acked, now
+        is_stalled = now - self._progressed_at >= STALL_SECONDS
         # A stalled transfer may have been taken over, so it renews its claim on every poll to find out.
         if is_stalled or self._is_stalled or now - self._renewed_at >= RENEWAL_SECONDS:
             self._is_stalled, self._renewed_at = is_stalled, now
-            renewing = self._context.background.shield(self._turn.run(self._claim))
-            renewing.addErrback(self._not_renewed).addCallback(lambda _: self._look_later())
+            renewing = self._context.background.shield(self._lock.run(self._claim))
+            renewing.addErrback(self._on_renewal_failure).addCallback(lambda _: self._schedule_poll())
         else:
-            self._look_later()
+            self._schedule_poll()
 
-    def _not_renewed(self, failure: Failure) -> None:
+    def _on_renewal_failure(self, failure: Failure) -> None:
         """
         Abort the transfer if its claim was taken over, and ignore other store errors.
 
@@ -118,9 +118,9 @@ class LinkUse:
         """
         failure.trap(CallFSError)
         if failure.check(LinkUsed) and self._transfer is not None:
-            self._transfer.cut()
+            self._transfer.abort()
 
-    def end(self, counts: bool) -> None:
+    def end(self, completed: bool) -> None:
         """
         End the transfer and settle its claim in the background.
 
@@ -129,16 +129,16 @@ class LinkUse:
         if self._ended:
             return
         self._ended = True
-        if self._look is not None:
-            self._look.cancel()
-        self._context.background.shield(self._turn.run(self._settle, counts)).addErrback(_report)
+        if self._poll_timer is not None:
+            self._poll_timer.cancel()
+        self._context.background.shield(self._lock.run(self._settle, completed)).addErrback(_log_settle_failure)
 
     @returns_deferred
-    async def _settle(self, counts: bool) -> None:
+    async def _settle(self, completed: bool) -> None:
         """Settle the claim, retrying while the store is unavailable. The command is idempotent."""
         context = self._context
-        for _ in range(_SETTLING_ATTEMPTS):
-            command = SettleClaim(at=context.now(), token_hash=self._token_hash, claim_id=self._id, used=counts)
+        for _ in range(_MAX_SETTLE_ATTEMPTS):
+            command = SettleClaim(at=context.now(), token_hash=self._token_hash, claim_id=self._id, used=completed)
             try:
                 await context.metadata.apply(command)
             except LinkNotFound:
@@ -150,5 +150,5 @@ class LinkUse:
         raise MetadataUnavailable("the end of a link transfer could not be recorded")
 
 
-def _report(failure: Failure) -> None:
+def _log_settle_failure(failure: Failure) -> None:
     _log.failure("a link transfer could not be counted", failure, event="link_uncounted")

@@ -8,7 +8,7 @@ from twisted.logger import Logger
 
 from callfs import paths
 from callfs.errors import FileNotFound, ResourceLocked
-from callfs.fs.copies.unfinished import is_hidden
+from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.metadata.commands import Remove
 from callfs.metadata.decisions.unfinished_copies import NoteCopy, copies_in
 from callfs.metadata.interfaces import IMetadataStore
@@ -31,10 +31,10 @@ async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], gar
     """
     root = await metadata.get(paths.ROOT)
     removed = 0
-    noted = {} if root is None else copies_in(root)
-    for inode_id in [inode_id for inode_id, ends_at in noted.items() if ends_at <= now()]:
+    leases = {} if root is None else copies_in(root)
+    for inode_id in [inode_id for inode_id, ends_at in leases.items() if ends_at <= now()]:
         inode = await metadata.get_by_id(inode_id)
-        if inode is not None and is_hidden(inode.path):
+        if inode is not None and has_temporary_name(inode.path):
             at = now()
             removal = Remove(
                 at=at,

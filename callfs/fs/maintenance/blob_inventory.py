@@ -29,7 +29,7 @@ class Inventory:
     """
 
     def __init__(self, cache_kib: int = CACHE_KIB) -> None:
-        self._awaited = 0
+        self._unseen = 0
         # An empty name opens a temporary SQLite database. It stays in memory while small and is deleted with the
         # process.
         self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
@@ -39,7 +39,7 @@ class Inventory:
         self._database.execute("CREATE TABLE awaited (id TEXT PRIMARY KEY, size INTEGER NOT NULL) WITHOUT ROWID")
 
     def __len__(self) -> int:
-        return self._awaited
+        return self._unseen
 
     def expect(self, blobs: Iterable[BlobRef]) -> None:
         """
@@ -47,18 +47,22 @@ class Inventory:
 
         :raises callfs.errors.InsufficientStorage: there is no space for temporary files.
         """
-        self._awaited += self._many("INSERT OR IGNORE INTO awaited VALUES (?, ?)", [(b.id, b.size) for b in blobs])
+        self._unseen += self._execute_many(
+            "INSERT OR IGNORE INTO awaited VALUES (?, ?)", [(b.id, b.size) for b in blobs]
+        )
 
-    def strike(self, listed: Iterable[BlobStat]) -> int:
+    def mark_seen(self, listed: Iterable[BlobStat]) -> int:
         """
         Mark listed blobs as seen. A blob with an unexpected size remains missing.
 
         :return: the number of listed blobs that were expected.
         :raises callfs.errors.InsufficientStorage: there is no space for temporary files.
         """
-        struck = self._many("DELETE FROM awaited WHERE id = ? AND size = ?", [(b.id, b.size) for b in listed])
-        self._awaited -= struck
-        return struck
+        matched = self._execute_many(
+            "DELETE FROM awaited WHERE id = ? AND size = ?", [(b.id, b.size) for b in listed]
+        )
+        self._unseen -= matched
+        return matched
 
     def missing(self, after: str, limit: int) -> Sequence[str]:
         """Return one sorted page of the IDs that have not been seen, starting after ``after``."""
@@ -69,8 +73,8 @@ class Inventory:
         """Discard the inventory."""
         self._database.close()
 
-    def _many(self, statement: str, rows: Sequence[tuple[str, int]]) -> int:
-        with _room():
+    def _execute_many(self, statement: str, rows: Sequence[tuple[str, int]]) -> int:
+        with _translate_disk_errors():
             self._database.execute("BEGIN")
             changed = self._database.executemany(statement, rows).rowcount
             self._database.execute("COMMIT")
@@ -78,7 +82,7 @@ class Inventory:
 
 
 @contextmanager
-def _room() -> Iterator[None]:
+def _translate_disk_errors() -> Iterator[None]:
     try:
         yield
     except sqlite3.OperationalError as error:

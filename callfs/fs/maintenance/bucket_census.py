@@ -10,20 +10,20 @@ from callfs.backends.interfaces import BlobMissing
 from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.maintenance.blob_inventory import Inventory
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
-from callfs.fs.maintenance.orphans import pages
-from callfs.fs.maintenance.repair_orders import order_repair
+from callfs.fs.maintenance.orphans import blob_pages
+from callfs.fs.maintenance.repair_orders import queue_repair
 from callfs.fs.placement import S3_BACKEND
 from callfs.model import S3Placement
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
 
-PAGE = 500
-LIST_PAGE = 1000
+PAGE_SIZE = 500
+LIST_PAGE_SIZE = 1000
 
 _log = Logger()
 
 
-class BucketCensus(PeriodicService):
+class BucketScanner(PeriodicService):
     """
     A periodic scan of the bucket. Only the live node with the lowest ID performs it.
 
@@ -48,11 +48,11 @@ class BucketCensus(PeriodicService):
         log_failed(_log, text, error, event="bucket_census_failed")
 
     async def _compare(self) -> None:
-        if not await self._is_first():
+        if not await self._has_lowest_id():
             return
         context, after = self._context, ""
         with closing(Inventory()) as inventory:
-            while page := await context.metadata.list_blobs(after, PAGE):
+            while page := await context.metadata.list_blobs(after, PAGE_SIZE):
                 if self.job.should_stop():
                     return
                 expected = [blob for blob, path in page if path and isinstance(blob.placement, S3Placement)]
@@ -61,10 +61,10 @@ class BucketCensus(PeriodicService):
             expected_count = len(inventory)
             if not expected_count:
                 return
-            async for listed in pages(context.backends[S3_BACKEND], LIST_PAGE):
+            async for listed in blob_pages(context.backends[S3_BACKEND], LIST_PAGE_SIZE):
                 if self.job.should_stop():
                     return
-                await context.jobs.run(inventory.strike, listed)
+                await context.jobs.run(inventory.mark_seen, listed)
             if 2 * len(inventory) > expected_count:
                 context.metrics.error("repair", "most_of_the_bucket_missing")
                 _log.critical(
@@ -76,20 +76,20 @@ class BucketCensus(PeriodicService):
                 )
                 return
             after = ""
-            while missing := inventory.missing(after, PAGE):
+            while missing := inventory.missing(after, PAGE_SIZE):
                 for blob_id in missing:
                     if self.job.should_stop():
                         return
-                    await self._order(blob_id)
+                    await self._repair_if_missing(blob_id)
                 after = missing[-1]
 
-    async def _is_first(self) -> bool:
+    async def _has_lowest_id(self) -> bool:
         context = self._context
-        silent_since = context.now() - microseconds(ALIVE_SECONDS)
-        alive = [node.id for node in await context.metadata.instances() if node.last_seen_at >= silent_since]
+        heartbeat_cutoff = context.now() - microseconds(ALIVE_SECONDS)
+        alive = [node.id for node in await context.metadata.instances() if node.last_seen_at >= heartbeat_cutoff]
         return context.settings.instance_id == min([context.settings.instance_id, *alive])
 
-    async def _order(self, blob_id: str) -> None:
+    async def _repair_if_missing(self, blob_id: str) -> None:
         """
         Queue the repair of a shard if its file still references it and S3 confirms that it is missing or damaged.
         """
@@ -97,10 +97,10 @@ class BucketCensus(PeriodicService):
         inode = await context.metadata.get_by_blob(blob_id)
         shards = () if inode is None or inode.blob is None else inode.blob.shards
         size = next((shard.size for shard in shards if shard.id == blob_id), None)
-        if inode is not None and size is not None and not await self._is_there(blob_id, size):
-            await order_repair(context, inode, [blob_id])
+        if inode is not None and size is not None and not await self._is_present(blob_id, size):
+            await queue_repair(context, inode, [blob_id])
 
-    async def _is_there(self, blob_id: str, size: int) -> bool:
+    async def _is_present(self, blob_id: str, size: int) -> bool:
         try:
             return (await self._context.backends[S3_BACKEND].stat(blob_id)).size == size
         except BlobMissing:

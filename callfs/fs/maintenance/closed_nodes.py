@@ -9,7 +9,7 @@ from callfs.metadata.decisions.draining import MarkDraining, draining_in
 from callfs.model import Inode
 from callfs.paths import ROOT
 
-LOOK_AGAIN_SECONDS = 1.0
+DRAIN_STATE_TTL_SECONDS = 1.0
 """Maximum age of the cached drain state."""
 
 
@@ -27,7 +27,7 @@ async def draining_nodes(context: StorageContext) -> frozenset[str]:
     return frozenset() if root is None else draining_in(root)
 
 
-async def find_home(context: StorageContext, root: Inode | None = None) -> None:
+async def refresh_write_target(context: StorageContext, root: Inode | None = None) -> None:
     """
     Update the choice of the node whose disk receives this node's new blobs.
 
@@ -38,28 +38,28 @@ async def find_home(context: StorageContext, root: Inode | None = None) -> None:
     :raises callfs.errors.MetadataUnavailable: the store is unavailable. The error propagates because otherwise the
         caller's next query would time out as well, doubling the client's wait.
     """
-    home, seconds = context.home, context.clock.seconds()
-    is_recent = seconds - home.known_since < LOOK_AGAIN_SECONDS
+    target, seconds = context.write_target, context.clock.seconds()
+    is_recent = seconds - target.refreshed_seconds < DRAIN_STATE_TTL_SECONDS
     if root is None and is_recent:
         return
     draining = await draining_nodes(context) if root is None else draining_in(root)
     is_draining = context.settings.instance_id in draining
-    if is_draining and is_recent and home.instance_id not in draining:
+    if is_draining and is_recent and target.instance_id not in draining:
         return
-    home.instance_id = await _stand_in(context, draining) if is_draining else context.settings.instance_id
-    home.known_since = seconds
+    target.instance_id = await _substitute_node(context, draining) if is_draining else context.settings.instance_id
+    target.refreshed_seconds = seconds
 
 
-async def _stand_in(context: StorageContext, draining: frozenset[str]) -> str:
+async def _substitute_node(context: StorageContext, draining: frozenset[str]) -> str:
     """Return another live node that has a disk. The choice rotates every second to spread the load."""
-    silent_since = context.now() - microseconds(ALIVE_SECONDS)
+    heartbeat_cutoff = context.now() - microseconds(ALIVE_SECONDS)
     others = sorted(
         node.id
         for node in await context.metadata.instances()
-        if node.root_id and node.id not in draining and node.last_seen_at >= silent_since
+        if node.root_id and node.id not in draining and node.last_seen_at >= heartbeat_cutoff
     )
-    turn = context.now() // microseconds(LOOK_AGAIN_SECONDS) % (len(others) or 1)
-    for other in (*others[turn:], *others[:turn]):
+    start = context.now() // microseconds(DRAIN_STATE_TTL_SECONDS) % (len(others) or 1)
+    for other in (*others[start:], *others[:start]):
         try:
             await context.peers.blobs(other)
         except PeerUnavailable:

@@ -23,10 +23,10 @@ from callfs.fs.context import FileContext, microseconds
 from callfs.fs.maintenance.closed_nodes import draining_nodes, mark_draining
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.maintenance.repair import repair_shards
-from callfs.fs.placement import backend_of, copy_at, replace_copy_at, replica_order
+from callfs.fs.placement import backend_of, copy_at, replace_copy_at, replica_task
 from callfs.fs.read import Unreadable
 from callfs.fs.relocate import RelocationPlan, queue_replication, relocate_copies
-from callfs.fs.shard_places import places_for_shards
+from callfs.fs.shard_places import shard_placements
 from callfs.metadata.commands import ForgetInstance, PostponeReplication
 from callfs.model import (
     ROOT_USER,
@@ -45,8 +45,8 @@ from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
 _log = Logger()
 
 _ROOT = Principal(ROOT_USER, is_admin=True)
-_END_OF_TIME = 1 << 62
-_QUEUE_PAGE = 500
+_FAR_FUTURE = 1 << 62
+_QUEUE_PAGE_SIZE = 500
 
 
 @dataclass(frozen=True)
@@ -90,8 +90,8 @@ async def drain_batch(
     closing = instance_id not in draining and await mark_draining(context, instance_id, True)
     outcomes: list[_Outcome] = []
     for start in range(0, len(page), MAX_CONCURRENT):
-        wave = [drain.move_copy(*each) for each in page[start : start + MAX_CONCURRENT]]
-        for succeeded, outcome in await DeferredList(wave, consumeErrors=True):
+        batch = [drain.move_copy(*each) for each in page[start : start + MAX_CONCURRENT]]
+        for succeeded, outcome in await DeferredList(batch, consumeErrors=True):
             if not succeeded:
                 cast(Failure, outcome).raiseException()
             outcomes.append(outcome)
@@ -113,16 +113,16 @@ async def drain_batch(
     )
 
 
-async def forget_instance(context: FileContext, instance_id: str, although_alive: bool = False) -> int:
+async def forget_instance(context: FileContext, instance_id: str, force: bool = False) -> int:
     if instance_id == context.settings.instance_id:
         raise BadRequest("a node can't forget itself; send the request to another node")
-    if not although_alive:
-        await _check_silent(context, instance_id)
+    if not force:
+        await _check_stopped(context, instance_id)
     purged = await context.metadata.apply(ForgetInstance(at=context.now(), instance_id=instance_id))
     return purged.count
 
 
-async def _check_silent(context: FileContext, instance_id: str) -> None:
+async def _check_stopped(context: FileContext, instance_id: str) -> None:
     """
     Check that a node has no recent heartbeat. A running node would register again with its next one.
 
@@ -132,10 +132,10 @@ async def _check_silent(context: FileContext, instance_id: str) -> None:
     last_seen = {instance.id: instance.last_seen_at for instance in await context.metadata.instances()}
     if instance_id not in last_seen:
         return
-    silent_seconds = max(context.now() - last_seen[instance_id], 0) / microseconds(1)
-    if silent_seconds < ALIVE_SECONDS:
+    heartbeat_age = max(context.now() - last_seen[instance_id], 0) / microseconds(1)
+    if heartbeat_age < ALIVE_SECONDS:
         raise Conflict(
-            f"{instance_id} sent a heartbeat {silent_seconds:.0f} s ago and will register again while its daemon "
+            f"{instance_id} sent a heartbeat {heartbeat_age:.0f} s ago and will register again while its daemon "
             f"is running; stop it permanently and retry after {ALIVE_SECONDS:.0f} s, or force the operation"
         )
 
@@ -154,7 +154,7 @@ def _targets(
             raise BadRequest("there is no other known instance to move the files to")
         return [other for other in others if other.instance_id not in draining] or others
     if not isinstance(target, LocalPlacement):
-        context.known_backend(backend_of(target))
+        context.require_backend(backend_of(target))
     elif target.instance_id == instance_id or target.instance_id not in known:
         raise BadRequest(f"the target {target.instance_id!r} must be another known instance")
     elif target.instance_id in draining:
@@ -174,7 +174,7 @@ class _Drain:
         self._instance_id = instance_id
         self._leaving = LocalPlacement(instance_id)
         self._targets = targets
-        self._in_shards: set[str] = set()
+        self._seen_coded_files: set[str] = set()
 
     @returns_deferred
     async def move_copy(self, copy: BlobRef, path: str) -> _Outcome:
@@ -199,11 +199,11 @@ class _Drain:
         assert inode.blob is not None
         if isinstance(inode.blob.placement, ErasurePlacement):
             return await self._move_shards(inode, inode.blob)
-        targets = self._choice(inode.blob)
+        targets = self._ordered_targets(inode.blob)
         for target in targets:
             try:
                 relocated = await relocate_copies(
-                    self._context, _ROOT, inode, partial(self._plan, target), self._order
+                    self._context, _ROOT, inode, partial(self._plan, target), self._replica_task
                 )
             except (PeerUnavailable, InsufficientStorage):
                 if target is targets[-1]:
@@ -216,16 +216,16 @@ class _Drain:
 
     async def _move_shards(self, inode: Inode, blob: BlobRef) -> _Outcome:
         """Rebuild all of the file's shards on this node elsewhere. The node does not need to be up for this."""
-        if inode.id in self._in_shards:
+        if inode.id in self._seen_coded_files:
             return _Outcome()  # a file's shards are all moved at once
-        self._in_shards.add(inode.id)
+        self._seen_coded_files.add(inode.id)
         leaving = [shard for shard in blob.shards if shard.placement == self._leaving]
-        living = await places_for_shards(self._context, blob.id)
-        places = [place for place in living if place in self._targets] or self._targets
-        made = await repair_shards(self._context, inode, {shard.id for shard in leaving}, places)
-        return _Outcome(moved=made, bytes=made * leaving[0].size) if made else _Outcome()
+        live = await shard_placements(self._context, blob.id)
+        placements = [placement for placement in live if placement in self._targets] or self._targets
+        rebuilt = await repair_shards(self._context, inode, {shard.id for shard in leaving}, placements)
+        return _Outcome(moved=rebuilt, bytes=rebuilt * leaving[0].size) if rebuilt else _Outcome()
 
-    def _choice(self, blob: BlobRef) -> Sequence[BlobPlacement]:
+    def _ordered_targets(self, blob: BlobRef) -> Sequence[BlobPlacement]:
         """Return the targets in an order derived from the blob ID, starting with those that have no copy of it."""
         start = crc32(blob.id.encode()) % len(self._targets)
         in_order = [*self._targets[start:], *self._targets[:start]]
@@ -236,22 +236,22 @@ class _Drain:
             return None
         return RelocationPlan(target, lambda blob, copy: replace_copy_at(blob, copy, self._leaving))
 
-    def _order(self, blob: BlobRef) -> ReplicationTask | None:
+    def _replica_task(self, blob: BlobRef) -> ReplicationTask | None:
         """Return the task for a replica that the blob lacks. The replica is never placed on the draining node."""
-        taker = self._context.home_id
-        if taker == self._instance_id:
-            takers = [target.instance_id for target in self._targets if isinstance(target, LocalPlacement)]
-            if not takers:
+        receiver = self._context.write_target_id
+        if receiver == self._instance_id:
+            receivers = [target.instance_id for target in self._targets if isinstance(target, LocalPlacement)]
+            if not receivers:
                 return None
-            taker = takers[0]
-        return replica_order(blob, self._context.settings.replica_backend, taker)
+            receiver = receivers[0]
+        return replica_task(blob, self._context.settings.replica_backend, receiver)
 
     async def reassign_replications(self) -> None:
         """Reassign the node's replication tasks to another node, which also receives any local replicas."""
         metadata = self._context.metadata
-        while page := await metadata.replications(_END_OF_TIME, self._instance_id, _QUEUE_PAGE):
-            handed = await gatherResults([self._reassign(entry) for entry in page], consumeErrors=True)
-            if not any(handed):
+        while page := await metadata.replications(_FAR_FUTURE, self._instance_id, _QUEUE_PAGE_SIZE):
+            reassigned = await gatherResults([self._reassign(entry) for entry in page], consumeErrors=True)
+            if not any(reassigned):
                 return
 
     @returns_deferred
@@ -269,4 +269,4 @@ class _Drain:
             return (await context.metadata.apply(postpone)).count > 0 and self._instance_id != postpone.by
         if copy_at(inode.blob, self._leaving) is not None:
             return False
-        return await queue_replication(context, _ROOT, inode, self._order(inode.blob))
+        return await queue_replication(context, _ROOT, inode, self._replica_task(inode.blob))

@@ -20,22 +20,22 @@ from callfs.errors import CallFSError
 from callfs.fs.context import microseconds
 from callfs.fs.maintenance.blob_inventory import Inventory
 from callfs.fs.maintenance.orphans import (
+    blob_pages,
+    find_orphans,
     is_old,
-    pages,
-    set_aside_ids,
-    unnamed_blobs,
+    quarantined_ids,
 )
-from callfs.fs.placement import S3_BACKEND, backend_of, is_local, without
-from callfs.fs.small_content import open_small_content
+from callfs.fs.placement import S3_BACKEND, backend_of, is_local, without_blob
+from callfs.fs.small_content import open_inline_content
 from callfs.ids import UploadCount
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import INLINE, BlobRef, S3Placement
 from callfs.runtime.deferreds import MAX_CONCURRENT
 
-PAGE = 500
-LIST_PAGE = 1000
+PAGE_SIZE = 500
+LIST_PAGE_SIZE = 1000
 """Number of blobs per backend listing request. This is the maximum that S3 returns."""
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 
 GRACE_SECONDS = 3600.0
 """Age below which a blob may belong to an upload in progress."""
@@ -120,14 +120,14 @@ class ConsistencyCheck:
         self._now = now
         self._deep = deep
         self._grace_seconds = grace_seconds
-        self._set_aside: dict[str, frozenset[str]] = {}
+        self._quarantined: dict[str, frozenset[str]] = {}
 
-    async def store(self) -> Report:
+    async def check_store(self) -> Report:
         """Check the store's own integrity and CallFS's invariants in it. This is slow and reports no progress."""
         for detail in await self._metadata.verify():
             yield Finding(kind=FindingKind.STORE, detail=detail)
 
-    async def files(self) -> Report:
+    async def check_files(self) -> Report:
         """
         Check that every file's blob exists and has the right size and, with ``deep``, the right digest.
 
@@ -141,39 +141,39 @@ class ConsistencyCheck:
         total = (await self._metadata.statistics()).files
         checked, after = 0, ""
         with closing(Inventory()) as inventory:
-            while page := await self._metadata.list_blobs(after, PAGE):
-                listed = [blob for blob, _ in page if self._is_listed(blob)]
+            while page := await self._metadata.list_blobs(after, PAGE_SIZE):
+                listed = [blob for blob, _ in page if self._is_checked_by_listing(blob)]
                 inventory.expect(listed)
-                singly = [blob for blob, _ in page if not self._is_listed(blob)]
-                for start in range(0, len(singly), MAX_CONCURRENT):
-                    wave = singly[start : start + MAX_CONCURRENT]
-                    for finding in await self._findings(wave):
+                individual = [blob for blob, _ in page if not self._is_checked_by_listing(blob)]
+                for start in range(0, len(individual), MAX_CONCURRENT):
+                    batch = individual[start : start + MAX_CONCURRENT]
+                    for finding in await self._findings(batch):
                         yield finding
-                    checked += len(wave)
+                    checked += len(batch)
                     if self._deep:
                         yield Progress(checked, max(checked, total))
                 yield Progress(checked, max(checked, total))
                 after = page[-1][0].id
-            async for step in self._compared(inventory, checked, total):
+            async for step in self._compare_with_bucket(inventory, checked, total):
                 yield step
 
-    async def _compared(self, inventory: Inventory, checked: int, total: int) -> Report:
+    async def _compare_with_bucket(self, inventory: Inventory, checked: int, total: int) -> Report:
         """Compare the blobs expected in S3 with the bucket listing."""
         if len(inventory):
-            async for page in pages(self._backends[S3_BACKEND], LIST_PAGE):
-                checked += inventory.strike(page)
+            async for page in blob_pages(self._backends[S3_BACKEND], LIST_PAGE_SIZE):
+                checked += inventory.mark_seen(page)
                 yield Progress(checked, max(checked, total))
         after = ""
         while ids := inventory.missing(after, MAX_CONCURRENT):
             # The listing is newer than the inventory, so it omits blobs that were since relocated or removed.
-            for finding in await self._findings(await self._still_named(ids)):
+            for finding in await self._findings(await self._still_referenced(ids)):
                 yield finding
             checked += len(ids)
             yield Progress(checked, max(checked, total))
             after = ids[-1]
         yield Progress(checked, checked)
 
-    def _is_listed(self, blob: BlobRef) -> bool:
+    def _is_checked_by_listing(self, blob: BlobRef) -> bool:
         """
         Return whether the bucket listing is enough to check a blob, which is cheaper than an individual request.
         """
@@ -185,13 +185,13 @@ class ConsistencyCheck:
         findings: list[Finding] = []
         for blob, found in zip(blobs, await self._check_blobs(blobs), strict=True):
             # Report a renamed file under its current path, and do not report a replaced or removed one.
-            current = None if found is None else await self._current_name(blob.id)
+            current = None if found is None else await self._current_reference(blob.id)
             if found is not None and current is not None:
                 kind, detail = found
                 if kind is FindingKind.WRONG_CHECKSUM and await self._is_shard(blob.id):
                     kind = FindingKind.DAMAGED_SHARD
                     detail += ": it is a shard that needs repair; its intact chunks are still used"
-                elif kind is not FindingKind.UNREADABLE_BLOB and await self._has_enough_others(blob.id):
+                elif kind is not FindingKind.UNREADABLE_BLOB and await self._is_rebuildable(blob.id):
                     detail += ": it is a shard that can be rebuilt from the others"
                 backend = backend_of(blob.placement)
                 findings.append(
@@ -204,23 +204,23 @@ class ConsistencyCheck:
         blob = None if inode is None else inode.blob
         return blob is not None and any(shard.id == blob_id for shard in blob.shards)
 
-    async def _has_enough_others(self, blob_id: str) -> bool:
+    async def _is_rebuildable(self, blob_id: str) -> bool:
         """Return whether a blob is a shard that can be rebuilt from its file's other shards."""
         inode = await self._metadata.get_by_blob(blob_id)
         blob = None if inode is None else inode.blob
-        return blob is not None and bool(blob.shards) and without(blob, blob_id) is not None
+        return blob is not None and bool(blob.shards) and without_blob(blob, blob_id) is not None
 
-    async def look_again(self, finding: Finding) -> Finding | None:
+    async def recheck(self, finding: Finding) -> Finding | None:
         """
         Check the blob of a finding again, before an irreversible repair.
 
         :return: the current finding, or ``None`` if the blob is healthy or no longer referenced.
         """
-        named = None if finding.blob_id is None else await self._current_name(finding.blob_id)
-        findings = [] if named is None else await self._findings([named[0]])
+        referenced = None if finding.blob_id is None else await self._current_reference(finding.blob_id)
+        findings = [] if referenced is None else await self._findings([referenced[0]])
         return findings[0] if findings else None
 
-    async def blobs(self) -> Report:
+    async def check_orphans(self) -> Report:
         """
         Check that every blob on this node's backends is referenced by a file.
 
@@ -228,9 +228,9 @@ class ConsistencyCheck:
         """
         for name, backend in self._backends.items():
             checked = UploadCount()
-            async for page in pages(backend, LIST_PAGE):
+            async for page in blob_pages(backend, LIST_PAGE_SIZE):
                 before_at = self._now() - microseconds(self._grace_seconds)
-                for blob_id in await self._unnamed([b.id for b in page if is_old(b, before_at)], backend):
+                for blob_id in await self._find_orphans([b.id for b in page if is_old(b, before_at)], backend):
                     yield Finding(
                         kind=FindingKind.UNNAMED_BLOB,
                         detail=f"blob {blob_id} is not referenced by any file",
@@ -240,22 +240,22 @@ class ConsistencyCheck:
                 checked.add(blob.id for blob in page)
                 yield Progress(checked.uploads)
 
-    async def _unnamed(self, blob_ids: Sequence[str], backend: IBlobBackend) -> list[str]:
+    async def _find_orphans(self, blob_ids: Sequence[str], backend: IBlobBackend) -> list[str]:
         """Return the IDs that are not referenced by an inode, not in the garbage queue, and not condemned."""
-        unnamed = await unnamed_blobs(blob_ids, backend, self._metadata)
-        return [blob_id for blob_id in unnamed if not await self._is_condemned(blob_id)]
+        orphans = await find_orphans(blob_ids, backend, self._metadata)
+        return [blob_id for blob_id in orphans if not await self._is_condemned(blob_id)]
 
     async def _is_condemned(self, blob_id: str) -> bool:
-        neighbours = await self._metadata.condemned_blobs(self._now() + 1, *_neighbours(blob_id))
-        return blob_id in neighbours
+        page = await self._metadata.condemned_blobs(self._now() + 1, *_page_around(blob_id))
+        return blob_id in page
 
-    async def _still_named(self, ids: Sequence[str]) -> list[BlobRef]:
-        named = [await self._current_name(blob_id) for blob_id in ids]
-        return [each[0] for each in named if each is not None]
+    async def _still_referenced(self, ids: Sequence[str]) -> list[BlobRef]:
+        referenced = [await self._current_reference(blob_id) for blob_id in ids]
+        return [each[0] for each in referenced if each is not None]
 
-    async def _current_name(self, blob_id: str) -> tuple[BlobRef, str] | None:
+    async def _current_reference(self, blob_id: str) -> tuple[BlobRef, str] | None:
         """Return the blob and the path of the file that references it, or ``None`` if no file does."""
-        for blob, path in await self._metadata.list_blobs(*_neighbours(blob_id)):
+        for blob, path in await self._metadata.list_blobs(*_page_around(blob_id)):
             # A blob in a removed tree has no path and is about to be deleted.
             if blob.id == blob_id and path:
                 return blob, path
@@ -276,7 +276,7 @@ class ConsistencyCheck:
         try:
             size, sha256 = await self._measure(self._backends.get(backend), blob)
         except BlobMissing:
-            if await self._is_set_aside(backend, blob):
+            if await self._is_quarantined(backend, blob):
                 return (
                     FindingKind.SET_ASIDE_BLOB,
                     f"blob {blob.id} is quarantined; starting the daemon or running a repair restores it",
@@ -290,20 +290,20 @@ class ConsistencyCheck:
             return FindingKind.WRONG_CHECKSUM, f"the content of blob {blob.id} has changed"
         return None
 
-    async def _is_set_aside(self, backend: str, blob: BlobRef) -> bool:
+    async def _is_quarantined(self, backend: str, blob: BlobRef) -> bool:
         """
         Return whether a blob is quarantined. The list is cached, because referenced blobs are never added to it.
         """
-        if backend in self._backends and backend not in self._set_aside:
-            self._set_aside[backend] = await set_aside_ids(self._backends[backend])
-        return blob.id in self._set_aside.get(backend, ())
+        if backend in self._backends and backend not in self._quarantined:
+            self._quarantined[backend] = await quarantined_ids(self._backends[backend])
+        return blob.id in self._quarantined.get(backend, ())
 
     async def _measure(self, backend: IBlobBackend | None, blob: BlobRef) -> tuple[int, bytes]:
         """
         Return the size and digest of a stored blob. If the content is not read, the expected digest is assumed.
         """
         if backend is None:
-            reader = await open_small_content(self._metadata, blob.id)
+            reader = await open_inline_content(self._metadata, blob.id)
         elif self._deep:
             reader = await backend.open(blob.id)
         else:
@@ -314,7 +314,7 @@ class ConsistencyCheck:
             reader.close()
 
 
-def _neighbours(blob_id: str) -> tuple[str, int]:
+def _page_around(blob_id: str) -> tuple[str, int]:
     """Return the cursor and size of a page that covers all IDs differing from ``blob_id`` in the last character."""
     return blob_id[:-1], 32
 
@@ -322,7 +322,7 @@ def _neighbours(blob_id: str) -> tuple[str, int]:
 async def _sha256(reader: IBlobReader) -> bytes:
     hasher = hashlib.sha256()
     offset = 0
-    while piece := await reader.read(offset, PIECE_BYTES):
-        hasher.update(piece)
-        offset += len(piece)
+    while chunk := await reader.read(offset, CHUNK_BYTES):
+        hasher.update(chunk)
+        offset += len(chunk)
     return hasher.digest()

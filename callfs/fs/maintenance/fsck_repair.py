@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest
-from callfs.fs.maintenance.fsck import PAGE, Finding, FindingKind
-from callfs.fs.maintenance.orphans import Verdict, check_orphan_ratio, condemn_and_set_aside, put_back_named
-from callfs.fs.placement import without
+from callfs.fs.maintenance.fsck import PAGE_SIZE, Finding, FindingKind
+from callfs.fs.maintenance.orphans import Verdict, check_orphan_ratio, condemn_and_quarantine, restore_referenced
+from callfs.fs.placement import without_blob
 from callfs.ids import UploadCount
 from callfs.metadata.commands import Relocate, Remove
 from callfs.metadata.interfaces import IMetadataStore
@@ -26,7 +26,7 @@ from callfs.paths import is_addressable
 from callfs.telemetry.metrics import Metrics
 
 
-class TooManyUnnamed(Exception):
+class TooManyOrphans(Exception):
     """So many blobs appear orphaned that the store itself is suspect. The message is for the operator."""
 
 
@@ -61,7 +61,7 @@ class Repair:
         self._now = now
         self._metrics = metrics
 
-    async def set_aside(self, findings: Sequence[Finding], judged: int, force: bool = False) -> list[str]:
+    async def quarantine(self, findings: Sequence[Finding], examined: int, force: bool = False) -> list[str]:
         """
         Quarantine orphaned blobs. They stay on disk until the daemon's janitor deletes them a week later.
 
@@ -73,22 +73,22 @@ class Repair:
         """
         counted = UploadCount()
         counted.add(sorted(finding.blob_id or "" for finding in findings))
-        unnamed = counted.uploads
-        if check_orphan_ratio(judged, unnamed) is Verdict.ALARM and not force:
-            raise TooManyUnnamed(
-                f"{unnamed} of {judged} blobs are orphaned: the metadata store may be empty, outdated, or the "
+        orphans = counted.uploads
+        if check_orphan_ratio(examined, orphans) is Verdict.ALARM and not force:
+            raise TooManyOrphans(
+                f"{orphans} of {examined} blobs are orphaned: the metadata store may be empty, outdated, or the "
                 "wrong one. Nothing was changed"
             )
-        aside: list[str] = []
+        quarantined: list[str] = []
         for name, backend in self._backends.items():
             ids = [f.blob_id for f in findings if f.backend == name and f.blob_id is not None]
-            for start in range(0, len(ids), PAGE):
-                aside += await condemn_and_set_aside(
-                    ids[start : start + PAGE], backend, self._metadata, self._now(), self._metrics
+            for start in range(0, len(ids), PAGE_SIZE):
+                quarantined += await condemn_and_quarantine(
+                    ids[start : start + PAGE_SIZE], backend, self._metadata, self._now(), self._metrics
                 )
-        return aside
+        return quarantined
 
-    async def put_back(self) -> list[str]:
+    async def restore_referenced(self) -> list[str]:
         """
         Restore the quarantined blobs that are referenced, as the daemon does at startup.
 
@@ -96,7 +96,7 @@ class Repair:
         """
         ids: list[str] = []
         for backend in self._backends.values():
-            ids += await put_back_named(backend, self._metadata, self._metrics)
+            ids += await restore_referenced(backend, self._metadata, self._metrics)
         return ids
 
     async def remove_file(self, finding: Finding) -> Removed | None:
@@ -116,7 +116,11 @@ class Repair:
         inode = await self._metadata.get_by_blob(finding.blob_id)
         if inode is None or inode.blob is None or inode.etag is None:
             return None
-        at, root, others = self._now(), Principal(ROOT_USER, is_admin=True), without(inode.blob, finding.blob_id)
+        at, root, others = (
+            self._now(),
+            Principal(ROOT_USER, is_admin=True),
+            without_blob(inode.blob, finding.blob_id),
+        )
         if others is not None:
             forget = Relocate(
                 at=at,
@@ -125,7 +129,7 @@ class Repair:
                 expected_blob_ids=inode.blob.ids(),
                 blob=others,
                 garbage_not_before_at=at,
-                replicate=await self._order(inode.blob, finding.blob_id),
+                replicate=await self._repair_task(inode.blob, finding.blob_id),
             )
             await self._metadata.apply(forget)
             return Removed.SHARD if inode.blob.shards else Removed.COPY
@@ -144,7 +148,7 @@ class Repair:
         await self._metadata.apply(remove)
         return Removed.FILE
 
-    async def _order(self, blob: BlobRef, lost_id: str) -> ReplicationTask | None:
+    async def _repair_task(self, blob: BlobRef, lost_id: str) -> ReplicationTask | None:
         """
         Return the task that rebuilds a lost shard, assigned to the node that held it.
 
@@ -152,8 +156,8 @@ class Repair:
         """
         if not blob.shards or not self._metadata.queues_repairs:
             return None
-        place = next(shard.placement for shard in blob.shards if shard.id == lost_id)
-        if isinstance(place, LocalPlacement):
-            return ReplicationTask(DamagedShards(), place.instance_id)
+        placement = next(shard.placement for shard in blob.shards if shard.id == lost_id)
+        if isinstance(placement, LocalPlacement):
+            return ReplicationTask(DamagedShards(), placement.instance_id)
         nodes = sorted(instance.id for instance in await self._metadata.instances())
         return ReplicationTask(DamagedShards(), nodes[0]) if nodes else None

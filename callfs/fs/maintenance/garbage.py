@@ -18,12 +18,12 @@ from callfs.telemetry.metrics import Metrics
 
 _log = Logger()
 
-BATCH = 64
+BATCH_SIZE = 64
 MAX_FAILING = 2000
 """Number of undeletable blobs at which the backend counts as failing, and deletion pauses until a retry is due."""
 
-FIRST_RETRY_SECONDS = 30.0
-LAST_RETRY_SECONDS = 3600.0
+INITIAL_RETRY_SECONDS = 30.0
+MAX_RETRY_SECONDS = 3600.0
 
 
 class _Retry:
@@ -35,7 +35,7 @@ class _Retry:
 
     def postpone(self, seconds: float) -> None:
         """Record another failure at clock time ``seconds`` and schedule the next attempt."""
-        self.due_seconds = seconds + min(FIRST_RETRY_SECONDS * 2**self.failures, LAST_RETRY_SECONDS)
+        self.due_seconds = seconds + min(INITIAL_RETRY_SECONDS * 2**self.failures, MAX_RETRY_SECONDS)
         self.failures += 1
 
 
@@ -82,23 +82,23 @@ class GarbageQueue:
             batch = await self._due()
             if not batch:
                 return
-            gone = await succeeded(batch, self._delete)
-            if gone:
-                await self._metadata.apply(DropGarbage(at=self._now(), ids=tuple(row.id for row in gone)))
-                self._metrics.garbage_deleted(self._name, len(gone))
+            deleted = await succeeded(batch, self._delete)
+            if deleted:
+                await self._metadata.apply(DropGarbage(at=self._now(), ids=tuple(row.id for row in deleted)))
+                self._metrics.garbage_deleted(self._name, len(deleted))
 
     async def _due(self) -> list[Garbage]:
         """Return the oldest due rows, skipping those in backoff so that they do not block the others."""
         seconds = self._clock.seconds()
         if len(self._retries) >= MAX_FAILING and all(r.due_seconds > seconds for r in self._retries.values()):
             return []
-        limit = BATCH + len(self._retries)
+        limit = BATCH_SIZE + len(self._retries)
         page = await self._metadata.garbage(self._now(), self._name, self._instance_id, limit)
         if len(page) < limit:
             # This page is the whole queue, so drop the retry state of rows that another node has since deleted.
             self._retries = {row.id: self._retries[row.id] for row in page if row.id in self._retries}
         due = [row for row in page if row.id not in self._retries or self._retries[row.id].due_seconds <= seconds]
-        return due[:BATCH]
+        return due[:BATCH_SIZE]
 
     @returns_deferred
     async def _delete(self, row: Garbage) -> bool:

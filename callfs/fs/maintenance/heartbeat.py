@@ -51,8 +51,8 @@ class Heartbeat(Service):
         now: Callable[[], int],
         clock: IReactorTime,
         metrics: Metrics,
-        displaced: Callable[[str], None],
-        has_root: Callable[[], Awaitable[bool]] | None = None,
+        on_displaced: Callable[[str], None],
+        has_data_directory: Callable[[], Awaitable[bool]] | None = None,
         interval_seconds: float = HEARTBEAT_SECONDS,
     ) -> None:
         self._metadata = metadata
@@ -61,8 +61,8 @@ class Heartbeat(Service):
         self._api_endpoint = api_endpoint
         self._now = now
         self._metrics = metrics
-        self._displaced = displaced
-        self._has_root = has_root
+        self._on_displaced = on_displaced
+        self._has_data_directory = has_data_directory
         self._job = PeriodicJob(
             "heartbeat",
             self._beat,
@@ -104,7 +104,7 @@ class Heartbeat(Service):
             await self._job.stop()
 
     async def _beat(self) -> None:
-        if self._has_root is not None and not await self._has_root():
+        if self._has_data_directory is not None and not await self._has_data_directory():
             raise ServiceUnavailable("the data directory is missing; check that its disk is mounted")
         try:
             await self.register()
@@ -116,7 +116,7 @@ class Heartbeat(Service):
                 reason=error.message,
                 instance_id=self._instance_id,
             )
-            await self._give_way(error.message)
+            await self._report_if_displaced(error.message)
             raise
 
     def _failed(self, error: Exception) -> None:
@@ -125,7 +125,7 @@ class Heartbeat(Service):
         self._metrics.error("presence", "heartbeat_failed")
         log_failed(_log, "this node could not send its heartbeat", error, event="heartbeat_failed")
 
-    async def _give_way(self, reason: str) -> None:
+    async def _report_if_displaced(self, reason: str) -> None:
         """Report that the node must stop if its ID has definitely been taken. A conflict can have other causes."""
         try:
             registered = {instance.id: instance.root_id for instance in await self._metadata.instances()}
@@ -136,4 +136,4 @@ class Heartbeat(Service):
             and self._root_id is not None
             and registered.get(self._instance_id) not in (None, self._root_id)
         ):
-            self._displaced(reason)
+            self._on_displaced(reason)

@@ -29,8 +29,8 @@ from callfs.telemetry.metrics import Metrics
 _log = Logger()
 T = TypeVar("T")
 
-_PURGE_LIMIT = 1000
-_STEP = 50
+_LINK_PURGE_BATCH_SIZE = 1000
+_TREE_PURGE_BATCH_SIZE = 50
 """Number of inodes purged per command. This keeps the store's writer busy for less than 10 ms."""
 
 
@@ -69,11 +69,13 @@ class Janitor(Service):
         self._now = now
         self._clock = clock
         self._metrics = metrics
-        self._awaited: set[Deferred[Any]] = set()
-        self._statistics = self._job("statistics", self._count, settings.statistics_interval_seconds)
+        self._cancellable: set[Deferred[Any]] = set()
+        self._statistics = self._job("statistics", self._update_statistics, settings.statistics_interval_seconds)
         self._links = self._job("links", self._purge_links, settings.link_purge_interval_seconds)
         self._copies = self._job("copies", self._remove_copies, settings.copies_interval_seconds)
-        self._removed_trees = self._job("removed_trees", self._take_apart, settings.garbage_interval_seconds)
+        self._removed_trees = self._job(
+            "removed_trees", self._purge_removed_trees, settings.garbage_interval_seconds
+        )
         self._garbage = [self._garbage_job(name, backend) for name, backend in backends.items()]
         self._staging = [self._staging_job(name, backend) for name, backend in backends.items()]
         sweeps = [
@@ -103,11 +105,11 @@ class Janitor(Service):
         jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
         jobs += (self._copies, *self._staging, *self._sweeps)
         stopped = [job.stop() for job in jobs]
-        for awaited in list(self._awaited):
-            awaited.cancel()
+        for pending in list(self._cancellable):
+            pending.cancel()
         await gatherResults(stopped)
 
-    def backend_came(self) -> None:
+    def on_backend_available(self) -> None:
         """Schedule the startup work again, because a backend that was unreachable at startup is now available."""
         self.kick()
         for job in self._restores:
@@ -168,11 +170,13 @@ class Janitor(Service):
             stopping=lambda: sweeping.should_stop(),
         )
         interval_seconds = self._settings.sweep_interval_seconds
-        restoring = self._job(f"put_back_{name}", self._in_turn(name, sweep.put_back_named), interval_seconds)
-        sweeping = self._job(f"sweep_{name}", self._in_turn(name, sweep.run), interval_seconds)
+        restoring = self._job(
+            f"put_back_{name}", self._with_sweep_lock(name, sweep.restore_referenced), interval_seconds
+        )
+        sweeping = self._job(f"sweep_{name}", self._with_sweep_lock(name, sweep.run), interval_seconds)
         return restoring, sweeping
 
-    def _in_turn(self, name: str, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
+    def _with_sweep_lock(self, name: str, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
         """
         Wrap work on shared storage in the sweep lock, for which other nodes and this node's other jobs compete.
 
@@ -183,10 +187,10 @@ class Janitor(Service):
         if name == LOCAL_BACKEND or locks is None:
             return work
 
-        async def act() -> None:
-            turn = locks.acquire((f"sweep:{name}",), self._settings.turn_wait_seconds)
+        async def run_locked() -> None:
+            acquiring = locks.acquire((f"sweep:{name}",), self._settings.sweep_lock_timeout_seconds)
             try:
-                leases = await self._until_stop(turn)
+                leases = await self._cancel_on_stop(acquiring)
             except CancelledError:
                 return  # the node is shutting down
             except ResourceLocked:
@@ -198,23 +202,23 @@ class Janitor(Service):
                 for lease in leases:
                     await lease.release()
 
-        return act
+        return run_locked
 
-    async def _until_stop(self, awaited: Deferred[T]) -> T:
+    async def _cancel_on_stop(self, pending: Deferred[T]) -> T:
         """Wait for a slow operation without side effects, and cancel it if the node stops."""
-        self._awaited.add(awaited)
+        self._cancellable.add(pending)
         try:
-            return await awaited
+            return await pending
         finally:
-            self._awaited.discard(awaited)
+            self._cancellable.discard(pending)
 
-    async def _count(self) -> None:
-        counted = await self._until_stop(self._metadata.statistics())
+    async def _update_statistics(self) -> None:
+        counted = await self._cancel_on_stop(self._metadata.statistics())
         self._metrics.stored(counted.files, counted.directories, counted.bytes)
         self._metrics.garbage_queue_length(counted.garbage)
         self._metrics.repairs_waiting(counted.repairs)
 
-    async def _take_apart(self) -> None:
+    async def _purge_removed_trees(self) -> None:
         """
         Purge removed trees in batches, pausing after each batch for as long as it occupied the store.
 
@@ -224,11 +228,13 @@ class Janitor(Service):
         while self._metadata.rules > 1 and not self._removed_trees.should_stop():
             began_seconds, at = self._clock.seconds(), self._now()
             not_before_at = at + microseconds(self._settings.garbage_delay_seconds)
-            result = await self._metadata.apply(TakeApart(at=at, garbage_not_before_at=not_before_at, limit=_STEP))
+            result = await self._metadata.apply(
+                TakeApart(at=at, garbage_not_before_at=not_before_at, limit=_TREE_PURGE_BATCH_SIZE)
+            )
             if result.count:
                 for job in self._garbage:
                     job.kick()
-            if result.count < _STEP:
+            if result.count < _TREE_PURGE_BATCH_SIZE:
                 return
             await deferLater(self._clock, self._clock.seconds() - began_seconds)
 
@@ -238,15 +244,15 @@ class Janitor(Service):
             self.kick()
 
     async def _purge_links(self) -> None:
-        purged = _PURGE_LIMIT
-        while purged == _PURGE_LIMIT and not self._links.should_stop():
+        purged = _LINK_PURGE_BATCH_SIZE
+        while purged == _LINK_PURGE_BATCH_SIZE and not self._links.should_stop():
             at = self._now()
             result = await self._metadata.apply(
                 PurgeLinks(
                     at=at,
                     expired_before_at=at,
                     used_before_at=at - microseconds(self._settings.used_link_age_seconds),
-                    limit=_PURGE_LIMIT,
+                    limit=_LINK_PURGE_BATCH_SIZE,
                 )
             )
             purged = result.count

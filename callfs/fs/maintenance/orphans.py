@@ -35,7 +35,7 @@ from callfs.runtime.deferreds import returns_deferred, succeeded
 from callfs.runtime.failure_log import log_failed
 from callfs.telemetry.metrics import Metrics
 
-HANDFUL = 10
+MAX_ORPHANS_WITHOUT_ALARM = 10
 
 
 class Verdict(enum.Enum):
@@ -54,21 +54,21 @@ class Verdict(enum.Enum):
     """The store may be empty, outdated or the wrong one. The sweep does nothing and alerts the operator."""
 
 
-def check_orphan_ratio(judged: int, unnamed: int) -> Verdict:
+def check_orphan_ratio(examined: int, orphans: int) -> Verdict:
     """
     Assess the store by its proportion of orphaned blobs. More than 1% is too many.
 
     :param examined: the total number of blobs old enough to be examined. See :class:`callfs.ids.UploadCount`.
     :param orphans: the number of those blobs that are orphaned.
     """
-    if unnamed * 100 <= judged:
+    if orphans * 100 <= examined:
         return Verdict.OK
-    return Verdict.SUSPICIOUS if unnamed <= HANDFUL else Verdict.ALARM
+    return Verdict.SUSPICIOUS if orphans <= MAX_ORPHANS_WITHOUT_ALARM else Verdict.ALARM
 
 
 _log = Logger()
 
-PAGE = 500
+PAGE_SIZE = 500
 MAX_CANDIDATES = 10_000
 """Maximum number of orphans tracked between passes. The others are handled after these are gone."""
 
@@ -78,7 +78,7 @@ def is_old(blob: BlobStat, before_at: int) -> bool:
     return is_blob_id(blob.id) and blob_created_at(blob.id) < before_at and blob.modified_at < before_at
 
 
-async def pages(backend: IBlobBackend, size: int = PAGE) -> AsyncGenerator[Sequence[BlobStat], None]:
+async def blob_pages(backend: IBlobBackend, size: int = PAGE_SIZE) -> AsyncGenerator[Sequence[BlobStat], None]:
     """Yield all committed blobs of a backend, in pages."""
     after = ""
     while page := await backend.list_blobs(after, size):
@@ -86,7 +86,7 @@ async def pages(backend: IBlobBackend, size: int = PAGE) -> AsyncGenerator[Seque
         after = page[-1].id
 
 
-async def unnamed_blobs(blob_ids: Sequence[str], backend: IBlobBackend, metadata: IMetadataStore) -> list[str]:
+async def find_orphans(blob_ids: Sequence[str], backend: IBlobBackend, metadata: IMetadataStore) -> list[str]:
     """
     Return the IDs in ``blob_ids`` that are unreferenced and still exist on the backend.
 
@@ -99,7 +99,7 @@ async def unnamed_blobs(blob_ids: Sequence[str], backend: IBlobBackend, metadata
         return []
 
     @returns_deferred
-    async def is_there(blob_id: str) -> bool:
+    async def exists(blob_id: str) -> bool:
         try:
             await backend.stat(blob_id)
         except BlobMissing:
@@ -108,21 +108,21 @@ async def unnamed_blobs(blob_ids: Sequence[str], backend: IBlobBackend, metadata
             return True
         return True
 
-    named = await metadata.named_blobs(blob_ids)
-    return await succeeded([blob_id for blob_id in blob_ids if blob_id not in named], is_there)
+    referenced = await metadata.named_blobs(blob_ids)
+    return await succeeded([blob_id for blob_id in blob_ids if blob_id not in referenced], exists)
 
 
-async def set_aside_ids(backend: IBlobBackend) -> frozenset[str]:
+async def quarantined_ids(backend: IBlobBackend) -> frozenset[str]:
     """Return the IDs of all quarantined blobs."""
     after = ""
     found: set[str] = set()
-    while page := await backend.list_set_aside(after, PAGE):
+    while page := await backend.list_set_aside(after, PAGE_SIZE):
         found.update(blob.id for blob in page)
         after = page[-1].id
     return frozenset(found)
 
 
-async def put_back_named(backend: IBlobBackend, metadata: IMetadataStore, metrics: Metrics) -> list[str]:
+async def restore_referenced(backend: IBlobBackend, metadata: IMetadataStore, metrics: Metrics) -> list[str]:
     """
     Restore quarantined blobs that are referenced, which happens when a newer copy of the store comes into use.
 
@@ -130,21 +130,21 @@ async def put_back_named(backend: IBlobBackend, metadata: IMetadataStore, metric
     :raises callfs.errors.MetadataUnavailable: the store is unavailable.
     """
     after = ""
-    put_back: list[str] = []
-    while page := await backend.list_set_aside(after, PAGE):
+    restored: list[str] = []
+    while page := await backend.list_set_aside(after, PAGE_SIZE):
         after = page[-1].id
-        named = sorted(await metadata.named_blobs([blob.id for blob in page]))
-        for blob_id in named:
+        referenced = sorted(await metadata.named_blobs([blob.id for blob in page]))
+        for blob_id in referenced:
             await backend.put_back(blob_id)
-        if named:
-            put_back += named
-            metrics.sweep_blobs("put_back", len(named))
+        if referenced:
+            restored += referenced
+            metrics.sweep_blobs("put_back", len(referenced))
             _log.warn(
                 "{count} quarantined blobs are referenced again and were restored",
                 event="put_back",
-                count=len(named),
+                count=len(referenced),
             )
-    return put_back
+    return restored
 
 
 class _Stopped(Exception):
@@ -157,28 +157,28 @@ class _Pass:
     def __init__(self, seen_before: dict[str, float], seconds: float) -> None:
         self._seen_before = seen_before
         self._seconds = seconds
-        self.unnamed_blobs = 0
-        self.unnamed: dict[str, float] = {}
-        self._judged = UploadCount()
-        self._unnamed = UploadCount()
+        self.orphaned_blob_count = 0
+        self.candidates: dict[str, float] = {}
+        self._examined = UploadCount()
+        self._orphaned = UploadCount()
 
     @property
-    def judged(self) -> int:
+    def examined(self) -> int:
         """The number of uploads that were old enough to be examined."""
-        return self._judged.uploads
+        return self._examined.uploads
 
     @property
-    def unnamed_count(self) -> int:
+    def orphaned_upload_count(self) -> int:
         """The number of examined uploads that have orphaned blobs."""
-        return self._unnamed.uploads
+        return self._orphaned.uploads
 
-    def add(self, old: Sequence[str], unnamed: Sequence[str]) -> None:
+    def add(self, old: Sequence[str], orphans: Sequence[str]) -> None:
         """Record a page of blobs that are old enough, and the orphans among them."""
-        self._judged.add(old)
-        self._unnamed.add(unnamed)
-        self.unnamed_blobs += len(unnamed)
-        for blob_id in unnamed[: MAX_CANDIDATES - len(self.unnamed)]:
-            self.unnamed[blob_id] = self._seen_before.get(blob_id, self._seconds)
+        self._examined.add(old)
+        self._orphaned.add(orphans)
+        self.orphaned_blob_count += len(orphans)
+        for blob_id in orphans[: MAX_CANDIDATES - len(self.candidates)]:
+            self.candidates[blob_id] = self._seen_before.get(blob_id, self._seconds)
 
 
 class Sweep:
@@ -217,55 +217,55 @@ class Sweep:
 
         :raises callfs.errors.MetadataUnavailable: the store is unavailable.
         """
-        await self.put_back_named()
+        await self.restore_referenced()
         try:
-            found = await self._look()
+            found = await self._scan()
             condemned = await self._recently_condemned()
         except _Stopped:
             return
-        self._metrics.sweep_passed(found.unnamed_blobs, self._backend.name)
-        verdict = check_orphan_ratio(found.judged, found.unnamed_count)
+        self._metrics.sweep_passed(found.orphaned_blob_count, self._backend.name)
+        verdict = check_orphan_ratio(found.examined, found.orphaned_upload_count)
         self._metrics.sweep_alarm(verdict is Verdict.ALARM, self._backend.name)
         if verdict is not Verdict.OK:
             self._seen = {}
-            self._report_held_back(verdict, found)
+            self._report_suspended(verdict, found)
             return
-        self._seen = found.unnamed
+        self._seen = found.candidates
         # Quarantined blobs still count toward the ratio, so a wrong store cannot lose a few more blobs on every
         # pass.
-        if check_orphan_ratio(found.judged + condemned, found.unnamed_count + condemned) is Verdict.OK:
-            await self._condemn(self._seen_long_ago(found))
+        if check_orphan_ratio(found.examined + condemned, found.orphaned_upload_count + condemned) is Verdict.OK:
+            await self._condemn(self._confirmed_orphans(found))
         await self._purge()
 
-    async def put_back_named(self) -> None:
+    async def restore_referenced(self) -> None:
         """
         See :func:`restore_referenced`.
 
         This runs before any purge, even if the store is suspect, because keeping content is always safe.
         """
-        await put_back_named(self._backend, self._metadata, self._metrics)
+        await restore_referenced(self._backend, self._metadata, self._metrics)
 
-    async def _look(self) -> _Pass:
+    async def _scan(self) -> _Pass:
         before_at = self._now() - microseconds(self._settings.sweep_grace_seconds)
         found = _Pass(self._seen, self._clock.seconds())
-        async for page in pages(self._backend):
+        async for page in blob_pages(self._backend):
             if self._stopping():
                 raise _Stopped
             old = [blob.id for blob in page if is_old(blob, before_at)]
-            found.add(old, await unnamed_blobs(old, self._backend, self._metadata))
+            found.add(old, await find_orphans(old, self._backend, self._metadata))
         return found
 
     async def _recently_condemned(self) -> int:
         """Return the number of condemned blobs, counting the shards of one upload once."""
         after, count = "", UploadCount()
-        while page := await self._metadata.condemned_blobs(self._now() + 1, after, PAGE):
+        while page := await self._metadata.condemned_blobs(self._now() + 1, after, PAGE_SIZE):
             if self._stopping():
                 raise _Stopped
             count.add(page)
             after = page[-1]
         return count.uploads
 
-    def _report_held_back(self, verdict: Verdict, found: _Pass) -> None:
+    def _report_suspended(self, verdict: Verdict, found: _Pass) -> None:
         """Log why the sweep is not proceeding."""
         if verdict is Verdict.ALARM:
             self._metrics.error("janitor", "sweep_alarm")
@@ -275,21 +275,21 @@ class Sweep:
             "suspended. The store may be empty, outdated, or the wrong one; run 'callfs fsck' for details",
             event="sweep_held_back",
             verdict=verdict.value,
-            unnamed=found.unnamed_count,
-            judged=found.judged,
+            unnamed=found.orphaned_upload_count,
+            judged=found.examined,
         )
 
-    def _seen_long_ago(self, found: _Pass) -> list[str]:
+    def _confirmed_orphans(self, found: _Pass) -> list[str]:
         """Return the orphans that were first seen at least one grace period ago."""
         latest = self._clock.seconds() - self._settings.sweep_grace_seconds
-        return [blob_id for blob_id, since in found.unnamed.items() if since <= latest]
+        return [blob_id for blob_id, since in found.candidates.items() if since <= latest]
 
-    async def _condemn(self, ripe: list[str]) -> None:
-        for start in range(0, len(ripe), PAGE):
+    async def _condemn(self, confirmed: list[str]) -> None:
+        for start in range(0, len(confirmed), PAGE_SIZE):
             if self._stopping():
                 return
-            await condemn_and_set_aside(
-                ripe[start : start + PAGE], self._backend, self._metadata, self._now(), self._metrics
+            await condemn_and_quarantine(
+                confirmed[start : start + PAGE_SIZE], self._backend, self._metadata, self._now(), self._metrics
             )
 
     async def _purge(self) -> None:
@@ -299,15 +299,15 @@ class Sweep:
         Condemnation records are kept twice as long as the quarantine, because a blob may have been quarantined some
         time after it was condemned.
         """
-        keep = microseconds(self._settings.set_aside_seconds)
-        purged = await self._backend.purge_set_aside(self._now() - keep)
+        retention = microseconds(self._settings.quarantine_seconds)
+        purged = await self._backend.purge_set_aside(self._now() - retention)
         if purged:
             self._metrics.sweep_blobs("purged", purged)
             _log.info("deleted {count} blobs whose quarantine had expired", event="sweep_purged", count=purged)
-        await self._metadata.apply(ForgetCondemned(at=self._now(), before_at=self._now() - 2 * keep))
+        await self._metadata.apply(ForgetCondemned(at=self._now(), before_at=self._now() - 2 * retention))
 
 
-async def condemn_and_set_aside(
+async def condemn_and_quarantine(
     blob_ids: Sequence[str], backend: IBlobBackend, metadata: IMetadataStore, at: int, metrics: Metrics
 ) -> list[str]:
     """
@@ -320,7 +320,7 @@ async def condemn_and_set_aside(
     """
 
     @returns_deferred
-    async def set_aside(blob_id: str) -> bool:
+    async def quarantine(blob_id: str) -> bool:
         try:
             await backend.set_aside(blob_id)
         except Exception as error:
@@ -334,6 +334,6 @@ async def condemn_and_set_aside(
 
     condemned = await metadata.apply(Condemn(at=at, blob_ids=tuple(blob_ids)))
     metrics.sweep_blobs("condemned", len(condemned.ids))
-    aside = await succeeded(condemned.ids, set_aside)
-    metrics.sweep_blobs("set_aside", len(aside))
-    return aside
+    quarantined = await succeeded(condemned.ids, quarantine)
+    metrics.sweep_blobs("set_aside", len(quarantined))
+    return quarantined

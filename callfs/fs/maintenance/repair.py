@@ -12,8 +12,8 @@ from callfs.fs.context import StorageContext
 from callfs.fs.copy_blob import NewContent
 from callfs.fs.erasure.reader import CodedContent, ShardAccess
 from callfs.fs.erasure.rebuild import rebuild
-from callfs.fs.relocate import ATTEMPTS, switch_copies
-from callfs.fs.shard_places import ShardPlaces, places_for_shards
+from callfs.fs.relocate import MAX_RELOCATION_ATTEMPTS, switch_copies
+from callfs.fs.shard_places import BackendShardStorage, shard_placements
 from callfs.model import (
     ROOT_USER,
     BlobPlacement,
@@ -29,7 +29,10 @@ _ROOT = Principal(ROOT_USER, is_admin=True)
 
 
 async def repair_shards(
-    context: StorageContext, inode: Inode, damaged: Collection[str], places: Sequence[BlobPlacement] | None = None
+    context: StorageContext,
+    inode: Inode,
+    damaged: Collection[str],
+    placements: Sequence[BlobPlacement] | None = None,
 ) -> int:
     """
     Rebuild a file's damaged or missing shards, placing each in the location with the fewest shards.
@@ -47,7 +50,7 @@ async def repair_shards(
     :raises callfs.errors.Conflict: the file changes faster than its shards can be rebuilt.
     """
     found: Inode | None = inode
-    for _ in range(ATTEMPTS):
+    for _ in range(MAX_RELOCATION_ATTEMPTS):
         blob = None if found is None else found.blob
         if found is None or blob is None or not isinstance(blob.placement, ErasurePlacement):
             return 0
@@ -56,15 +59,15 @@ async def repair_shards(
             return 0
         checksums = await context.metadata.get_content(blob.id)
         if checksums is not None:
-            made = await _made(context, blob, blob.placement, checksums, wanted, places)
+            rebuilt = await _rebuild_shards(context, blob, blob.placement, checksums, wanted, placements)
             context.failpoint("repair.made")
-            shards = {shard.index: shard for shard in (*blob.shards, *made.shards)}
+            shards = {shard.index: shard for shard in (*blob.shards, *rebuilt.shards)}
             repaired = msgspec.structs.replace(blob, shards=tuple(shards[index] for index in sorted(shards)))
-            rest = partial(_rest, context, blob.placement, damaged)
-            switching = switch_copies(context, _ROOT, found, repaired, rest, NewContent(made))
+            task_for = partial(_remaining_task, context, blob.placement, damaged)
+            switching = switch_copies(context, _ROOT, found, repaired, task_for, NewContent(rebuilt))
             if await context.background.shield(switching) is not None:
-                context.metrics.shards_rebuilt(len(made.shards))
-                return len(made.shards)
+                context.metrics.shards_rebuilt(len(rebuilt.shards))
+                return len(rebuilt.shards)
         found = await context.metadata.get_by_id(inode.id)
     raise Conflict(f"the shards of {inode.path} are changing faster than they can be repaired")
 
@@ -75,27 +78,27 @@ def missing_indexes(blob: BlobRef, layout: ErasurePlacement, damaged: Collection
     return [index for index in range(layout.total_shards) if index not in intact]
 
 
-async def _made(
+async def _rebuild_shards(
     context: StorageContext,
     blob: BlobRef,
     layout: ErasurePlacement,
     checksums: bytes,
     wanted: Sequence[int],
-    places: Sequence[BlobPlacement] | None,
+    placements: Sequence[BlobPlacement] | None,
 ) -> BlobRef:
     """Rebuild shards, and return a blob that lists only the new, durable shards."""
-    if places is None:
-        places = await places_for_shards(context, blob.id)
-    access = ShardAccess(storage=ShardPlaces(context), jobs=context.jobs, clock=context.clock)
+    if placements is None:
+        placements = await shard_placements(context, blob.id)
+    access = ShardAccess(storage=BackendShardStorage(context), jobs=context.jobs, clock=context.clock)
     content = CodedContent(placement=layout, size=blob.size, shards=blob.shards, checksums=checksums)
-    return msgspec.structs.replace(blob, shards=await rebuild(access, content, wanted, places))
+    return msgspec.structs.replace(blob, shards=await rebuild(access, content, wanted, placements))
 
 
-def _rest(
+def _remaining_task(
     context: StorageContext, layout: ErasurePlacement, damaged: Collection[str], blob: BlobRef
 ) -> ReplicationTask | None:
     """Return the task for the shards that still need repair, or ``None`` if there is nothing to queue."""
     if not missing_indexes(blob, layout, damaged) or not context.metadata.queues_repairs:
         return None
-    left = tuple(each.id for each in blob.shards if each.id in damaged)
-    return ReplicationTask(DamagedShards(left), context.settings.instance_id)
+    remaining = tuple(each.id for each in blob.shards if each.id in damaged)
+    return ReplicationTask(DamagedShards(remaining), context.settings.instance_id)

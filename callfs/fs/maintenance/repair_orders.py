@@ -7,12 +7,12 @@ from collections.abc import Collection
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.placement import surplus
 from callfs.fs.placement import S3_BACKEND
-from callfs.fs.shard_places import places_for_shards
+from callfs.fs.shard_places import shard_placements
 from callfs.metadata.decisions.repair import QueueRepair
 from callfs.model import Inode, LocalPlacement
 
 
-async def order_repair(context: StorageContext, inode: Inode, damaged: Collection[str]) -> bool:
+async def queue_repair(context: StorageContext, inode: Inode, damaged: Collection[str]) -> bool:
     """
     Queue the repair of a file's shards. This node performs it unless it is already assigned to another node.
 
@@ -41,7 +41,7 @@ async def _queue(context: StorageContext, inode: Inode, damaged: Collection[str]
     return queued
 
 
-async def spread_again(context: StorageContext, shard_id: str) -> bool:
+async def rebalance_shards(context: StorageContext, shard_id: str) -> bool:
     """
     Queue a rebuild of this node's shards elsewhere if another live node has at least two fewer of the file's.
 
@@ -55,6 +55,6 @@ async def spread_again(context: StorageContext, shard_id: str) -> bool:
     inode = await context.metadata.get_by_blob(shard_id)
     if inode is None or inode.blob is None or shard_id not in {shard.id for shard in inode.blob.shards}:
         return False
-    here = LocalPlacement(context.settings.instance_id)
-    leaving = surplus(here, inode.blob.shards, await places_for_shards(context, inode.blob.id))
+    own_placement = LocalPlacement(context.settings.instance_id)
+    leaving = surplus(own_placement, inode.blob.shards, await shard_placements(context, inode.blob.id))
     return bool(leaving) and await _queue(context, inode, {shard.id for shard in leaving})

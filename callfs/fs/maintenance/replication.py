@@ -18,10 +18,10 @@ from twisted.logger import Logger
 
 from callfs.errors import CallFSError, ContentLost
 from callfs.fs.context import FileContext, StorageContext, microseconds
-from callfs.fs.maintenance.closed_nodes import find_home
+from callfs.fs.maintenance.closed_nodes import refresh_write_target
 from callfs.fs.maintenance.repair import repair_shards
-from callfs.fs.maintenance.whole_tree import with_all_below
-from callfs.fs.placement import copy_at, replica_order, with_replica
+from callfs.fs.maintenance.whole_tree import with_deep_descendants
+from callfs.fs.placement import copy_at, replica_task, with_replica
 from callfs.fs.read import Unreadable
 from callfs.fs.relocate import RelocationPlan, queue_replication, relocate_copies
 from callfs.metadata.commands import PostponeReplication
@@ -71,17 +71,17 @@ class FailingReplica:
 
 async def scan_replicas(context: FileContext, after: str, limit: int, queue: bool) -> ReplicaScan:
     """Scan one page of all files for missing replicas. See :class:`callfs.fs.filesystem.Filesystem`."""
-    await find_home(context)
+    await refresh_write_target(context)
     page = await context.metadata.walk("/", after, limit=limit)
     files = lacking = queued = 0
-    async for inode in with_all_below(context.metadata, page):
+    async for inode in with_deep_descendants(context.metadata, page):
         if inode.blob is None:
             continue
         files += 1
-        order = replica_order(inode.blob, context.settings.replica_backend, context.home_id)
-        if order is not None:
+        task = replica_task(inode.blob, context.settings.replica_backend, context.write_target_id)
+        if task is not None:
             lacking += 1
-            queued += queue and await queue_replication(context, _ROOT, inode, order)
+            queued += queue and await queue_replication(context, _ROOT, inode, task)
     if queued:
         context.on_replication_queued()
     return ReplicaScan(files, lacking, queued, page[-1].path if len(page) == limit else None)
@@ -94,15 +94,15 @@ _OVERDUE_SECONDS = 6 * 3600.0
 """Time after which the job counts as overdue. Copying a large file can take hours without reportable progress."""
 REPORT_SECONDS = 60.0
 """Interval between backlog counts while the replicator is idle or continuously busy."""
-FIRST_RETRY_SECONDS = 5.0
-LAST_RETRY_SECONDS = 600.0
+INITIAL_RETRY_SECONDS = 5.0
+MAX_RETRY_SECONDS = 600.0
 
-_END_OF_TIME = 1 << 62
-_SHOWN_FAILURES = 20
-_REMEMBERED_REASONS = 10_000
+_FAR_FUTURE = 1 << 62
+_MAX_LISTED_FAILURES = 20
+_MAX_CACHED_REASONS = 10_000
 
-PAGE = 16 * MAX_CONCURRENT
-RETRY_PAGE = MAX_CONCURRENT
+PAGE_SIZE = 16 * MAX_CONCURRENT
+RETRY_PAGE_SIZE = MAX_CONCURRENT
 """Page size for early retries. If a server is still failing, the retries stop after this many entries."""
 
 
@@ -112,7 +112,7 @@ def retry_seconds(attempts: int) -> float:
 
     :param attempts: the number of earlier failures.
     """
-    return min(FIRST_RETRY_SECONDS * 2.0 ** min(attempts, 16), LAST_RETRY_SECONDS)
+    return min(INITIAL_RETRY_SECONDS * 2.0 ** min(attempts, 16), MAX_RETRY_SECONDS)
 
 
 class Replicator(Service):
@@ -128,7 +128,7 @@ class Replicator(Service):
         self._metrics = metrics
         self._job = PeriodicJob(
             "replication",
-            self._turn,
+            self._run_once,
             interval_seconds=INTERVAL_SECONDS,
             overdue_seconds=_OVERDUE_SECONDS,
             clock=clock,
@@ -138,7 +138,7 @@ class Replicator(Service):
         self._retry_timer: IDelayedCall | None = None
         self._retried_seconds = -math.inf
         self._retry_all = False
-        self._under_way: set[Deferred[bool]] = set()
+        self._in_flight: set[Deferred[bool]] = set()
         self._reasons: dict[str, str] = {}
         self._lost: dict[str, str] = {}
         self._reported_seconds = -math.inf
@@ -159,12 +159,12 @@ class Replicator(Service):
         self._retry_timer = None
         self._retry_all = False
         stopped = self._job.stop()
-        for copying in list(self._under_way):
+        for copying in list(self._in_flight):
             copying.cancel()
         await stopped
         await self._context.background.ended()
 
-    async def failing(self, limit: int = _SHOWN_FAILURES) -> list[FailingReplica]:
+    async def failing(self, limit: int = _MAX_LISTED_FAILURES) -> list[FailingReplica]:
         """
         Return some of the cluster's failing replicas, with the failure reasons that this node knows.
 
@@ -173,7 +173,7 @@ class Replicator(Service):
         metadata = self._context.metadata
         found: list[FailingReplica] = []
         for backlog in await metadata.replication_backlog():
-            page = await metadata.replications(_END_OF_TIME, backlog.by) if backlog.failing else ()
+            page = await metadata.replications(_FAR_FUTURE, backlog.by) if backlog.failing else ()
             for entry in [entry for entry in page if entry.attempts][: limit - len(found)]:
                 inode = await metadata.get_by_id(entry.inode_id)
                 if inode is not None:
@@ -207,8 +207,8 @@ class Replicator(Service):
         self._retry_all = True
         self._job.run()
 
-    async def _turn(self) -> None:
-        worked = await self._work()
+    async def _run_once(self) -> None:
+        worked = await self._process_queue()
         if worked or self._is_report_due():
             await self._report()
 
@@ -217,30 +217,30 @@ class Replicator(Service):
         # The next run clears any entry that is still due although its work is done.
         log_failed(_log, "replication failed; it will be retried", error, event="replication_failed")
 
-    async def _work(self) -> bool:
+    async def _process_queue(self) -> bool:
         """Process the due entries and return whether there were any. If none succeeds, wait for the next run."""
-        worked = await self._work_through(self._context.now, PAGE)
+        worked = await self._process_due(self._context.now, PAGE_SIZE)
         if self._retry_all:
             self._retry_all = False
             # An entry at maximum backoff that fails again is postponed beyond this horizon, so it is not tried
             # twice.
-            horizon = self._context.now() + microseconds(LAST_RETRY_SECONDS) - 1
-            worked = await self._work_through(lambda: horizon, RETRY_PAGE) or worked
+            horizon = self._context.now() + microseconds(MAX_RETRY_SECONDS) - 1
+            worked = await self._process_due(lambda: horizon, RETRY_PAGE_SIZE) or worked
         return worked
 
-    async def _work_through(self, horizon: Callable[[], int], width: int) -> bool:
+    async def _process_due(self, horizon: Callable[[], int], page_size: int) -> bool:
         """
         Process due entries page by page until a page has no success, and return whether there were any.
 
         :param horizon: a function, called for each page, that returns the timestamp up to which entries are due.
         """
         context = self._context
-        here = context.settings.instance_id
+        own_id = context.settings.instance_id
         worked = False
         while not self._job.should_stop():
-            due = await context.metadata.replications(horizon(), here, width)
+            due = await context.metadata.replications(horizon(), own_id, page_size)
             worked = worked or bool(due)
-            if not due or not await succeeded(due, self._attempt):
+            if not due or not await succeeded(due, self._start_attempt):
                 break
             if self._is_report_due():
                 await self._report()
@@ -253,8 +253,8 @@ class Replicator(Service):
     async def _report(self) -> None:
         self._reported_seconds = self._context.clock.seconds()
         await self._report_lost_files()
-        here = self._context.settings.instance_id
-        backlogs = [each for each in await self._context.metadata.replication_backlog() if each.by == here]
+        own_id = self._context.settings.instance_id
+        backlogs = [each for each in await self._context.metadata.replication_backlog() if each.by == own_id]
         if not backlogs:
             self._metrics.replication_backlog(0, 0, 0.0)
             return
@@ -264,24 +264,24 @@ class Replicator(Service):
 
     async def _report_lost_files(self) -> None:
         """Report the number of unrepairable files, excluding those that have since been removed or replaced."""
-        for blob_id in list(self._lost)[:PAGE]:
+        for blob_id in list(self._lost)[:PAGE_SIZE]:
             inode_id = self._lost.pop(blob_id)
             inode = await self._context.metadata.get_by_id(inode_id)
             if inode is not None and inode.blob is not None and inode.blob.id == blob_id:
                 self._lost[blob_id] = inode_id  # move to the end, so that the others are checked next
         self._metrics.lost_files(len(self._lost))
 
-    def _attempt(self, entry: Replication) -> Deferred[bool]:
-        attempt = self._attempted(entry)
-        self._under_way.add(attempt)
-        return attempt.addBoth(self._ended, attempt)
+    def _start_attempt(self, entry: Replication) -> Deferred[bool]:
+        attempt = self._try_entry(entry)
+        self._in_flight.add(attempt)
+        return attempt.addBoth(self._on_attempt_done, attempt)
 
-    def _ended(self, result: bool, attempt: Deferred[bool]) -> bool:
-        self._under_way.discard(attempt)
+    def _on_attempt_done(self, result: bool, attempt: Deferred[bool]) -> bool:
+        self._in_flight.discard(attempt)
         return result
 
     @returns_deferred
-    async def _attempted(self, entry: Replication) -> bool:
+    async def _try_entry(self, entry: Replication) -> bool:
         if not self._job.is_running:
             return False
         try:
@@ -290,7 +290,7 @@ class Replicator(Service):
             if isinstance(error, ContentLost):
                 self._lost[entry.blob_id] = entry.inode_id
             if self._job.is_running:
-                await self._postpone(entry, _reason_of(error))
+                await self._record_failure(entry, _reason_of(error))
             return False
         self._reasons.pop(entry.blob_id, None)
         self._lost.pop(entry.blob_id, None)
@@ -301,7 +301,7 @@ class Replicator(Service):
         inode = await context.metadata.get_by_id(entry.inode_id)
         if inode is None or inode.blob is None or inode.blob.id != entry.blob_id:
             # The entry was removed with the content. If it still exists, postpone it so that it blocks no others.
-            await self._put_off(entry)
+            await self._reschedule(entry)
             return
         target = entry.order.target
         if isinstance(target, DamagedShards):
@@ -317,10 +317,10 @@ class Replicator(Service):
         if relocated.copied_bytes is not None:
             self._metrics.replicated("made")
 
-    async def _postpone(self, entry: Replication, reason: str) -> None:
+    async def _record_failure(self, entry: Replication, reason: str) -> None:
         self._metrics.replicated("failed")
         self._reasons[entry.blob_id] = reason
-        if len(self._reasons) > _REMEMBERED_REASONS:
+        if len(self._reasons) > _MAX_CACHED_REASONS:
             del self._reasons[next(iter(self._reasons))]
         try:
             inode = await self._context.metadata.get_by_id(entry.inode_id)
@@ -333,13 +333,13 @@ class Replicator(Service):
                 attempts=entry.attempts + 1,
                 reason=reason,
             )
-            await self._context.background.shield(self._put_off(entry))
+            await self._context.background.shield(self._reschedule(entry))
         except Exception as failure:
             # The entry stays due, so the next run retries it.
             self._metrics.error("replication", type(failure).__name__)
 
     @returns_deferred
-    async def _put_off(self, entry: Replication) -> None:
+    async def _reschedule(self, entry: Replication) -> None:
         at = self._context.now()
         due_at = at + microseconds(retry_seconds(entry.attempts))
         await self._context.metadata.apply(PostponeReplication(at=at, blob_id=entry.blob_id, due_at=due_at))

@@ -16,16 +16,16 @@ from twisted.logger import Logger
 from callfs.backends.interfaces import BlobMissing, IBlobReader
 from callfs.errors import CallFSError
 from callfs.fs.context import StorageContext
-from callfs.fs.copy_blob import PIECE_BYTES, report_damage
-from callfs.fs.maintenance.repair_orders import order_repair, spread_again
-from callfs.fs.placement import LOCAL_BACKEND, replace_copy_at, replica_order
+from callfs.fs.copy_blob import CHUNK_BYTES, report_damage
+from callfs.fs.maintenance.repair_orders import queue_repair, rebalance_shards
+from callfs.fs.placement import LOCAL_BACKEND, replace_copy_at, replica_task
 from callfs.fs.read import Unreadable
 from callfs.fs.relocate import RelocationPlan, relocate_copies
 from callfs.model import ROOT_USER, BlobRef, LocalPlacement, Principal, ReplicationTask
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
 
-PAGE = 100
+PAGE_SIZE = 100
 _OVERDUE_SECONDS = 30 * 24 * 3600.0
 """Time after which the job counts as overdue. The duration of a pass depends on the rate limit."""
 
@@ -47,10 +47,10 @@ class Scrubber(PeriodicService):
         self._context = context
         self._rate_bytes = rate_bytes
         self._position = position
-        self._here = LocalPlacement(context.settings.instance_id)
+        self._own_placement = LocalPlacement(context.settings.instance_id)
         job = PeriodicJob(
             "scrub",
-            self._round,
+            self._run_pass,
             interval_seconds=interval_seconds,
             overdue_seconds=_OVERDUE_SECONDS,
             clock=context.clock,
@@ -63,28 +63,28 @@ class Scrubber(PeriodicService):
         self._context.metrics.error("scrub", type(error).__name__)
         log_failed(_log, "scrubbing failed; it will be retried", error, event="scrub_failed")
 
-    async def _round(self) -> None:
+    async def _run_pass(self) -> None:
         context = self._context
-        after: str = await context.jobs.run(self._remembered)
-        while page := await context.metadata.list_blobs(after, PAGE, self._here.instance_id):
+        after: str = await context.jobs.run(self._load_position)
+        while page := await context.metadata.list_blobs(after, PAGE_SIZE, self._own_placement.instance_id):
             for blob, path in page:
                 if self.job.should_stop():
                     return
                 if path and await self._is_intact(blob):
-                    await spread_again(context, blob.id)
+                    await rebalance_shards(context, blob.id)
                 elif path:
                     await self._replace(blob, path)
             after = page[-1][0].id
-            await context.jobs.run(self._remember, after)
-        await context.jobs.run(self._remember, "")
+            await context.jobs.run(self._save_position, after)
+        await context.jobs.run(self._save_position, "")
 
-    def _remembered(self) -> str:
+    def _load_position(self) -> str:
         try:
             return self._position.read_text("ascii").strip()
         except (OSError, UnicodeDecodeError):
             return ""
 
-    def _remember(self, blob_id: str) -> None:
+    def _save_position(self, blob_id: str) -> None:
         self._position.write_text(blob_id, "ascii")
 
     async def _is_intact(self, blob: BlobRef) -> bool:
@@ -103,16 +103,16 @@ class Scrubber(PeriodicService):
     async def _digest(self, reader: IBlobReader) -> bytes:
         """Return the SHA-256 of the content, or empty bytes if the node is stopping."""
         context, hasher, offset = self._context, hashlib.sha256(), 0
-        length = min(PIECE_BYTES, self._rate_bytes)
+        length = min(CHUNK_BYTES, self._rate_bytes)
         while offset < reader.size:
             if self.job.should_stop():
                 return b""
-            piece = await reader.read(offset, length)
-            if not piece:
+            chunk = await reader.read(offset, length)
+            if not chunk:
                 break
-            await context.jobs.run(hasher.update, piece)
-            offset += len(piece)
-            await deferLater(context.clock, len(piece) / self._rate_bytes)
+            await context.jobs.run(hasher.update, chunk)
+            offset += len(chunk)
+            await deferLater(context.clock, len(chunk) / self._rate_bytes)
         return hasher.digest()
 
     async def _replace(self, blob: BlobRef, path: str) -> None:
@@ -123,20 +123,22 @@ class Scrubber(PeriodicService):
             return
         report_damage(context.metrics, path, blob)
         if inode.blob.shards:
-            await order_repair(context, inode, [blob.id])
+            await queue_repair(context, inode, [blob.id])
             return
 
         def plan(current: BlobRef) -> RelocationPlan | None:
             if blob.id not in current.ids():
                 return None
-            return RelocationPlan(self._here, lambda old, copy: replace_copy_at(old, copy, self._here))
+            return RelocationPlan(
+                self._own_placement, lambda old, copy: replace_copy_at(old, copy, self._own_placement)
+            )
 
-        def order(current: BlobRef) -> ReplicationTask | None:
+        def task_for(current: BlobRef) -> ReplicationTask | None:
             """Return the task for a replica that the file may still lack."""
-            return replica_order(current, context.settings.replica_backend, context.home_id)
+            return replica_task(current, context.settings.replica_backend, context.write_target_id)
 
         try:
-            await relocate_copies(context, _ROOT, inode, plan, order)
+            await relocate_copies(context, _ROOT, inode, plan, task_for)
         except Unreadable:
             _log.critical(
                 "{path} is damaged and has no other copy, so it was left unchanged. Restore it from a backup "

@@ -9,8 +9,8 @@ from callfs.backends.interfaces import BlobMissing
 from callfs.errors import CallFSError
 from callfs.fs.context import FileContext
 from callfs.fs.maintenance.repair import missing_indexes
-from callfs.fs.maintenance.repair_orders import order_repair
-from callfs.fs.maintenance.whole_tree import with_all_below
+from callfs.fs.maintenance.repair_orders import queue_repair
+from callfs.fs.maintenance.whole_tree import with_deep_descendants
 from callfs.model import ErasurePlacement, Inode, Shard
 from callfs.runtime.deferreds import returns_deferred, succeeded
 
@@ -41,28 +41,28 @@ class ShardScan:
 async def scan_shards(context: FileContext, after: str, limit: int, queue: bool) -> ShardScan:
     """See :meth:`callfs.fs.filesystem.Filesystem.scan_shards`."""
     page = await context.metadata.walk("/", after, limit=limit)
-    files = coded = damaged = away = queued = 0
+    files = coded = damaged = unavailable = queued = 0
     lost: list[str] = []
-    async for inode in with_all_below(context.metadata, page):
+    async for inode in with_deep_descendants(context.metadata, page):
         files += inode.blob is not None
         if not _is_coded(inode):
             continue
         coded += 1
-        found = await _look_at(context, inode)
-        if found.missing:
+        status = await _check_file(context, inode)
+        if status.missing:
             damaged += 1
-            if found.is_lost:
+            if status.is_lost:
                 lost.append(inode.path)
             elif queue:
-                queued += await order_repair(context, found.inode, found.gone)
-        elif found.is_away:
-            away += 1
+                queued += await queue_repair(context, status.inode, status.bad_ids)
+        elif status.has_unreachable:
+            unavailable += 1
     end = page[-1].path if len(page) == limit else None
-    return ShardScan(files, coded, damaged, away, tuple(lost), queued, end)
+    return ShardScan(files, coded, damaged, unavailable, tuple(lost), queued, end)
 
 
 @dataclass(frozen=True)
-class _Found:
+class _ShardStatus:
     """
     The state of one file's shards.
 
@@ -71,13 +71,13 @@ class _Found:
     """
 
     inode: Inode
-    gone: Collection[str] = ()
+    bad_ids: Collection[str] = ()
     missing: int = 0
     is_lost: bool = False
-    is_away: bool = False
+    has_unreachable: bool = False
 
 
-async def _look_at(context: FileContext, inode: Inode) -> _Found:
+async def _check_file(context: FileContext, inode: Inode) -> _ShardStatus:
     """
     Check a file's shards.
 
@@ -90,36 +90,36 @@ async def _look_at(context: FileContext, inode: Inode) -> _Found:
         blob = inode.blob
         assert blob is not None
         assert isinstance(blob.placement, ErasurePlacement)
-        gone, silent = await _not_there(context, blob.shards)
-        missing = len(missing_indexes(blob, blob.placement, gone))
+        bad_ids, unreachable = await _probe_shards(context, blob.shards)
+        missing = len(missing_indexes(blob, blob.placement, bad_ids))
         if not missing:
-            return _Found(inode, is_away=bool(silent))
+            return _ShardStatus(inode, has_unreachable=bool(unreachable))
         current = await context.metadata.get_by_id(inode.id)
         if current is not None and current.blob == blob:
-            return _Found(inode, gone, missing, is_lost=missing > blob.placement.parity_shards)
-    return _Found(inode)
+            return _ShardStatus(inode, bad_ids, missing, is_lost=missing > blob.placement.parity_shards)
+    return _ShardStatus(inode)
 
 
 def _is_coded(inode: Inode) -> bool:
     return inode.blob is not None and isinstance(inode.blob.placement, ErasurePlacement)
 
 
-async def _not_there(context: FileContext, shards: tuple[Shard, ...]) -> tuple[set[str], set[str]]:
+async def _probe_shards(context: FileContext, shards: tuple[Shard, ...]) -> tuple[set[str], set[str]]:
     """Return the IDs of the shards that are missing or have the wrong size, and of those that are unreachable."""
-    gone: set[str] = set()
-    silent: set[str] = set()
+    bad_ids: set[str] = set()
+    unreachable: set[str] = set()
 
     @returns_deferred
-    async def look(shard: Shard) -> bool:
+    async def probe(shard: Shard) -> bool:
         try:
-            blobs = await context.blobs_at(shard.placement)
+            blobs = await context.backend_at(shard.placement)
             if (await blobs.stat(shard.id)).size != shard.size:
-                gone.add(shard.id)
+                bad_ids.add(shard.id)
         except BlobMissing:
-            gone.add(shard.id)
+            bad_ids.add(shard.id)
         except CallFSError:
-            silent.add(shard.id)
+            unreachable.add(shard.id)
         return True
 
-    await succeeded(shards, look)
-    return gone, silent
+    await succeeded(shards, probe)
+    return bad_ids, unreachable

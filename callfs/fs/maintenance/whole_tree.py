@@ -10,28 +10,28 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
 from callfs.paths import ELLIPSIS, is_too_long
 
-_PAGE = 1000
+_PAGE_SIZE = 1000
 
 
-async def pages_below(metadata: IMetadataStore, directory: Inode) -> AsyncGenerator[Sequence[Inode], None]:
+async def descendant_pages(metadata: IMetadataStore, directory: Inode) -> AsyncGenerator[Sequence[Inode], None]:
     """Yield all descendants of a directory, in pages. Paths that are too long are truncated."""
-    waiting = [(directory.id, directory.path.rstrip("/"))]
-    while waiting:
-        (top, beginning), after = waiting.pop(), ""
-        while page := await metadata.walk_below(top, after, _PAGE):
+    pending = [(directory.id, directory.path.rstrip("/"))]
+    while pending:
+        (top, prefix), after = pending.pop(), ""
+        while page := await metadata.walk_below(top, after, _PAGE_SIZE):
             after = page[-1].path
-            waiting += [(inode.id, ELLIPSIS) for inode in _not_entered(page)]
+            pending += [(inode.id, ELLIPSIS) for inode in _not_entered(page)]
             yield [
-                msgspec.structs.replace(inode, path=beginning + inode.path.removeprefix(ELLIPSIS)) for inode in page
+                msgspec.structs.replace(inode, path=prefix + inode.path.removeprefix(ELLIPSIS)) for inode in page
             ]
 
 
-async def with_all_below(metadata: IMetadataStore, page: Sequence[Inode]) -> AsyncGenerator[Inode, None]:
+async def with_deep_descendants(metadata: IMetadataStore, page: Sequence[Inode]) -> AsyncGenerator[Inode, None]:
     """Yield the inodes in a page of a walk, and the descendants of the directories that the walk did not enter."""
     for inode in page:
         yield inode
     for directory in _not_entered(page):
-        async for below in pages_below(metadata, directory):
+        async for below in descendant_pages(metadata, directory):
             for inode in below:
                 yield inode
 

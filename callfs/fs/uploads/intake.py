@@ -9,9 +9,9 @@ from typing import Protocol, runtime_checkable
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import ChecksumMismatch
 from callfs.fs.types import ExpectedDigest
-from callfs.fs.uploads.refusals import too_much
+from callfs.fs.uploads.refusals import length_exceeded
 
-KEPT_EVERY_BYTES = 64 * 1024 * 1024
+CHECKPOINT_BYTES = 64 * 1024 * 1024
 """Number of bytes between checkpoints, and thus the most that a client must resend after a crash."""
 
 
@@ -28,39 +28,41 @@ class Source(Protocol):
 class WritingSource(Protocol):
     """A body held by another process of this node, which can write it directly to a file."""
 
-    async def write_next(self, path: str, offset: int, most_bytes: int) -> int | bytes:
+    async def write_next(self, path: str, offset: int, max_bytes: int) -> int | bytes:
         """See :data:`callfs.backends.write_next.WriteNext`."""
 
 
-async def take_in(content: IPartialUpload, missing: int, body: Source, checksum: ExpectedDigest | None) -> None:
+async def append_body(
+    content: IPartialUpload, remaining: int, body: Source, checksum: ExpectedDigest | None
+) -> None:
     """Append a body to an upload. With a checksum the append is all or nothing, however the request ends."""
     hasher = None if checksum is None else hashlib.new(checksum.algorithm, usedforsecurity=False)
-    taken = unkept = 0
-    counts = checksum is None
-    pieces = aiter(body)
+    received = since_checkpoint = 0
+    should_keep = checksum is None
+    chunks = aiter(body)
 
     async def append_next() -> int:
         """Append the next chunk unless it exceeds the upload's length, and return its size."""
         if hasher is None and isinstance(body, WritingSource):
-            return await content.append_from(body.write_next, missing - taken)
-        piece = await anext(pieces, b"")
-        if len(piece) <= missing - taken:
-            await content.write(piece, () if hasher is None else (hasher,))
-        return len(piece)
+            return await content.append_from(body.write_next, remaining - received)
+        chunk = await anext(chunks, b"")
+        if len(chunk) <= remaining - received:
+            await content.write(chunk, () if hasher is None else (hasher,))
+        return len(chunk)
 
     try:
         while size := await append_next():
-            taken += size
-            if taken > missing:
-                counts = False
-                raise too_much(missing)
-            unkept += size
-            if hasher is None and unkept >= KEPT_EVERY_BYTES:
+            received += size
+            if received > remaining:
+                should_keep = False
+                raise length_exceeded(remaining)
+            since_checkpoint += size
+            if hasher is None and since_checkpoint >= CHECKPOINT_BYTES:
                 await content.checkpoint()
-                unkept = 0
+                since_checkpoint = 0
         if checksum is not None and hasher is not None:
             if hasher.digest() != checksum.value:
                 raise ChecksumMismatch(f"the body's {checksum.algorithm} digest does not match the declared digest")
-            counts = True
+            should_keep = True
     finally:
-        await (content.checkpoint() if counts else content.rollback())
+        await (content.checkpoint() if should_keep else content.rollback())

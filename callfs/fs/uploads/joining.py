@@ -8,7 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from callfs.errors import CallFSError
-from callfs.fs.copy_blob import pieces_of
+from callfs.fs.copy_blob import iter_chunks
 from callfs.fs.uploads.plan import Progress, UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.model import Principal
@@ -30,7 +30,7 @@ class Part(msgspec.Struct, frozen=True):
     instance_id: str = ""
 
 
-async def join(
+async def concatenate(
     uploads: UnfinishedUploads, principal: Principal, plan: UploadPlan, parts: Sequence[Part]
 ) -> Progress:
     """
@@ -40,19 +40,19 @@ async def join(
     :raises callfs.errors.PeerUnavailable: a part is temporarily unreadable. All parts are kept.
     :raises callfs.errors.CallFSError: the file was rejected for another reason.
     """
-    return await uploads.context.background.shield(_joined(uploads, principal, plan, parts))
+    return await uploads.context.background.shield(_concatenate(uploads, principal, plan, parts))
 
 
 @returns_deferred
-async def _joined(
+async def _concatenate(
     uploads: UnfinishedUploads, principal: Principal, plan: UploadPlan, parts: Sequence[Part]
 ) -> Progress:
     progress = await uploads.create(principal, plan)
     if plan.length:
         try:
             for part in parts:
-                async for piece in _pieces(uploads, principal, part):
-                    await uploads.write(progress.id, piece)
+                async for chunk in _read_part(uploads, principal, part):
+                    await uploads.write(progress.id, chunk)
             progress = await uploads.complete(principal, progress.id)
         except Exception:
             # The client does not know this upload and still has its parts. A rejected upload is already gone.
@@ -61,24 +61,24 @@ async def _joined(
             raise
     for part in parts:
         with suppress(CallFSError):
-            await _forget(uploads, principal, part)
+            await _remove_part(uploads, principal, part)
     return progress
 
 
-async def _pieces(uploads: UnfinishedUploads, principal: Principal, part: Part) -> AsyncIterator[bytes]:
+async def _read_part(uploads: UnfinishedUploads, principal: Principal, part: Part) -> AsyncIterator[bytes]:
     if not part.blob_id:
-        async for piece in pieces_of(uploads.part(principal, part.id)):
-            yield piece
+        async for chunk in iter_chunks(uploads.part(principal, part.id)):
+            yield chunk
         return
     reader = await (await uploads.context.peers.blobs(part.instance_id)).open(part.blob_id)
     try:
-        async for piece in pieces_of(reader):
-            yield piece
+        async for chunk in iter_chunks(reader):
+            yield chunk
     finally:
         reader.close()
 
 
-async def _forget(uploads: UnfinishedUploads, principal: Principal, part: Part) -> None:
+async def _remove_part(uploads: UnfinishedUploads, principal: Principal, part: Part) -> None:
     """Remove a part. For a part on another node, the blob is deleted now and the upload is left to expire."""
     if part.blob_id:
         await (await uploads.context.peers.blobs(part.instance_id)).delete(part.blob_id)

@@ -11,12 +11,12 @@ from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import CallFSError, ChecksumMismatch, ResourceLocked
 from callfs.fs.commit import publish_content, write_placements
 from callfs.fs.context import FileContext
-from callfs.fs.copy_blob import NewContent, pieces_of
+from callfs.fs.copy_blob import NewContent, iter_chunks
 from callfs.fs.namespace import move, write_locks
 from callfs.fs.new_placement import placement_of_content
 from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
 from callfs.fs.uploads.plan import UploadPlan
-from callfs.fs.write import put_file, replacement
+from callfs.fs.write import put_command_factory, put_file
 from callfs.fs.write_checks import check_put
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import AttributeChanges, Written
@@ -51,10 +51,10 @@ async def check_upload(context: FileContext, principal: Principal, plan: UploadP
     placement_of_content(context, await check_put(context, principal, plan.path, upload), upload)
     locks = [lock for lock in await write_locks(context) if covers(lock, plan.path)]
     tokens = plan.preconditions.lock_tokens
-    known = {lock.path for lock in locks if lock.token in tokens and lock.user == principal.user}
+    held_paths = {lock.path for lock in locks if lock.token in tokens and lock.user == principal.user}
     for lock in locks:
-        place = None if lock.path in known else await context.metadata.get(lock.path)
-        if place is not None and place.id == lock.inode_id:
+        locked_inode = None if lock.path in held_paths else await context.metadata.get(lock.path)
+        if locked_inode is not None and locked_inode.id == lock.inode_id:
             raise ResourceLocked(f"{lock.path} is locked by {lock.user}")
 
 
@@ -72,24 +72,24 @@ async def publish_upload(
     """
     existing = await context.metadata.get(plan.path)
     if existing is not None and existing.content_id == plan.content_id:
-        return await _with_time(context, principal, plan, Written(existing, True))
+        return await _apply_mtime(context, principal, plan, Written(existing, True))
     upload = upload_of(plan)
     placement = placement_of_content(context, await check_put(context, principal, plan.path, upload), upload)
-    command = replacement(context, principal, plan.path, upload, plan.content_id)
+    command = put_command_factory(context, principal, plan.path, upload, plan.content_id)
     next_blob_is_for(plan.path)
     if placement == INLINE:
         small = upload_of(plan, await content.read(0, plan.length))
         written = await put_file(context, principal, plan.path, small, plan.content_id)
-    elif (linked := await _linked(context, plan, content, placement)) is not None:
+    elif (linked := await _link_as_blob(context, plan, content, placement)) is not None:
         written = await publish_content(context, plan.path, linked, command)
     else:
         digest = ExpectedDigest("sha256", await content.sha256())
-        copied = replace(upload_of(plan, pieces_of(content)), digests=(*plan.digests, digest))
+        copied = replace(upload_of(plan, iter_chunks(content)), digests=(*plan.digests, digest))
         written = await put_file(context, principal, plan.path, copied, plan.content_id)
-    return await _with_time(context, principal, plan, written)
+    return await _apply_mtime(context, principal, plan, written)
 
 
-async def _linked(
+async def _link_as_blob(
     context: FileContext, plan: UploadPlan, content: IPartialUpload, placement: Placement
 ) -> NewContent | None:
     """
@@ -97,8 +97,8 @@ async def _linked(
 
     Return ``None`` if the content belongs in another location or must be read to verify a digest.
     """
-    is_here = placement == LocalPlacement(context.settings.instance_id)
-    if not is_here or write_placements(context, placement) != (placement,):
+    is_own_disk = placement == LocalPlacement(context.settings.instance_id)
+    if not is_own_disk or write_placements(context, placement) != (placement,):
         return None
     if any(digest.algorithm != "sha256" for digest in plan.digests):
         return None
@@ -110,7 +110,7 @@ async def _linked(
     return None if committed is None else NewContent.committed(blob_id, placement, committed)
 
 
-async def _with_time(context: FileContext, principal: Principal, plan: UploadPlan, written: Written) -> Written:
+async def _apply_mtime(context: FileContext, principal: Principal, plan: UploadPlan, written: Written) -> Written:
     """Set the mtime that the client specified. A failure is only logged, as it does not justify a new upload."""
     inode = written.inode
     if plan.mtime is None or inode.mtime == plan.mtime or inode.etag is None:

@@ -16,27 +16,27 @@ from callfs.errors import (
 )
 
 
-def gone() -> FileNotFound:
+def upload_not_found() -> FileNotFound:
     """Return the error for an upload that does not exist."""
     return FileNotFound("the upload does not exist or has expired; start a new one")
 
 
-def elsewhere(offset: int) -> Conflict:
+def offset_mismatch(offset: int) -> Conflict:
     """Return the error for a request whose offset does not match the upload's."""
     return Conflict(f"the upload is at byte {offset}; query the offset with HEAD and resume from there")
 
 
-def too_much(missing: int) -> PayloadTooLarge:
+def length_exceeded(remaining: int) -> PayloadTooLarge:
     """Return the error for a body that exceeds the upload's declared length."""
-    return PayloadTooLarge(f"the body exceeds the remaining {missing} bytes of this upload")
+    return PayloadTooLarge(f"the body exceeds the remaining {remaining} bytes of this upload")
 
 
-def undecided(error: CallFSError | None = None) -> ResourceLocked:
+def not_yet_published(error: CallFSError | None = None) -> ResourceLocked:
     """Return the error for an upload that is complete but not yet published."""
     reason = "" if error is None else f": {error.message}"
     return ResourceLocked(f"the upload is complete but not stored yet{reason}; retry shortly")
 
 
-def in_the_way(error: CallFSError) -> PreconditionFailed:
+def to_precondition_failed(error: CallFSError) -> PreconditionFailed:
     """Convert a conflict to a 412 error, because tus clients interpret 409 only as an offset mismatch."""
     return PreconditionFailed(error.message)

@@ -11,28 +11,28 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.errors import ResourceLocked
 from callfs.runtime.deferreds import with_timeout
 
-PATIENCE_SECONDS = 0.7
+TAKEOVER_TIMEOUT_SECONDS = 0.7
 """How long a request waits for the previous one to stop. Clients should get a response within a second."""
 
 T = TypeVar("T")
 
 
-class _Turn:
+class _Holder:
     """The work of one request that holds or awaits the lock."""
 
-    def __init__(self, lasts: bool) -> None:
-        self.gives_way = False
-        self._lasts = lasts
+    def __init__(self, preemptible: bool) -> None:
+        self.is_preempted = False
+        self._preemptible = preemptible
         self.work: Deferred[Any] | None = None
 
-    def give_way(self) -> None:
+    def preempt(self) -> None:
         """Cancel the work if it is preemptible."""
-        self.gives_way = self._lasts
-        if self._lasts and self.work is not None:
+        self.is_preempted = self._preemptible
+        if self._preemptible and self.work is not None:
             self.work.cancel()
 
 
-class Turns:
+class TakeoverLock:
     """
     A lock that a new request can take over from the previous one, whose client may have disconnected long ago.
 
@@ -42,37 +42,37 @@ class Turns:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._lock = DeferredLock()
-        self._newest: _Turn | None = None
+        self._newest: _Holder | None = None
 
     @property
     def is_free(self) -> bool:
         """Whether no request holds the lock."""
         return not self._lock.locked
 
-    async def take(self, work: Callable[[], Coroutine[Deferred[Any], Any, T]], lasts: bool = False) -> T:
+    async def run(self, work: Callable[[], Coroutine[Deferred[Any], Any, T]], preemptible: bool = False) -> T:
         """
         Preempt the current holder, then run ``work`` while holding the lock.
 
         :param preemptible: whether the work waits for its client. If so, a newer request cancels it.
         :raises callfs.errors.ResourceLocked: a newer request arrived, or the previous one did not stop in time.
         """
-        turn, before = _Turn(lasts), self._newest
-        self._newest = turn
-        if before is not None:
-            before.give_way()
-        await with_timeout(self._lock.acquire(), PATIENCE_SECONDS, self._clock, _busy)
+        holder, previous = _Holder(preemptible), self._newest
+        self._newest = holder
+        if previous is not None:
+            previous.preempt()
+        await with_timeout(self._lock.acquire(), TAKEOVER_TIMEOUT_SECONDS, self._clock, _busy)
         try:
-            if turn.gives_way:
+            if holder.is_preempted:
                 raise _taken_over()
-            turn.work = Deferred.fromCoroutine(work())
-            return await turn.work  # type: ignore[no-any-return]
+            holder.work = Deferred.fromCoroutine(work())
+            return await holder.work  # type: ignore[no-any-return]
         except CancelledError:
-            if turn.gives_way:
+            if holder.is_preempted:
                 raise _taken_over() from None
             raise
         finally:
-            turn.work = None
-            if self._newest is turn:
+            holder.work = None
+            if self._newest is holder:
                 self._newest = None
             self._lock.release()
 

@@ -28,24 +28,30 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.types import ExpectedDigest
-from callfs.fs.uploads.intake import Source, take_in
+from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import Progress, StoredFile, UploadPlan, with_length
 from callfs.fs.uploads.publish import check_upload, publish_upload
-from callfs.fs.uploads.refusals import elsewhere, gone, in_the_way, too_much, undecided
-from callfs.fs.uploads.turns import PATIENCE_SECONDS, Turns
+from callfs.fs.uploads.refusals import (
+    length_exceeded,
+    not_yet_published,
+    offset_mismatch,
+    to_precondition_failed,
+    upload_not_found,
+)
+from callfs.fs.uploads.turns import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
 from callfs.ids import new_blob_id
 from callfs.model import Principal
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 
-MOST_OPEN = 1000
+MAX_OPEN_UPLOADS = 1000
 """Maximum number of unfinished uploads per user and node."""
 
-_CLEARED_EVERY_SECONDS = 900.0
-_RESULT_SECONDS = 24 * 3600.0
+_EXPIRY_INTERVAL_SECONDS = 900.0
+_RESULT_RETENTION_SECONDS = 24 * 3600.0
 """How long the result of a finished upload is kept, for clients that missed the final response."""
 
-_UNDECIDED = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage)
+_TRANSIENT_ERRORS = (RetryableError, OutcomeUnknown, InternalError, InsufficientStorage)
 """Errors that a later attempt may overcome, so the upload's data is kept."""
 
 _log = Logger()
@@ -54,10 +60,10 @@ _log = Logger()
 class _Upload:
     """One unfinished upload."""
 
-    def __init__(self, content: IPartialUpload, plan: UploadPlan, turns: Turns) -> None:
+    def __init__(self, content: IPartialUpload, plan: UploadPlan, lock: TakeoverLock) -> None:
         self.content = content
         self.plan = plan
-        self.turns = turns
+        self.lock = lock
         self.is_publishing = False
         self.published = Signal()
         self.stored: StoredFile | None = None
@@ -87,13 +93,13 @@ class UnfinishedUploads:
         self._contents = contents
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
-        self._clearing = PeriodicJob(
+        self._expiry_job = PeriodicJob(
             "uploads",
-            self._clear,
-            interval_seconds=_CLEARED_EVERY_SECONDS,
+            self._remove_expired,
+            interval_seconds=_EXPIRY_INTERVAL_SECONDS,
             clock=context.clock,
             metrics=context.metrics,
-            failed=self._not_cleared,
+            failed=self._on_expiry_failure,
         )
 
     @returns_deferred
@@ -110,11 +116,11 @@ class UnfinishedUploads:
                 )
                 if content.changed_at + self._expiry < self.context.now():
                     await content.remove()
-        self._clearing.start(at_once=True)
+        self._expiry_job.start(at_once=True)
 
     def stop(self) -> Deferred[None]:
         """Stop the expiry job."""
-        return self._clearing.stop()
+        return self._expiry_job.stop()
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """
@@ -131,18 +137,22 @@ class UnfinishedUploads:
             try:
                 await check_upload(self.context, principal, plan)
             except (Conflict, ResourceLocked) as error:
-                raise in_the_way(error) from error
-        if sum(upload.plan.user == principal.user for upload in self._open.values()) >= MOST_OPEN:
+                raise to_precondition_failed(error) from error
+        if sum(upload.plan.user == principal.user for upload in self._open.values()) >= MAX_OPEN_UPLOADS:
             raise RateLimited(
-                f"you have {MOST_OPEN} unfinished uploads on this node; finish or delete some first", 60
+                f"you have {MAX_OPEN_UPLOADS} unfinished uploads on this node; finish or delete some first", 60
             )
         context = self.context
         upload_id = new_blob_id(context.now(), context.token_bytes)
         content = await self._contents.create(
             upload_id, msgspec.json.encode(plan), None if plan.deferred else plan.length
         )
-        begun = self._add(content, plan)
-        return self._progress(begun) if plan.length or plan.is_part else await self._published(principal, begun)
+        created = self._add(content, plan)
+        return (
+            self._progress(created)
+            if plan.length or plan.is_part
+            else await self._publish_and_wait(principal, created)
+        )
 
     async def progress(self, principal: Principal, upload_id: str) -> Progress:
         """
@@ -153,25 +163,25 @@ class UnfinishedUploads:
         """
         upload = self._open.get(upload_id)
         if upload is None:
-            return await self._finished(principal, upload_id)
+            return await self._finished_progress(principal, upload_id)
         _check_user(principal, upload.plan)
 
-        async def look() -> Progress:
+        async def query() -> Progress:
             await upload.content.checkpoint()
             upload.content.start_hashing()
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
             try:
-                work = Deferred.fromCoroutine(self._published(principal, upload))
-                return await with_timeout(work, PATIENCE_SECONDS, self.context.clock, undecided)
+                work = Deferred.fromCoroutine(self._publish_and_wait(principal, upload))
+                return await with_timeout(work, TAKEOVER_TIMEOUT_SECONDS, self.context.clock, not_yet_published)
             except ResourceLocked:
                 raise
-            except _UNDECIDED as error:
-                raise undecided(error) from error
+            except _TRANSIENT_ERRORS as error:
+                raise not_yet_published(error) from error
             except CallFSError:
-                raise gone() from None
+                raise upload_not_found() from None
 
-        return await upload.turns.take(look)
+        return await upload.lock.run(query)
 
     async def receive(
         self,
@@ -196,28 +206,28 @@ class UnfinishedUploads:
         """
         upload = self._open.get(upload_id)
         if upload is None:
-            finished = await self._finished(principal, upload_id)
+            finished = await self._finished_progress(principal, upload_id)
             if offset != finished.offset:
-                raise elsewhere(finished.offset)
+                raise offset_mismatch(finished.offset)
             return finished
         _check_user(principal, upload.plan)
 
         async def add() -> Progress:
-            kept = await upload.content.checkpoint()
+            stored_bytes = await upload.content.checkpoint()
             upload.content.start_hashing()
-            if offset != kept:
-                raise elsewhere(kept)
-            if length is not None and (plan := with_length(upload.plan, length, kept)) != upload.plan:
+            if offset != stored_bytes:
+                raise offset_mismatch(stored_bytes)
+            if length is not None and (plan := with_length(upload.plan, length, stored_bytes)) != upload.plan:
                 await upload.change_plan(plan)
-            missing = upload.plan.length - kept
-            if body.declared_length is not None and body.declared_length > missing:
-                raise too_much(missing)
-            await take_in(upload.content, missing, body, checksum)
+            remaining = upload.plan.length - stored_bytes
+            if body.declared_length is not None and body.declared_length > remaining:
+                raise length_exceeded(remaining)
+            await append_body(upload.content, remaining, body, checksum)
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
-            return await self._published(principal, upload)
+            return await self._publish_and_wait(principal, upload)
 
-        return await upload.turns.take(add, lasts=True)
+        return await upload.lock.run(add, preemptible=True)
 
     async def remove(self, principal: Principal, upload_id: str) -> None:
         """
@@ -228,16 +238,16 @@ class UnfinishedUploads:
         """
         upload = self._open.get(upload_id)
         if upload is None:
-            await self._finished(principal, upload_id)
+            await self._finished_progress(principal, upload_id)
             return
         _check_user(principal, upload.plan)
 
         async def end() -> None:
             if upload.is_publishing:
-                raise undecided()
-            await self._forget(upload)
+                raise not_yet_published()
+            await self._delete(upload)
 
-        await upload.turns.take(end)
+        await upload.lock.run(end)
 
     # Methods used for concatenation.
 
@@ -266,27 +276,27 @@ class UnfinishedUploads:
             raise PeerUnavailable("a part cannot be transferred to another node")
         return blob_id, committed.size
 
-    async def write(self, upload_id: str, piece: bytes) -> None:
+    async def write(self, upload_id: str, chunk: bytes) -> None:
         """Append to an upload that no client writes to."""
         content = self._open[upload_id].content
-        await content.write(piece)
+        await content.write(chunk)
 
     async def complete(self, principal: Principal, upload_id: str) -> Progress:
         """Publish an upload whose content has been fully written."""
         upload = self._open[upload_id]
         await upload.content.checkpoint()
-        return await self._published(principal, upload)
+        return await self._publish_and_wait(principal, upload)
 
     def _add(self, content: IPartialUpload, plan: UploadPlan) -> _Upload:
-        upload = self._open[content.id] = _Upload(content, plan, Turns(self.context.clock))
+        upload = self._open[content.id] = _Upload(content, plan, TakeoverLock(self.context.clock))
         self.context.metrics.unfinished_uploads(len(self._open))
         return upload
 
-    async def _forget(self, upload: _Upload) -> None:
-        self._dropped(upload)
+    async def _delete(self, upload: _Upload) -> None:
+        self._unregister(upload)
         await upload.content.remove()
 
-    def _dropped(self, upload: _Upload) -> None:
+    def _unregister(self, upload: _Upload) -> None:
         self._open.pop(upload.content.id, None)
         self.context.metrics.unfinished_uploads(len(self._open))
 
@@ -300,10 +310,10 @@ class UnfinishedUploads:
             etag=stored.etag if stored else None,
         )
 
-    async def _finished(self, principal: Principal, upload_id: str) -> Progress:
+    async def _finished_progress(self, principal: Principal, upload_id: str) -> Progress:
         result = None if self._contents is None else await self._contents.result(upload_id)
         if result is None:
-            raise gone()
+            raise upload_not_found()
         stored = msgspec.json.decode(result, type=StoredFile)
         _check_user(principal, stored.plan)
         return Progress(
@@ -314,7 +324,7 @@ class UnfinishedUploads:
             etag=stored.etag,
         )
 
-    async def _published(self, principal: Principal, upload: _Upload) -> Progress:
+    async def _publish_and_wait(self, principal: Principal, upload: _Upload) -> Progress:
         """Publish a complete upload and wait for the result. Publication continues if the caller is cancelled."""
         if upload.stored is None and not upload.is_publishing:
             upload.is_publishing, upload.error = True, None
@@ -332,15 +342,15 @@ class UnfinishedUploads:
             if not await self._was_replaced(upload):
                 await publish_upload(self.context, principal, upload.plan, upload.content)
             stored = StoredFile(plan=upload.plan, etag=f'"{upload.plan.content_id}"')
-            await self._remember(upload, stored)
+            await self._store_result(upload, stored)
             upload.stored = stored
-        except _UNDECIDED as error:
+        except _TRANSIENT_ERRORS as error:
             upload.error = error
             if not isinstance(error, OutcomeUnknown | InternalError):
-                await self._note_found(upload, None)
+                await self._record_found(upload, None)
         except CallFSError as error:
-            upload.error = in_the_way(error) if isinstance(error, Conflict) else error
-            await self._forget(upload)
+            upload.error = to_precondition_failed(error) if isinstance(error, Conflict) else error
+            await self._delete(upload)
         except Exception:
             _log.failure("the upload of {path} can't be finished", event="upload_failed", path=upload.plan.path)
             upload.error = InternalError("the upload cannot be finished at the moment")
@@ -358,11 +368,11 @@ class UnfinishedUploads:
         existing = await self.context.metadata.get(plan.path)
         found = "" if existing is None else existing.etag or ""
         if plan.found is None:
-            await self._note_found(upload, found)
+            await self._record_found(upload, found)
             return False
         return plan.preconditions.if_none_match is None and found not in (plan.found, f'"{plan.content_id}"')
 
-    async def _note_found(self, upload: _Upload, found: str | None) -> None:
+    async def _record_found(self, upload: _Upload, found: str | None) -> None:
         """Durably record the path's entity tag before an attempt. ``None`` means that no attempt is unresolved."""
         plan = msgspec.structs.replace(upload.plan, found=found)
         try:
@@ -374,28 +384,28 @@ class UnfinishedUploads:
                 raise
             upload.plan = plan
 
-    async def _remember(self, upload: _Upload, stored: StoredFile) -> None:
+    async def _store_result(self, upload: _Upload, stored: StoredFile) -> None:
         """Replace the upload's data with its result. The file exists even if this fails."""
         try:
             await upload.content.finish(msgspec.json.encode(stored))
         except CallFSError:
             await upload.content.remove()
-        self._dropped(upload)
+        self._unregister(upload)
 
-    async def _clear(self) -> None:
+    async def _remove_expired(self) -> None:
         assert self._contents is not None
         now = self.context.now()
         for upload in list(self._open.values()):
-            if upload.content.changed_at + self._expiry < now and upload.turns.is_free and not upload.is_publishing:
+            if upload.content.changed_at + self._expiry < now and upload.lock.is_free and not upload.is_publishing:
                 _log.info("an upload of {path} has expired", event="upload_expired", path=upload.plan.path)
-                await self._forget(upload)
-        await self._contents.purge_results(now - microseconds(_RESULT_SECONDS))
+                await self._delete(upload)
+        await self._contents.purge_results(now - microseconds(_RESULT_RETENTION_SECONDS))
 
-    def _not_cleared(self, error: Exception) -> None:
+    def _on_expiry_failure(self, error: Exception) -> None:
         self.context.metrics.error("uploads", type(error).__name__)
         _log.failure("expired uploads could not be removed", event="uploads_not_cleared")
 
 
 def _check_user(principal: Principal, plan: UploadPlan) -> None:
     if plan.user != principal.user:
-        raise gone()
+        raise upload_not_found()

@@ -304,7 +304,7 @@ class Channel(ResponseWriter):
         if self._state is _CLOSED or exchange is None or head is None:
             return
         if not self.complete:
-            self.cut()
+            self.abort()
         elif not self.close_after:
             self._next_request()
         elif self._client_finished or (exchange.body.complete and not head.keep_alive and not self._input):

@@ -44,7 +44,7 @@ class SiteConnection(Protocol):
     def finish_soon(self) -> None:
         """Close the connection for shutdown: now if it is idle, otherwise after its in-flight requests."""
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close the connection immediately."""
 
 
@@ -120,7 +120,7 @@ class Door(TwistedProtocol):
         self._ended = ended
         self._layer: Any = None
         self._speaker: Speaker | None = None
-        self._timer = IdleTimer(clock, self.cut)
+        self._timer = IdleTimer(clock, self.abort)
 
     def connectionMade(self) -> None:
         self._timer.start(OPENING_SECONDS)
@@ -160,11 +160,11 @@ class Door(TwistedProtocol):
                 # Clients that keep the connection pooled never send one.
                 self.transport.loseConnection()
         else:
-            self.cut()
+            self.abort()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """See :class:`SiteConnection`."""
         if self._speaker is not None:
-            self._speaker.cut()
+            self._speaker.abort()
         elif self.transport is not None:
             self.transport.abortConnection()

@@ -63,10 +63,10 @@ class Carrier(ResponseStream, Protocol):
     def hand_over(self, upgraded: Upgraded) -> None:
         """Hand the connection over to another protocol. :meth:`Exchange.upgrade_ended` is called when it closes."""
 
-    def taken_bytes(self) -> int:
+    def acked_bytes(self) -> int:
         """Return a counter that increases as long as the client keeps acknowledging response data."""
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Abort immediately, so that the client cannot mistake a partial response for a complete one."""
 
     def exchange_ended(self) -> None:
@@ -302,7 +302,7 @@ class Exchange:
                 await self._waiting_for(send(self._carrier, head))
             return not self._gone
         except (CancelledError, ClientGone):
-            self._carrier.cut()
+            self._carrier.abort()
             return False
         except Exception as error:
             self._not_delivered(error)
@@ -318,7 +318,7 @@ class Exchange:
         if not isinstance(error, CallFSError):
             self._log_failure()
         if self._carrier.begun:
-            self._carrier.cut()
+            self._carrier.abort()
             return
         response = error_as_response(error if isinstance(error, CallFSError) else internal_error())
         self._status = response.status
@@ -341,7 +341,7 @@ class Exchange:
         """Abort the connection if the exchange itself failed, so that a bug in this module cannot leak it."""
         if failure is not None:
             self._context.log.failure("request {request_id} failed", failure, request_id=self.request_id)
-            self._carrier.cut()
+            self._carrier.abort()
 
     def upgrade_ended(self) -> None:
         """Finish the exchange after the upgraded connection has closed."""

@@ -259,7 +259,7 @@ class CallFSSite(Factory):
     def _abort_all(self) -> None:
         self._deadline = None
         for connection in (*self._open, *self._refused):
-            connection.cut()
+            connection.abort()
 
     def _all_ended(self) -> None:
         stopped, self._stopped = self._stopped, None

@@ -235,7 +235,7 @@ class ResponseWriter(Protocol):
     def end(self) -> None:
         """Mark the body as complete. Abort the connection if the body does not match its declared length."""
         if self._owed:
-            self.cut()
+            self.abort()
             return
         if self._chunked:
             self.put(LAST_CHUNK)
@@ -333,16 +333,16 @@ class ResponseWriter(Protocol):
         acknowledged = None if self._socket is None else bytes_acked(self._socket)
         return self._flushed if acknowledged is None else acknowledged
 
-    def taken_bytes(self) -> int:
+    def acked_bytes(self) -> int:
         """Return a counter that increases as long as the client keeps acknowledging response data."""
         return self._taken()
 
     def _write_expired(self) -> None:
-        self.cut()
+        self.abort()
 
     # Closing.
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Abort the connection, so that the client cannot mistake a partial response for a complete one."""
         self.was_cut = True
         self._send_held()

@@ -99,7 +99,7 @@ class HTTP2Connection(Protocol):
         self._goodbye: Any = None
         self._last_said = False
         self._idle_timer = IdleTimer(context.clock, self.finish_soon)
-        self._write_timer = ReaderTimer(context.clock, self.cut, self._taken, context.settings.slowest_reader)
+        self._write_timer = ReaderTimer(context.clock, self.abort, self._taken, context.settings.slowest_reader)
 
     # Connection lifecycle.
 
@@ -125,7 +125,7 @@ class HTTP2Connection(Protocol):
         for stream in tuple(self._streams.values()):
             stream.lost()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close the connection immediately."""
         self.transport.abortConnection()
 

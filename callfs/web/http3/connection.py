@@ -109,12 +109,12 @@ class HTTP3Connection:
         self._timer: IDelayedCall | None = None
         self._idle_timer = IdleTimer(context.clock, self.finish_soon)
         self._life_timer = IdleTimer(context.clock, self._ask_for_life)
-        self._write_timer = IdleTimer(context.clock, self.cut)
+        self._write_timer = IdleTimer(context.clock, self.abort)
         self._idle_timer.start(context.settings.read_timeout_seconds)
 
     # Closing.
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close the connection immediately."""
         self._close(ErrorCode.H3_INTERNAL_ERROR if self._streams else ErrorCode.H3_NO_ERROR)
 
@@ -131,7 +131,7 @@ class HTTP3Connection:
             return
         self._state = State.LEAVING
         if self._http is None:
-            self.cut()
+            self.abort()
         elif self._streams:
             self._http.announce_end()
             self._port.wake(self)

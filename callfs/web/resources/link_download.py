@@ -154,7 +154,7 @@ class DownloadResource:
             raise RateLimited(
                 "too many password attempts for this link; retry in a minute", retry_after_seconds=wait_seconds
             )
-        if not await self._links.takes_password(found, password):
+        if not await self._links.accepts_password(found, password):
             if _is_browser(request):
                 return _page(link_page.password_page("Incorrect password."), status=403)
             raise PermissionDenied("incorrect password for this link")
@@ -163,7 +163,7 @@ class DownloadResource:
         if not is_browser and found.link.terms.kind is not LinkKind.UPLOAD:
             return await self._transfer(request, found)
         path = f"{self._base_path}/download/{token}"
-        cookie = f"{_COOKIE}={self._links.unlocked(found)}; Path={path}; HttpOnly; SameSite=Strict"
+        cookie = f"{_COOKIE}={self._links.unlock_token(found)}; Path={path}; HttpOnly; SameSite=Strict"
         headers = {"Set-Cookie": cookie + "; Secure" * request.secure, **_UNCACHED}
         return Response(
             status=303 if is_browser else 204, headers=headers | ({"Location": path} if is_browser else {})
@@ -185,7 +185,7 @@ class DownloadResource:
             raise
 
     async def _head(self, request: Request, found: FoundLink) -> Response:
-        self._links.check_free(found)
+        self._links.check_available(found)
         if found.link.terms.kind is LinkKind.FOLDER:
             return await self._archive(request, found)
         return Response(headers=self._headers(found.inode), content_length=found.inode.size, policy=Policy.STORED)
@@ -209,7 +209,7 @@ class DownloadResource:
             response = self._content(request, opened)
         except BaseException:
             opened.reader.close()
-            use.end(counts=False)
+            use.end(completed=False)
             raise
         return self._counted(response, found, use, _has_last_byte(response, opened.inode.size))
 
@@ -222,7 +222,7 @@ class DownloadResource:
 
     def _counted(self, response: Response, found: FoundLink, use: LinkUse, is_last_part: bool) -> Response:
         def sent(whole: bool) -> None:
-            use.end(counts=whole and is_last_part)
+            use.end(completed=whole and is_last_part)
             if whole and is_last_part:
                 self._metrics.link_consumed("success")
 

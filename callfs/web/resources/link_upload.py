@@ -104,7 +104,7 @@ class LinkUploadResource:
         except (PermissionDenied, ParentNotADirectory):
             raise PermissionDenied("a file with this name cannot be stored here") from None
         finally:
-            use.end(counts=stored)
+            use.end(completed=stored)
         self._metrics.link_consumed("success")
         return Response(status=201, path=path, link_of=found.link.created_by)
 

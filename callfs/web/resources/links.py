@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import BadRequest, NotAFile, PayloadTooLarge, RateLimited
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.links.passwords import MOST_CHARACTERS
+from callfs.fs.links.passwords import MAX_PASSWORD_LENGTH
 from callfs.fs.links.shared import link_id
 from callfs.fs.links.tokens import parse_token, token_hash
 from callfs.model import MAX_LINK_USES, Inode, Link, LinkKind, LinkTerms
@@ -124,7 +124,7 @@ class LinkResource:
     @route(router, "/v1/links", methods=("GET",))
     async def own(self, request: Request) -> Response:
         """List the caller's links that can still be used."""
-        found = await self._links.of_user(request.principal.user)
+        found = await self._links.list_for_user(request.principal.user)
         return json_response(request, {"links": [_entry(*each) for each in found]}, headers=_UNCACHED)
 
     @route(router, "/v1/links/{id}", methods=("DELETE",))
@@ -144,8 +144,8 @@ def _check(order: LinkOrder) -> None:
         raise BadRequest(f"expiry_seconds must be a whole number from 1 to {MAX_EXPIRY_SECONDS}")
     if order.max_uses is not None and not 1 <= order.max_uses <= MAX_LINK_USES:
         raise BadRequest(f"max_uses must be a whole number from 1 to {MAX_LINK_USES}")
-    if order.password is not None and not 1 <= len(order.password) <= MOST_CHARACTERS:
-        raise BadRequest(f"password must be 1 to {MOST_CHARACTERS} characters long")
+    if order.password is not None and not 1 <= len(order.password) <= MAX_PASSWORD_LENGTH:
+        raise BadRequest(f"password must be 1 to {MAX_PASSWORD_LENGTH} characters long")
 
 
 def _entry(link: Link, inode: Inode) -> dict[str, object]:

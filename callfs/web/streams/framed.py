@@ -15,7 +15,7 @@ class Framed:
 
     bytes_sent: int
 
-    def taken_bytes(self) -> int:
+    def acked_bytes(self) -> int:
         """Return a counter that increases as long as the connection accepts more data."""
         return self.bytes_sent
 

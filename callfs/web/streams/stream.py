@@ -127,7 +127,7 @@ class Stream(Framed):
         self._out: Deferred[None] = Deferred()
         self._read_timer = IdleTimer(context.clock, self._read_expired)
         self._write_timer = ReaderTimer(
-            context.clock, self.cut, lambda: self.bytes_sent - self._queued, context.settings.slowest_reader
+            context.clock, self.abort, lambda: self.bytes_sent - self._queued, context.settings.slowest_reader
         )
 
     # Request.
@@ -280,7 +280,7 @@ class Stream(Framed):
     def end(self) -> None:
         """Mark the body as complete. Reset the stream if the body does not match its declared length."""
         if self._owed:
-            self.cut()
+            self.abort()
             return
         self._complete = True
         self._connection.has_data(self, first=self.bytes_sent <= SMALL_BODY_BYTES)
@@ -291,7 +291,7 @@ class Stream(Framed):
         await self._out
         return self._sent_whole and await self._connection.all_taken(self.id)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Reset the stream, so that the client cannot mistake a partial response for a complete one."""
         if self._closed:
             return
@@ -307,7 +307,7 @@ class Stream(Framed):
         if exchange is not None:
             exchange.body.discard()
         if not self._complete:
-            self.cut()
+            self.abort()
         self._connection.stream_ended(self)
 
     @property

@@ -8,7 +8,7 @@ from urllib.parse import quote, urlsplit
 
 from callfs.errors import BadRequest, CallFSError, FileNotFound, PayloadTooLarge, UnsupportedMediaType
 from callfs.fs.types import ExpectedDigest
-from callfs.fs.uploads.joining import Part, join
+from callfs.fs.uploads.joining import Part, concatenate
 from callfs.fs.uploads.plan import PARTIAL, Progress, UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import TokenBytes, new_content_id
@@ -71,7 +71,7 @@ class OwnUploads:
         if concat.startswith("final;"):
             parts = [await self._part(request, url, others) for url in concat.removeprefix("final;").split()]
             plan = self._plan(request, sum(part.size for part in parts), concat)
-            progress = await join(self._uploads, request.principal, plan, parts)
+            progress = await concatenate(self._uploads, request.principal, plan, parts)
             for part in parts:
                 if part.instance_id:
                     with suppress(CallFSError):  # on failure the part is left to expire

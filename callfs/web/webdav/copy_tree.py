@@ -35,7 +35,7 @@ async def copy_tree(
     if not (source.is_directory or replace):
         await _copy_file(filesystem, principal, source, destination, known)
         return
-    async with filesystem.copies.folder(principal, paths.parent(destination), known) as beside:
+    async with filesystem.copies.temporary_directory(principal, paths.parent(destination), known) as beside:
         if source.is_directory:
             whole = beside.path
             await _copy_folder(filesystem, principal, source, whole, known, alone)

@@ -95,7 +95,7 @@ class TestLosses(TestCase):
                 shards, stored = await self.stored(4, 2, size)
                 await shards.damage(stored.shards[index], stripe * CHUNK)
                 damaged: list[Shard] = []
-                reader = shards.reader(lacking(stored, [5 - index]), damaged=damaged.extend)
+                reader = shards.reader(lacking(stored, [5 - index]), on_damaged=damaged.extend)
                 assert await reader.read(0, size) == content(size)
                 if index < 4:
                     assert [shard.index for shard in damaged] == [index]
@@ -189,7 +189,7 @@ class TestReading(TestCase):
         """Nothing is reported."""
         damaged: list[Shard] = []
         self.shards.away = {self.node(0), self.node(1)}
-        reader = self.shards.reader(self.stored, damaged=damaged.extend)
+        reader = self.shards.reader(self.stored, on_damaged=damaged.extend)
         assert await reader.read(0, 200) == self.content
         assert damaged == []
         reader.close()

@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 
 from callfs.fs.erasure.stripes import (
     ChunkChecksums,
-    Cutter,
     Stripes,
+    StripeSplitter,
     checksums,
     fitting_chunk_size,
-    longest_content,
+    max_content_size,
 )
 from callfs.model import ErasurePlacement
 
@@ -39,7 +39,7 @@ def test_a_chunk_fits(data_shards: int, wanted: int, chunk_size: int) -> None:
 
 def test_content_has_a_longest_size() -> None:
     """The checksums of all chunks fit into 512 KiB: at 4+2 that is 21 GiB."""
-    assert longest_content(ErasurePlacement(4, 2, 256 * KIB)) // (1024 * MIB) == 21
+    assert max_content_size(ErasurePlacement(4, 2, 256 * KIB)) // (1024 * MIB) == 21
 
 
 @given(k=st.integers(1, 12), chunk_size=st.integers(1, 9), size=st.integers(0, 200))
@@ -55,11 +55,11 @@ def test_stripes_hold_all_of_the_content(k: int, chunk_size: int, size: int) -> 
 def test_chunks_hold_the_content(pieces: list[bytes], k: int, chunk_size: int) -> None:
     """Those of a stripe have one length, and together the content, filled up with zeros at its end."""
     placement, content = ErasurePlacement(k, 1, chunk_size), b"".join(pieces)
-    stripes, cutter = Stripes(placement, len(content)), Cutter(pieces)
+    stripes, cutter = Stripes(placement, len(content)), StripeSplitter(pieces)
     found = b""
     for stripe in range(stripes.count):
         assert cutter.size == len(content) - stripe * stripes.full_length
-        chunks = cutter.stripe(placement)
+        chunks = cutter.next_stripe(placement)
         assert [len(chunk) for chunk in chunks] == [stripes.chunk_length(stripe)] * k
         found += b"".join(chunks)
     assert cutter.size == 0

@@ -25,7 +25,7 @@ class TestAllJobs(NodesCase):
         self.s3.inner.list_set_aside = self.clock.tracked(listed_later)
         for name in NODES:
             parts = {"metadata": self.store, "now": self.now, "clock": self.clock, "metrics": self.counts[name]}
-            heartbeat = Heartbeat(instance_id=name, root_id=None, api_endpoint="", displaced=self.fail, **parts)
+            heartbeat = Heartbeat(instance_id=name, root_id=None, api_endpoint="", on_displaced=self.fail, **parts)
             janitor = Janitor(
                 backends={"localfs": self.disks[name], "s3": self.s3},
                 settings=JanitorSettings(instance_id=name),

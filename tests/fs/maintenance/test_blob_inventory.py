@@ -49,7 +49,7 @@ def test_the_difference(inventory: Inventory) -> None:
         inventory.expect([blob(number) for number in range(start, start + 500)])
     listed = [number for number in reversed(range(4000)) if number not in (0, 1234, 2999)]
     struck = sum(
-        inventory.strike([there(number, 8 if number == 77 else 7) for number in listed[start : start + 1000]])
+        inventory.mark_seen([there(number, 8 if number == 77 else 7) for number in listed[start : start + 1000]])
         for start in range(0, len(listed), 1000)
     )
     assert struck == 2996
@@ -65,8 +65,8 @@ def test_the_same_again(inventory: Inventory) -> None:
     inventory.expect([blob(1), blob(2)])
     inventory.expect([blob(2)])
     assert len(inventory) == 2
-    assert inventory.strike([there(2), there(2)]) == 1
-    assert inventory.strike([there(2)]) == 0
+    assert inventory.mark_seen([there(2), there(2)]) == 1
+    assert inventory.mark_seen([there(2)]) == 0
     assert inventory.missing("", 9) == [f"{1:026}"]
 
 

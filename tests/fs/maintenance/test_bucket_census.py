@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.fs.context import StorageContext
-from callfs.fs.maintenance.bucket_census import BucketCensus
+from callfs.fs.maintenance.bucket_census import BucketScanner
 from callfs.model import DamagedShards
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import settled
@@ -28,7 +28,7 @@ class TestBucketCensus(CodedCase):
         services = []
         for name in NODES:
             context = StorageContext(**self.parts_of(name), metrics=self.counts[name])  # type: ignore[arg-type]
-            services.append(BucketCensus(context, INTERVAL_SECONDS))
+            services.append(BucketScanner(context, INTERVAL_SECONDS))
             services[-1].startService()
         await settled(lambda: all(self.counts[name].finished["bucket_census"] for name in NODES))
         for service in services:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from callfs.errors import BadRequest, Conflict
-from callfs.fs.maintenance.closed_nodes import LOOK_AGAIN_SECONDS
+from callfs.fs.maintenance.closed_nodes import DRAIN_STATE_TTL_SECONDS
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.model import LocalPlacement
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
@@ -27,7 +27,7 @@ class ClosedCase(CodedCase):
         await self.put_at(SECOND, "/before")
         done = await self.filesystem.drain_batch(SECOND, None)
         assert (done.moved, done.closing) == (1, True)
-        await self.advance(LOOK_AGAIN_SECONDS)
+        await self.advance(DRAIN_STATE_TTL_SECONDS)
 
     async def is_empty(self) -> bool:
         """Whether the second node has nothing that a file needs."""
@@ -50,7 +50,7 @@ class TestClosed(ClosedCase):
         """One takes the node's new files for a second, then the next one."""
         for number in range(10):
             await self.put_at(SECOND, f"/{number}")
-            await self.advance(LOOK_AGAIN_SECONDS)
+            await self.advance(DRAIN_STATE_TTL_SECONDS)
         places = {(await self.places_of(f"/{number}"))[0] for number in range(10)}
         assert places == {self.on(NODE), self.on(THIRD)}
 
@@ -95,7 +95,7 @@ class TestClosed(ClosedCase):
         """It is a place as before."""
         assert await self.filesystem.draining_nodes() == {SECOND}
         assert [await self.filesystem.undrain(SECOND), await self.filesystem.undrain(SECOND)] == [True, False]
-        await self.advance(LOOK_AGAIN_SECONDS)
+        await self.advance(DRAIN_STATE_TTL_SECONDS)
         await self.put_at(SECOND, "/f")
         assert await self.places_of("/f") == [self.on(SECOND)]
 

@@ -53,7 +53,7 @@ class TestCodedFiles(NodesCase):
     async def findings(self, name: str) -> list[Finding]:
         """What a whole check of one node finds."""
         check = self.check(name)
-        reports = (check.store(), check.files(), check.blobs())
+        reports = (check.check_store(), check.check_files(), check.check_orphans())
         return [each for report in reports async for each in report if isinstance(each, Finding)]
 
     async def test_check_and_repair(self) -> None:
@@ -61,7 +61,7 @@ class TestCodedFiles(NodesCase):
         await self.advance(DAY_SECONDS)
         for name in NODES:
             assert await self.findings(name) == []
-            assert await self.repair(name).put_back() == []
+            assert await self.repair(name).restore_referenced() == []
         assert await self.contents() == FILES
 
     async def test_lost_shards(self) -> None:
@@ -138,7 +138,7 @@ class TestBadSectors(CodedCase):
                 metadata=self.store, backends=backends, instance_id=name, now=self.now, deep=True, grace_seconds=0
             )
             repair = Repair(metadata=self.store, backends=backends, now=self.now, metrics=self.metrics)
-            for finding in [each async for each in check.files() if isinstance(each, Finding)]:
+            for finding in [each async for each in check.check_files() if isinstance(each, Finding)]:
                 assert finding.kind is FindingKind.DAMAGED_SHARD
                 assert not await repair.remove_file(finding)
         assert await self.read_at(NODE, "/f") == CONTENT

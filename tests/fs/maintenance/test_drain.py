@@ -334,7 +334,7 @@ class TestForget(DrainCase):
         await self.advance(ALIVE_SECONDS - 7)
         assert await self.filesystem.forget_instance(SECOND) == self.files
         await self.refused(Conflict, self.filesystem.forget_instance(THIRD))
-        await self.filesystem.forget_instance(THIRD, although_alive=True)
+        await self.filesystem.forget_instance(THIRD, force=True)
         assert [each.id for each in await self.store.instances()] == [NODE]
 
     async def test_itself(self) -> None:

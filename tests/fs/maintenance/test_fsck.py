@@ -10,7 +10,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest, FileNotFound, OutcomeUnknown, PeerUnavailable
 from callfs.fs.filesystem import MoveRequest
 from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress
-from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyUnnamed
+from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.commands import DropGarbage
 from tests.support.commands import Commands
 from tests.support.engine import ADMIN, ALICE, HOUR_SECONDS, NODE, EngineCase, Feed, started, upload
@@ -42,7 +42,7 @@ class FsckCase(EngineCase):
         """All that a whole check finds."""
         check = self.check(**options)
         found: list[Finding] = []
-        for report in (check.store(), check.files(), check.blobs()):
+        for report in (check.check_store(), check.check_files(), check.check_orphans()):
             found += [each async for each in report if isinstance(each, Finding)]
         return found
 
@@ -138,7 +138,7 @@ class TestFindings(FsckCase):
             async def verify(self) -> list[str]:
                 return ["the parent of /x is missing"]
 
-        report = self.check(metadata=Broken()).store()
+        report = self.check(metadata=Broken()).check_store()
         assert [each.detail async for each in report if isinstance(each, Finding)] == [
             "the parent of /x is missing"
         ]
@@ -151,8 +151,8 @@ class TestFindings(FsckCase):
 
         for deep in (False, True):
             check = self.check(deep=deep)
-            assert await last(check.files()) == Progress(4, 4)
-            assert await last(check.blobs()) == Progress(4, None)
+            assert await last(check.check_files()) == Progress(4, 4)
+            assert await last(check.check_orphans()) == Progress(4, None)
 
 
 class TestBesideADaemon(FsckCase):
@@ -167,7 +167,7 @@ class TestBesideADaemon(FsckCase):
         await self.advance(2 * HOUR_SECONDS)
         unnamed = await self.only_finding()
         self.backend.steps.fail("set_aside", OSError(30, "read-only"))
-        assert await self.repair().set_aside([unnamed], judged=1) == []
+        assert await self.repair().quarantine([unnamed], examined=1) == []
         self.flushLoggedErrors(OSError)
         assert await self.findings() == []
         body.give(None)
@@ -180,7 +180,7 @@ class TestBesideADaemon(FsckCase):
         lost = await self.blob_id("/b")
         self.backend.steps.hold("open")
         arrival = self.backend.steps.arrival("open")
-        report = self.check(deep=True).files()
+        report = self.check(deep=True).check_files()
         checking = started(_collected(report))
         await arrival
         await self.put("/a", b"new")
@@ -198,7 +198,7 @@ class TestBesideADaemon(FsckCase):
         await self.advance(2 * HOUR_SECONDS)
         self.store.steps.hold("named_blobs")
         arrival = self.store.steps.arrival("named_blobs")
-        checking = started(_collected(self.check().blobs()))
+        checking = started(_collected(self.check().check_orphans()))
         await arrival
         await self.filesystem.remove(ALICE, "/a")
         row = (await self.store.garbage(self.now(), "localfs", NODE))[0]
@@ -219,7 +219,7 @@ class TestRepair(FsckCase):
         await self.backend.set_aside(aside)
         finding = await self.only_finding(deep=True)
         assert (finding.kind, finding.path) == (FindingKind.SET_ASIDE_BLOB, "/a")
-        assert await self.repair().put_back() == [aside]
+        assert await self.repair().restore_referenced() == [aside]
         assert await self.findings(deep=True) == []
 
     async def test_set_aside(self) -> None:
@@ -227,7 +227,7 @@ class TestRepair(FsckCase):
         await self.abandoned(2)
         await self.advance(2 * HOUR_SECONDS)
         found = await self.findings()
-        aside = await self.repair().set_aside(found, judged=6)
+        aside = await self.repair().quarantine(found, examined=6)
         assert sorted(aside) == sorted(str(each.blob_id) for each in found)
         assert await self.findings() == []
         assert await self.backend.inner.purge_set_aside(self.now() - int(HOUR_SECONDS)) == 0
@@ -238,7 +238,7 @@ class TestRepair(FsckCase):
         named = Finding(
             kind=FindingKind.UNNAMED_BLOB, detail="", blob_id=await self.blob_id("/a"), backend="localfs"
         )
-        assert await self.repair().set_aside([named], judged=100) == []
+        assert await self.repair().quarantine([named], examined=100) == []
         assert await self.content("/a") == b"a"
 
     async def test_too_many(self) -> None:
@@ -246,10 +246,10 @@ class TestRepair(FsckCase):
         await self.abandoned(12)
         await self.advance(2 * HOUR_SECONDS)
         found = await self.findings()
-        with pytest.raises(TooManyUnnamed, match="12 of 16"):
-            await self.repair().set_aside(found, judged=16)
+        with pytest.raises(TooManyOrphans, match="12 of 16"):
+            await self.repair().quarantine(found, examined=16)
         assert len(await self.findings()) == 12
-        await self.repair().set_aside(found, judged=16, force=True)
+        await self.repair().quarantine(found, examined=16, force=True)
         assert await self.findings() == []
 
     async def test_remove_file(self) -> None:
@@ -280,19 +280,19 @@ class TestRepair(FsckCase):
         blob_id = await self.blob_id("/a")
         await self.backend.inner.delete(blob_id)
         finding, check = await self.only_finding(), self.check()
-        assert await check.look_again(finding) == finding
+        assert await check.recheck(finding) == finding
         self.backend.steps.fail("stat", PeerUnavailable("restarting"))
-        unreadable = await check.look_again(finding)
+        unreadable = await check.recheck(finding)
         assert unreadable is not None
         assert unreadable.kind is FindingKind.UNREADABLE_BLOB
         staged = await self.backend.inner.stage(blob_id)
         await staged.write(b"a")
         await staged.commit()
-        assert await check.look_again(finding) is None
+        assert await check.recheck(finding) is None
         await self.backend.inner.delete(blob_id)
         await self.put("/a", b"new")
-        assert await check.look_again(finding) is None
-        assert await check.look_again(Finding(kind=FindingKind.STORE, detail="", path="/d")) is None
+        assert await check.recheck(finding) is None
+        assert await check.recheck(Finding(kind=FindingKind.STORE, detail="", path="/d")) is None
 
     async def test_file_that_is_well_again(self) -> None:
         """A file that has other content by now, or is no file, isn't removed."""
@@ -326,7 +326,7 @@ class TestSeveralBackends(NodesCase):
         check = self.check(name, **options)
         return [
             (each.kind, each.path, each.backend)
-            for report in (check.files(), check.blobs())
+            for report in (check.check_files(), check.check_orphans())
             async for each in report
             if isinstance(each, Finding)
         ]
@@ -369,7 +369,7 @@ class TestSeveralBackends(NodesCase):
         removed, lost = await self.on_s3("/removed"), await self.on_s3("/lost")
         self.s3.steps.hold("list_blobs")
         arrival = self.s3.steps.arrival("list_blobs")
-        checking = started(_collected(self.check(NODE).files()))
+        checking = started(_collected(self.check(NODE).check_files()))
         await arrival
         await self.filesystem.remove(ADMIN, "/removed")
         await self.filesystem.move(ADMIN, MoveRequest(source="/lost", destination="/renamed"))
@@ -382,7 +382,7 @@ class TestSeveralBackends(NodesCase):
         """Nothing is said about files in S3 then: the check fails."""
         await self.put_at(NODE, "/f")
         self.s3.steps.fail("list_blobs", PeerUnavailable("silent"))
-        await self.refused(PeerUnavailable, _collected(self.check(NODE).files()))
+        await self.refused(PeerUnavailable, _collected(self.check(NODE).check_files()))
 
     async def on_s3(self, path: str) -> str:
         """The blob of a file there."""

@@ -29,8 +29,8 @@ class TestPresence(EngineCase):
             now=self.now,
             clock=self.clock,
             metrics=self.metrics,
-            displaced=self.displaced.append,
-            has_root=self.root_is_there,
+            on_displaced=self.displaced.append,
+            has_data_directory=self.root_is_there,
             interval_seconds=10.0,
         )
         self.addCleanup(lambda: presence.stopService())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.context import JanitorSettings
-from callfs.fs.maintenance.garbage import BATCH, LAST_RETRY_SECONDS
+from callfs.fs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import KICK_SECONDS
 from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started
@@ -83,10 +83,10 @@ class TestGarbage(JanitorCase):
 
     async def test_many(self) -> None:
         """A queue longer than a batch goes whole."""
-        await self.replaced(2 * BATCH + 1)
+        await self.replaced(2 * BATCH_SIZE + 1)
         self.janitor.startService()
         await self.has_blobs(0)
-        assert self.metrics.of["garbage_deleted", "localfs"] == 2 * BATCH + 1
+        assert self.metrics.of["garbage_deleted", "localfs"] == 2 * BATCH_SIZE + 1
 
     async def test_deletion_fails(self) -> None:
         """A blob that can't be deleted is counted and tried again, later and later; it isn't forgotten."""
@@ -101,13 +101,13 @@ class TestGarbage(JanitorCase):
             self.janitor.kick()
             await self.advance(KICK_SECONDS)
             assert self.backend.steps.passed["delete"] == tries
-            await self.advance(LAST_RETRY_SECONDS)
+            await self.advance(MAX_RETRY_SECONDS)
         await self.has_blobs(0)
         self.flushLoggedErrors(OSError)
 
     async def test_failing_ones_are_not_in_the_way(self) -> None:
         """However many of the oldest can't be deleted, the others are."""
-        await self.replaced(BATCH + 10)
+        await self.replaced(BATCH_SIZE + 10)
         failing = await self.blob_ids()
         for blob_id in failing:
             self.backend.steps.fail(f"delete {blob_id}", OSError(5, "input/output error"))
@@ -189,7 +189,7 @@ class TestGarbage(JanitorCase):
 class TestStop(JanitorCase):
     async def test_waits_for_work_under_way(self) -> None:
         """Stopping waits for the deletion under way, begins no other, and leaves the rest in the queue."""
-        await self.replaced(BATCH + 1)
+        await self.replaced(BATCH_SIZE + 1)
         self.backend.steps.hold("delete")
         arrival = self.backend.steps.arrival("delete")
         self.janitor.startService()
@@ -300,5 +300,5 @@ class TestStaging(JanitorCase):
         settings = JanitorSettings(instance_id=NODE)
         assert settings.link_purge_interval_seconds == 300
         assert settings.used_link_age_seconds == DAY_SECONDS
-        assert settings.set_aside_seconds == 7 * DAY_SECONDS
+        assert settings.quarantine_seconds == 7 * DAY_SECONDS
         assert settings.sweep_grace_seconds == 3600

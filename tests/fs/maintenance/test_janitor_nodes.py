@@ -8,7 +8,7 @@ from twisted.internet.defer import maybeDeferred
 
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.fs.context import JanitorSettings
-from callfs.fs.maintenance.garbage import BATCH
+from callfs.fs.maintenance.garbage import BATCH_SIZE
 from callfs.fs.maintenance.janitor import Janitor
 from tests.support.engine import ALICE, HOUR_SECONDS, NODE, settled
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
@@ -84,7 +84,7 @@ class TestGarbage(SharedCase):
 
     async def test_by_all_at_once(self) -> None:
         """Janitors that delete the same garbage at once don't stand in each other's way."""
-        for number in range(BATCH + 1):
+        for number in range(BATCH_SIZE + 1):
             await self.put_at(NODE, f"/d/{number}", backend="s3")
             await self.filesystem.remove(ALICE, f"/d/{number}")
         await self.advance(3601)
@@ -108,8 +108,8 @@ class TestGarbage(SharedCase):
         await settled(lambda: self.counts[SECOND].of["garbage_deleted", "s3"] == 1)
         for _ in range(2):
             await self.advance(3600)
-        assert store.limits[0] == store.limits[-1] == BATCH
-        assert max(store.limits) == BATCH + 1
+        assert store.limits[0] == store.limits[-1] == BATCH_SIZE
+        assert max(store.limits) == BATCH_SIZE + 1
         self.flushLoggedErrors(OSError)
 
 
@@ -184,7 +184,7 @@ class TestSweep(SharedCase):
         (turn,) = await self.locks.acquire(("sweep:s3",), 0)
         janitor = self.janitors[SECOND]
         janitor.startService()
-        self.successResultOf(maybeDeferred(janitor.backend_came))
+        self.successResultOf(maybeDeferred(janitor.on_backend_available))
         blob = await self.blob_of("/kept/0")
         await self.s3.inner.set_aside(blob.id)
         await turn.release()

@@ -13,7 +13,7 @@ from callfs.backends.interfaces import BlobStat, IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.errors import Conflict, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.context import JanitorSettings
-from callfs.fs.maintenance.orphans import HANDFUL, Sweep, Verdict, check_orphan_ratio, is_old
+from callfs.fs.maintenance.orphans import MAX_ORPHANS_WITHOUT_ALARM, Sweep, Verdict, check_orphan_ratio, is_old
 from callfs.ids import new_blob_id, new_shard_ids
 from tests.support.engine import ALICE, DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, EngineCase, Feed, started, upload
 
@@ -312,7 +312,7 @@ class TestWrongStore(SweepCase):
     async def test_restored_in_a_small_store(self) -> None:
         """A few files written after the copy are not touched either, though a crash may as well have left them."""
         old = await self.snapshot("old.sqlite3")
-        for number in range(HANDFUL):
+        for number in range(MAX_ORPHANS_WITHOUT_ALARM):
             await self.put(f"/later/{number}")
         everything = set(await self.blob_ids())
         await self.swap(old)

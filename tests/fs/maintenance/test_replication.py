@@ -21,15 +21,15 @@ from callfs.fs.context import JanitorSettings, StorageContext
 from callfs.fs.filesystem import ExpectedDigest
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.maintenance.replication import (
-    FIRST_RETRY_SECONDS,
+    INITIAL_RETRY_SECONDS,
     INTERVAL_SECONDS,
-    LAST_RETRY_SECONDS,
+    MAX_RETRY_SECONDS,
     REPORT_SECONDS,
-    RETRY_PAGE,
+    RETRY_PAGE_SIZE,
     Replicator,
     retry_seconds,
 )
-from callfs.fs.read import Gone
+from callfs.fs.read import AllCopiesMissing
 from callfs.metadata.commands import PostponeReplication
 from callfs.metadata.interfaces import ReplicationBacklog
 from callfs.runtime.periodic_job import KICK_SECONDS
@@ -382,7 +382,7 @@ class TestTriedAgain(BackgroundCase):
             await settled(lambda: self.metrics.backlog is not None and self.metrics.backlog[:2] == (1, 1))
             assert await self.places_of("/f") == [self.on(NODE)]
             before = self.s3.steps.passed["commit"]
-            await self.advance(FIRST_RETRY_SECONDS * 2 ** (failures - 1) - 0.5)
+            await self.advance(INITIAL_RETRY_SECONDS * 2 ** (failures - 1) - 0.5)
             assert self.s3.steps.passed["commit"] == before
             await self.advance(INTERVAL_SECONDS)
         await self.copied("/f")
@@ -404,14 +404,14 @@ class TestTriedAgain(BackgroundCase):
     async def test_back_off(self) -> None:
         """The waits double up to a limit."""
         waits = [retry_seconds(attempts) for attempts in range(12)]
-        assert waits[:3] == [FIRST_RETRY_SECONDS, 2 * FIRST_RETRY_SECONDS, 4 * FIRST_RETRY_SECONDS]
-        assert waits[-1] == retry_seconds(10_000) == LAST_RETRY_SECONDS
+        assert waits[:3] == [INITIAL_RETRY_SECONDS, 2 * INITIAL_RETRY_SECONDS, 4 * INITIAL_RETRY_SECONDS]
+        assert waits[-1] == retry_seconds(10_000) == MAX_RETRY_SECONDS
 
     async def postponed(self, count: int) -> None:
         """So many files whose copies have failed so often that they wait for minutes; the worker runs."""
         for number in range(count):
             await self.put_at(NODE, f"/{number}")
-        due_at = self.now() + int(LAST_RETRY_SECONDS * 1_000_000)
+        due_at = self.now() + int(MAX_RETRY_SECONDS * 1_000_000)
         for entry in await self.store.replications(self.now(), NODE):
             for _ in range(8):
                 await self.store.apply(PostponeReplication(at=self.now(), blob_id=entry.blob_id, due_at=due_at))
@@ -430,7 +430,7 @@ class TestTriedAgain(BackgroundCase):
         await self.advance(KICK_SECONDS)
         await arrival
         await self.idle()
-        assert 0 < self.s3.steps.passed["stage"] - before <= RETRY_PAGE
+        assert 0 < self.s3.steps.passed["stage"] - before <= RETRY_PAGE_SIZE
         self.s3.steps.release("stage")
         await self.copied(*(f"/{number}" for number in range(10)))
         await settled(lambda: self.metrics.backlog == (0, 0, 0.0))
@@ -439,7 +439,7 @@ class TestTriedAgain(BackgroundCase):
         """If it fails again only a few copies have been tried, and not more often than the queue is looked at."""
         await self.postponed(10)
         self.s3.steps.fail("commit", *[PeerUnavailable("s3 is down")] * 100)
-        for expected in (RETRY_PAGE, 2 * RETRY_PAGE):
+        for expected in (RETRY_PAGE_SIZE, 2 * RETRY_PAGE_SIZE):
             self.replicator.retry_now()
             await self.advance(KICK_SECONDS)
             await settled(lambda expected=expected: self.metrics.of["replicated", "failed"] == expected)
@@ -486,7 +486,7 @@ class TestTriedAgain(BackgroundCase):
         assert self.metrics.of["replicated", "failed"] == 1
         (backlog,) = await self.backlog()
         assert (backlog.waiting, backlog.failing) == (1, 1)
-        assert [(each.path, each.reason) for each in failing] == [("/0", Gone().reason)]
+        assert [(each.path, each.reason) for each in failing] == [("/0", AllCopiesMissing().reason)]
         named = {event["event"]: event["path"] for event in logged if "path" in event}
         assert named == {"blob_missing": "/0", "replica_failed": "/0"}
 
@@ -521,7 +521,7 @@ class TestTriedAgain(BackgroundCase):
         await settled(lambda: self.metrics.of["error", "replication", "OutcomeUnknown"] == 1)
         while not self.metrics.of["replicated", "made"]:
             # The turn that met the fault may still be ending, and would then miss this.
-            await self.advance(LAST_RETRY_SECONDS)
+            await self.advance(MAX_RETRY_SECONDS)
         await self.copied("/f")
         await self.all_named()
 

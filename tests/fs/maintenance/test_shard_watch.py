@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.fs.context import StorageContext
 from callfs.fs.maintenance.heartbeat import HEARTBEAT_SECONDS
-from callfs.fs.maintenance.shard_watch import CENSUS_SECONDS, ShardWatch
+from callfs.fs.maintenance.shard_watch import DISK_SCAN_SECONDS, ShardMonitor
 from callfs.model import DamagedShards, LocalPlacement
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.commands import Commands
@@ -23,10 +23,10 @@ class TestShardWatch(CodedCase):
         for path in FILES:
             await self.put_at(NODE, path, CONTENT, coding=CODED)
 
-    def watch(self, name: str) -> ShardWatch:
+    def watch(self, name: str) -> ShardMonitor:
         """The watch of a node, running."""
         context = StorageContext(**self.parts_of(name), metrics=self.counts[name])  # type: ignore[arg-type]
-        watch = ShardWatch(context, DELAY_SECONDS)
+        watch = ShardMonitor(context, DELAY_SECONDS)
         watch.startService()
         self.addCleanup(watch.stopService)
         return watch
@@ -89,7 +89,7 @@ class TestShardWatch(CodedCase):
         assert await self.repairs() == set()
         shard_id = min(await self.shards_on(SECOND))
         await self.damage(self.disks[SECOND], shard_id, b"short")
-        await self.pass_time(CENSUS_SECONDS, *NODES)
+        await self.pass_time(DISK_SCAN_SECONDS, *NODES)
         await self.repairs_come({shard_id})
 
     async def test_a_lost_node(self) -> None:

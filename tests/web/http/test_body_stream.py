@@ -13,11 +13,11 @@ class Quiet:
     """A connection of which nothing is asked that matters here."""
 
     def __init__(self) -> None:
-        self.taken_bytes = 0
+        self.acked_bytes = 0
 
     def taken(self, count: int) -> None:
         """See :class:`callfs.web.http.request_body.BodySource`."""
-        self.taken_bytes += count
+        self.acked_bytes += count
 
     def ask_for_body(self) -> None:
         """See :class:`callfs.web.http.request_body.BodySource`."""
@@ -65,10 +65,10 @@ def test_what_was_taken_is_told() -> None:
     source = Quiet()
     body = BodyStream(10, source)
     body.received(b"abc", False)
-    assert source.taken_bytes == 0
+    assert source.acked_bytes == 0
     body.received(b"defg", False)
     Deferred.fromCoroutine(body.__anext__())
-    assert source.taken_bytes == 7
+    assert source.acked_bytes == 7
     body.received(b"hij", True)
     body.discard()
-    assert source.taken_bytes == 10
+    assert source.acked_bytes == 10

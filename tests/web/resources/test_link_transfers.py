@@ -65,7 +65,7 @@ class TestCounting(TransferCase):
         for _ in range(10):
             await self.advance(10)
             assert (await self.fetch(token)).code == "LINK_USED"
-        use.end(counts=False)
+        use.end(completed=False)
         assert (await self.fetch(token)).status == 200
 
 
@@ -76,11 +76,11 @@ class Line:
         self.taken = 0
         self.was_cut = False
 
-    def taken_bytes(self) -> int:
+    def acked_bytes(self) -> int:
         """What the client has taken."""
         return self.taken
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """It was ended."""
         self.was_cut = True
 
@@ -99,16 +99,16 @@ class TestDeadLines(TransferCase):
         assert (await self.fetch(token)).code == "LINK_USED"
         for _ in range(6):
             await self.advance(1)
-            await self.filesystem.settled()
+            await self.filesystem.wait_for_background_tasks()
         assert (await self.fetch(token, taken=False)).status == 200
         other = await self.filesystem.links.begin_use(link)
         assert not line.was_cut
         await self.advance(1)
-        await self.filesystem.settled()
+        await self.filesystem.wait_for_background_tasks()
         assert line.was_cut
-        other.end(counts=True)
-        use.end(counts=False)
-        await self.filesystem.settled()
+        other.end(completed=True)
+        use.end(completed=False)
+        await self.filesystem.wait_for_background_tasks()
         assert (await self.fetch(token)).code == "LINK_USED"
 
 
