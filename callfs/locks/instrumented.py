@@ -63,16 +63,16 @@ class InstrumentedLocks:
         began = self._now_seconds()
         acquiring = self._locks.acquire(keys, wait_seconds)
         if is_settled(acquiring) and isinstance(acquiring.result, tuple):
-            return succeed(self._held_by_caller(acquiring.result, began))
+            return succeed(self._record_acquired(acquiring.result, began))
         return acquiring.addBoth(self._acquired, began)
 
     def _acquired(self, outcome: tuple[ILease, ...] | Failure, began: float) -> tuple[ILease, ...] | Failure:
         if isinstance(outcome, Failure):
             self._observe("acquire", _status(outcome), self._now_seconds() - began)
             return outcome
-        return self._held_by_caller(outcome, began)
+        return self._record_acquired(outcome, began)
 
-    def _held_by_caller(self, leases: tuple[ILease, ...], began: float) -> tuple[ILease, ...]:
+    def _record_acquired(self, leases: tuple[ILease, ...], began: float) -> tuple[ILease, ...]:
         self._held.update(leases)
         self._active(len(self._held))
         self._observe("acquire", "success", self._now_seconds() - began)

@@ -77,7 +77,7 @@ class LocalLocks:
         self._next_fencing = first_fencing
         self._locks: dict[str, _Lock] = {}
         self._ready: deque[_Acquisition] = deque()
-        self._telling = False
+        self._notifying = False
         self._closed = False
 
     def acquire(self, keys: tuple[str, ...], wait_seconds: float) -> Deferred[tuple[ILease, ...]]:
@@ -91,9 +91,9 @@ class LocalLocks:
         elif self._take(acquisition):
             acquisition.result.callback(tuple(acquisition.leases))
         elif wait_seconds <= 0:
-            self._give_up(acquisition)
+            self._time_out(acquisition)
         else:
-            acquisition.expiry = self._clock.callLater(wait_seconds, self._give_up, acquisition)
+            acquisition.expiry = self._clock.callLater(wait_seconds, self._time_out, acquisition)
         return acquisition.result
 
     def check(self) -> Deferred[None]:
@@ -105,7 +105,7 @@ class LocalLocks:
         locks, self._locks = self._locks, {}
         waiting = [acquisition for lock in locks.values() for acquisition in lock.waiting]
         for acquisition in waiting:
-            self._stop_clock(acquisition)
+            self._cancel_timeout(acquisition)
             if not acquisition.result.called:
                 acquisition.result.errback(Failure(_locked()))
 
@@ -118,12 +118,12 @@ class LocalLocks:
             del self._locks[lease.key]
             return
         acquisition, _ = lock.waiting.popitem(last=False)
-        lock.holder = self._lease(lease.key)
+        lock.holder = self._new_lease(lease.key)
         acquisition.leases.append(lock.holder)
         if self._take(acquisition):
-            self._stop_clock(acquisition)
+            self._cancel_timeout(acquisition)
             self._ready.append(acquisition)
-            self._tell()
+            self._notify()
 
     def held(self) -> int:
         """Return the number of held keys."""
@@ -141,29 +141,29 @@ class LocalLocks:
 
     def _hold(self, key: str) -> _Lease:
         """Lock a key that is free."""
-        lease = self._lease(key)
+        lease = self._new_lease(key)
         self._locks[key] = _Lock(lease)
         return lease
 
-    def _lease(self, key: str) -> _Lease:
+    def _new_lease(self, key: str) -> _Lease:
         """Create a lease with the next fencing token."""
         lease = _Lease(self, key, self._next_fencing)
         self._next_fencing += 1
         return lease
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         """Fire the acquisitions that hold all of their keys."""
-        if self._telling:
+        if self._notifying:
             return
-        self._telling = True
+        self._notifying = True
         try:
             while self._ready:
                 acquisition = self._ready.popleft()
                 acquisition.result.callback(tuple(acquisition.leases))
         finally:
-            self._telling = False
+            self._notifying = False
 
-    def _give_up(self, acquisition: _Acquisition) -> None:
+    def _time_out(self, acquisition: _Acquisition) -> None:
         """Fail an acquisition that did not get all of its keys in time."""
         acquisition.expiry = None
         self._withdraw(acquisition)
@@ -171,7 +171,7 @@ class LocalLocks:
 
     def _withdraw(self, acquisition: _Acquisition) -> None:
         """Remove an acquisition from its queue and release the keys that it holds."""
-        self._stop_clock(acquisition)
+        self._cancel_timeout(acquisition)
         key = acquisition.next_key()
         lock = None if key is None else self._locks.get(key)
         if lock is not None:
@@ -181,7 +181,7 @@ class LocalLocks:
         for lease in acquisition.leases:
             self.release(lease)
 
-    def _stop_clock(self, acquisition: _Acquisition) -> None:
+    def _cancel_timeout(self, acquisition: _Acquisition) -> None:
         if acquisition.expiry is not None:
             acquisition.expiry.cancel()
             acquisition.expiry = None

@@ -37,13 +37,13 @@ class _Got(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_wanted = msgspec.msgpack.Decoder(_Wanted).decode
-_decode_got = msgspec.msgpack.Decoder(_Got).decode
+_decode_request = msgspec.msgpack.Decoder(_Wanted).decode
+_decode_response = msgspec.msgpack.Decoder(_Got).decode
 _decode_lease = msgspec.msgpack.Decoder(tuple[int, str]).decode
 _decode_number = msgspec.msgpack.Decoder(int).decode
 
 
-class LocksOfProcess:
+class WorkerLockHandler:
     """
     The main process's side of one worker's locks.
 
@@ -55,19 +55,19 @@ class LocksOfProcess:
         self._locks = locks
         self._acquiring: dict[int, Deferred[tuple[ILease, ...]]] = {}
         self._held: dict[int, dict[str, ILease]] = {}
-        self.answers: Answers = {
+        self.handlers: Answers = {
             "lock": self._acquire,
             "unlock": self._release,
-            "leave_lock": self._leave,
+            "leave_lock": self._cancel,
             "unlock_all": lambda _: self.release_all(),
             "check_locks": self._check,
         }
 
     def _acquire(self, data: bytes) -> Deferred[bytes]:
-        wanted = _decode_wanted(data)
-        acquiring = self._locks.acquire(wanted.keys, wanted.wait_seconds)
-        self._acquiring[wanted.number] = acquiring
-        return acquiring.addBoth(self._acquired, wanted.number)
+        request = _decode_request(data)
+        acquiring = self._locks.acquire(request.keys, request.wait_seconds)
+        self._acquiring[request.number] = acquiring
+        return acquiring.addBoth(self._acquired, request.number)
 
     def _acquired(self, outcome: tuple[ILease, ...] | Failure, number: int) -> bytes:
         self._acquiring.pop(number, None)
@@ -87,7 +87,7 @@ class LocksOfProcess:
             self._held.pop(number, None)
         return succeed(None) if lease is None else lease.release()
 
-    def _leave(self, data: bytes) -> None:
+    def _cancel(self, data: bytes) -> None:
         """Cancel an acquisition. Its response may already be in flight, so also release any leases that it got."""
         number = _decode_number(data)
         acquiring = self._acquiring.get(number)
@@ -98,7 +98,7 @@ class LocksOfProcess:
 
     def _check(self, _body: bytes) -> Deferred[bytes]:
         """Respond with the reason why locks are unavailable, or with an empty body if they are available."""
-        return self._locks.check().addCallbacks(lambda _: b"", _reason)
+        return self._locks.check().addCallbacks(lambda _: b"", _encode_reason)
 
     def release_all(self) -> Deferred[None]:
         """Release all of the worker's locks and cancel its acquisitions, because it is stopping or has died."""
@@ -113,10 +113,10 @@ class LocksOfProcess:
 class _Lease:
     """A lock that the main process's service holds on behalf of this worker."""
 
-    def __init__(self, ask: Ask, number: int, key: str, fencing: int) -> None:
+    def __init__(self, call: Ask, number: int, key: str, fencing: int) -> None:
         self.key = key
         self.fencing = fencing
-        self._ask = ask
+        self._call = call
         self._number = number
         self._released = False
 
@@ -124,7 +124,7 @@ class _Lease:
         if self._released:
             return succeed(None)
         self._released = True
-        return self._ask("unlock", _encode((self._number, self.key))).addCallback(lambda _: None)
+        return self._call("unlock", _encode((self._number, self.key))).addCallback(lambda _: None)
 
 
 @implementer(ILockService)
@@ -135,8 +135,8 @@ class SharedLocks:
     :param call: sends a request to the main process.
     """
 
-    def __init__(self, ask: Ask) -> None:
-        self._ask = ask
+    def __init__(self, call: Ask) -> None:
+        self._call = call
         self._numbers = count(1)
         self._acquiring: dict[int, Deferred[tuple[ILease, ...]]] = {}
         self._closed = False
@@ -146,31 +146,33 @@ class SharedLocks:
         if self._closed:
             return fail(_locked())
         number = next(self._numbers)
-        acquired: Deferred[tuple[ILease, ...]] = Deferred(lambda _: self._leave(number))
+        acquired: Deferred[tuple[ILease, ...]] = Deferred(lambda _: self._cancel(number))
         self._acquiring[number] = acquired
-        self._ask("lock", _encode(_Wanted(number, keys, wait_seconds))).addBoth(self._answered, number)
+        self._call("lock", _encode(_Wanted(number, keys, wait_seconds))).addBoth(self._on_response, number)
         return acquired
 
-    def _leave(self, number: int) -> None:
+    def _cancel(self, number: int) -> None:
         del self._acquiring[number]
-        self._ask("leave_lock", _encode(number)).addErrback(lambda failure: failure.trap(MetadataUnavailable))
+        self._call("leave_lock", _encode(number)).addErrback(lambda failure: failure.trap(MetadataUnavailable))
 
-    def _answered(self, answer: bytes | Failure, number: int) -> None:
+    def _on_response(self, body: bytes | Failure, number: int) -> None:
         acquired = self._acquiring.pop(number, None)
         if acquired is None:
             return
-        if isinstance(answer, Failure):
-            acquired.errback(answer)
+        if isinstance(body, Failure):
+            acquired.errback(body)
             return
-        got = _decode_got(answer)
-        if got.refusal:
-            acquired.errback(ResourceLocked(got.refusal) if got.is_locked else MetadataUnavailable(got.refusal))
+        response = _decode_response(body)
+        if response.refusal:
+            acquired.errback(
+                ResourceLocked(response.refusal) if response.is_locked else MetadataUnavailable(response.refusal)
+            )
         else:
-            acquired.callback(tuple(_Lease(self._ask, number, key, fencing) for key, fencing in got.leases))
+            acquired.callback(tuple(_Lease(self._call, number, key, fencing) for key, fencing in response.leases))
 
     def check(self) -> Deferred[None]:
         """See :meth:`ILockService.check`."""
-        return self._ask("check_locks", b"").addCallback(_checked)
+        return self._call("check_locks", b"").addCallback(_raise_if_unavailable)
 
     def close(self) -> Deferred[None]:
         """See :meth:`ILockService.close`. The main process's service keeps running."""
@@ -180,17 +182,17 @@ class SharedLocks:
         waiting, self._acquiring = self._acquiring, {}
         for acquired in waiting.values():
             acquired.errback(_locked())
-        return self._ask("unlock_all", b"").addCallback(lambda _: None)
+        return self._call("unlock_all", b"").addCallback(lambda _: None)
 
 
-def _reason(failure: Failure) -> bytes:
+def _encode_reason(failure: Failure) -> bytes:
     failure.trap(MetadataUnavailable)
     return str(failure.value).encode()
 
 
-def _checked(obstacle: bytes) -> None:
-    if obstacle:
-        raise MetadataUnavailable(obstacle.decode())
+def _raise_if_unavailable(reason: bytes) -> None:
+    if reason:
+        raise MetadataUnavailable(reason.decode())
 
 
 def _locked() -> ResourceLocked:

@@ -11,7 +11,7 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import MetadataUnavailable, ResourceLocked
 from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
-from callfs.locks.shared import LocksOfProcess, SharedLocks
+from callfs.locks.shared import SharedLocks, WorkerLockHandler
 from tests.contract.locks import WAIT_SECONDS, LockServiceContract
 from tests.support.channels import immediate_channel_to
 
@@ -26,10 +26,10 @@ class SharedLocksTests(LockServiceContract, TestCase):
         self.service = LocalLocks(self.clock)
         return self.process()[0]
 
-    def process(self) -> tuple[SharedLocks, LocksOfProcess]:
+    def process(self) -> tuple[SharedLocks, WorkerLockHandler]:
         """One more process, as both sides see it."""
-        held = LocksOfProcess(self.service)
-        return SharedLocks(immediate_channel_to(held.answers).call), held
+        held = WorkerLockHandler(self.service)
+        return SharedLocks(immediate_channel_to(held.handlers).call), held
 
     def let_pass(self, seconds: float) -> None:
         self.clock.advance(seconds)

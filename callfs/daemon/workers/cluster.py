@@ -10,7 +10,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.config.schema import Config
 from callfs.daemon.workers.channel import Channel
 from callfs.locks.interfaces import ILockService
-from callfs.locks.shared import LocksOfProcess, SharedLocks
+from callfs.locks.shared import SharedLocks, WorkerLockHandler
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.other_processes import Answers
 from callfs.telemetry.metrics import Metrics
@@ -49,9 +49,9 @@ def cluster_handlers(membership: Membership | None, locks: ILockService) -> tupl
 
     :param locks: the uninstrumented lock service. The worker records the metrics for its own operations.
     """
-    held = LocksOfProcess(locks)
+    held = WorkerLockHandler(locks)
     if membership is None:
-        return held.answers, held.release_all
+        return held.handlers, held.release_all
     from callfs.metadata.raft.shared_store import SharedMembership
 
-    return {**SharedMembership(membership.raft, membership.state).answers, **held.answers}, held.release_all
+    return {**SharedMembership(membership.raft, membership.state).answers, **held.handlers}, held.release_all

@@ -19,11 +19,11 @@ from twisted.python.failure import Failure
 
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable, OutcomeUnknown
 from callfs.locks.raft.commands import (
-    MAX_TOGETHER,
+    MAX_BATCH_SIZE,
     LockCommand,
     Place,
-    UnknownAnswer,
-    decode_answers,
+    UnknownResult,
+    decode_results,
     encode_command,
     encode_commands,
 )
@@ -31,7 +31,7 @@ from callfs.locks.raft.commands import (
 _MAX_BYTES = 1024 * 1024
 """The maximum size of the commands in one entry. A single command may exceed it."""
 
-_REFUSED = "the cluster currently cannot provide locks; nothing was changed"
+_UNAVAILABLE_MESSAGE = "the cluster currently cannot provide locks; nothing was changed"
 
 
 class QueuedCommand:
@@ -44,13 +44,13 @@ class QueuedCommand:
     :ivar lost: whether the command is definitely not in the log and never will be.
     """
 
-    __slots__ = ("answer", "data", "lost", "sent", "size")
+    __slots__ = ("data", "lost", "result", "sent", "size")
 
     def __init__(self, command: LockCommand) -> None:
         encoded = encode_command(command)
         self.data = msgspec.Raw(encoded)
         self.size = len(encoded)
-        self.answer: Deferred[Place | None] = Deferred()
+        self.result: Deferred[Place | None] = Deferred()
         self.sent = False
         self.lost = False
 
@@ -89,43 +89,43 @@ class CommandBatcher:
         self._busy = True
         batch = self._take_batch()
         proposing = self._propose(encode_commands([queued.data for queued in batch]))
-        proposing.addCallback(_answers, len(batch)).addBoth(self._ended, batch)
+        proposing.addCallback(_decode_batch_results, len(batch)).addBoth(self._on_proposal_done, batch)
 
     def _take_batch(self) -> list[QueuedCommand]:
         batch: list[QueuedCommand] = []
-        room = _MAX_BYTES
-        while self._queue and len(batch) < MAX_TOGETHER:
-            room -= self._queue[0].size
-            if room < 0 and batch:
+        remaining_bytes = _MAX_BYTES
+        while self._queue and len(batch) < MAX_BATCH_SIZE:
+            remaining_bytes -= self._queue[0].size
+            if remaining_bytes < 0 and batch:
                 break
             queued = self._queue.popleft()
             queued.sent = True
             batch.append(queued)
         return batch
 
-    def _ended(self, result: tuple[Place | None, ...] | Failure, batch: list[QueuedCommand]) -> None:
+    def _on_proposal_done(self, result: tuple[Place | None, ...] | Failure, batch: list[QueuedCommand]) -> None:
         if isinstance(result, Failure):
-            refusal = self._refusal(result)
+            error = self._to_caller_error(result)
             lost = isinstance(result.value, CallFSError) and not isinstance(result.value, OutcomeUnknown)
-            behind: deque[QueuedCommand] = deque()
+            backlog: deque[QueuedCommand] = deque()
             if isinstance(result.value, (MetadataUnavailable, OutcomeUnknown)):
                 # The batch may have used up a whole timeout, so fail the queued commands too instead of making them
                 # wait twice as long. Commands added from now on are still tried, because a notified caller may have
                 # newer information.
-                behind, self._queue = self._queue, behind
+                backlog, self._queue = self._queue, backlog
             for queued in batch:
                 queued.lost = lost
-            for queued in behind:
+            for queued in backlog:
                 queued.sent = queued.lost = True
-            for queued in (*batch, *behind):
-                queued.answer.errback(Failure(refusal))
+            for queued in (*batch, *backlog):
+                queued.result.errback(Failure(error))
         else:
-            for queued, answer in zip(batch, result, strict=True):
-                queued.answer.callback(answer)
+            for queued, position in zip(batch, result, strict=True):
+                queued.result.callback(position)
         self._busy = False
         self._send_next()
 
-    def _refusal(self, failure: Failure) -> Exception:
+    def _to_caller_error(self, failure: Failure) -> Exception:
         error = failure.value
         if isinstance(error, MetadataUnavailable):
             return error
@@ -133,11 +133,11 @@ class CommandBatcher:
             self._log.failure("a lock proposal failed", failure, event="locks_failed")
             return InternalError("the locks couldn't be acquired; nothing was changed")
         # The interface reports every kind of unavailability with this one error.
-        return MetadataUnavailable(_REFUSED)
+        return MetadataUnavailable(_UNAVAILABLE_MESSAGE)
 
 
-def _answers(data: bytes, count: int) -> tuple[Place | None, ...]:
-    answers = decode_answers(data)
-    if len(answers) != count:
-        raise UnknownAnswer(f"got {len(answers)} results for {count} commands")
-    return answers
+def _decode_batch_results(data: bytes, count: int) -> tuple[Place | None, ...]:
+    results = decode_results(data)
+    if len(results) != count:
+        raise UnknownResult(f"got {len(results)} results for {count} commands")
+    return results

@@ -7,7 +7,7 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
-MAX_TOGETHER = 1024
+MAX_BATCH_SIZE = 1024
 """The maximum number of commands in one entry."""
 
 Name = Annotated[bytes, msgspec.Meta(min_length=1, max_length=64)]
@@ -70,13 +70,13 @@ class UnknownLockCommand(Exception):
     """The data is not a batch of lock commands that this version knows."""
 
 
-class UnknownAnswer(Exception):
+class UnknownResult(Exception):
     """The data is not a batch of lock command results."""
 
 
-_Commands = Annotated[tuple[LockCommand, ...], msgspec.Meta(max_length=MAX_TOGETHER)]
+_Commands = Annotated[tuple[LockCommand, ...], msgspec.Meta(max_length=MAX_BATCH_SIZE)]
 _COMMANDS: msgspec.msgpack.Decoder[tuple[LockCommand, ...]] = msgspec.msgpack.Decoder(_Commands)
-_ANSWERS: msgspec.msgpack.Decoder[tuple[Place | None, ...]] = msgspec.msgpack.Decoder(tuple[Place | None, ...])
+_RESULTS: msgspec.msgpack.Decoder[tuple[Place | None, ...]] = msgspec.msgpack.Decoder(tuple[Place | None, ...])
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -102,18 +102,18 @@ def decode_commands(data: bytes) -> tuple[LockCommand, ...]:
         raise UnknownLockCommand(str(error)) from None
 
 
-def encode_answers(answers: Sequence[Place | None]) -> bytes:
+def encode_results(results: Sequence[Place | None]) -> bytes:
     """Encode the results of an entry, one per command."""
-    return _encode(answers)
+    return _encode(results)
 
 
-def decode_answers(data: bytes) -> tuple[Place | None, ...]:
+def decode_results(data: bytes) -> tuple[Place | None, ...]:
     """
     Decode the results of an entry.
 
     :raises UnknownResult: the entry was rejected as a whole.
     """
     try:
-        return _ANSWERS.decode(data)
+        return _RESULTS.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise UnknownAnswer(str(error)) from None
+        raise UnknownResult(str(error)) from None

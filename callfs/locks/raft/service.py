@@ -41,19 +41,19 @@ class SessionExpiry:
         self._clock = clock
         self._lease_seconds = lease_seconds
         self._heartbeat_seconds = heartbeat_seconds
-        self._heard: dict[bytes, tuple[int, float]] = {}
-        self._leads_in: int | None = None
-        self._counts_from = 0.0
-        self._asked_at = clock.seconds()
+        self._last_renewal: dict[bytes, tuple[int, float]] = {}
+        self._leader_term: int | None = None
+        self._tracking_since = 0.0
+        self._checked_at = clock.seconds()
 
     def applied(self, changes: LockChanges) -> None:
         """Record the sessions that were renewed or ended."""
         now = self._clock.seconds()
         if changes.all_claims is not None:
-            self._heard = {}
+            self._last_renewal = {}
         for session in changes.ended:
-            self._heard.pop(session, None)
-        self._heard.update({session: (index, now) for session, index in changes.heard.items()})
+            self._last_renewal.pop(session, None)
+        self._last_renewal.update({session: (index, now) for session, index in changes.renewed.items()})
 
     def expired_sessions(self, term: int | None) -> Mapping[bytes, int]:
         """
@@ -62,13 +62,13 @@ class SessionExpiry:
         :param term: the term in which this node is leader, or ``None`` if it is not the leader.
         """
         now = self._clock.seconds()
-        asked_at, self._asked_at = self._asked_at, now
-        if self._leads_in != term or now - asked_at > 2 * self._heartbeat_seconds:
-            self._leads_in, self._counts_from = term, now
-        latest = now - self._lease_seconds
-        if term is None or self._counts_from > latest:
+        checked_at, self._checked_at = self._checked_at, now
+        if self._leader_term != term or now - checked_at > 2 * self._heartbeat_seconds:
+            self._leader_term, self._tracking_since = term, now
+        cutoff = now - self._lease_seconds
+        if term is None or self._tracking_since > cutoff:
             return {}
-        return {session: index for session, (index, at) in self._heard.items() if at < latest}
+        return {session: index for session, (index, at) in self._last_renewal.items() if at < cutoff}
 
 
 LOCKS = b"l"
@@ -78,7 +78,7 @@ LEASE_SECONDS = 15.0
 _ID_BYTES = 16
 _HEARTBEATS_PER_LEASE = 3
 _RETRY_SECONDS = 1.0
-_ANSWER_SECONDS = 1.0
+_RESPONSE_GRACE_SECONDS = 1.0
 """The extra time, beyond the requested wait, that a caller waits to learn whether the lock is free."""
 _END_SESSION_SECONDS = 1.0
 
@@ -87,7 +87,7 @@ def _locked() -> ResourceLocked:
     return ResourceLocked("The path is in use by other requests. Try again.")
 
 
-def _no_answer() -> MetadataUnavailable:
+def _unavailable() -> MetadataUnavailable:
     return MetadataUnavailable("the cluster that stores the locks is not responding; nothing was changed")
 
 
@@ -126,20 +126,20 @@ class _Waiter:
         self.is_queued = False
         self.granted: Deferred[int] = Deferred()
 
-    def answered(self, place: Place | None) -> None:
+    def on_applied(self, position: Place | None) -> None:
         """Handle the command's result, which means that the claim is in the log."""
         self.is_queued = True
-        if place is not None and place.held:
-            self.grant(place.number)
+        if position is not None and position.held:
+            self.grant(position.number)
         elif self.expired:
-            self.refuse(_locked())
+            self.fail(_locked())
 
-    def grant(self, place: int) -> None:
+    def grant(self, position: int) -> None:
         """Notify the caller that it holds its keys."""
         if not self.granted.called:
-            self.granted.callback(place)
+            self.granted.callback(position)
 
-    def refuse(self, error: Exception | Failure) -> None:
+    def fail(self, error: Exception | Failure) -> None:
         """Notify the caller that it will not get its keys."""
         if not self.granted.called:
             self.granted.errback(error)
@@ -196,30 +196,30 @@ class ReplicatedLocks:
         """See :meth:`ILockService.acquire`. All leases from one call have the same fencing token."""
         if self._closed:
             raise _locked()
-        wanted = tuple(dict.fromkeys(keys))
-        if not wanted:
+        unique_keys = tuple(dict.fromkeys(keys))
+        if not unique_keys:
             return ()
         self.start()
-        waiter = _Waiter(self._token_bytes(_ID_BYTES), wanted, expired=wait_seconds <= 0)
+        waiter = _Waiter(self._token_bytes(_ID_BYTES), unique_keys, expired=wait_seconds <= 0)
         timer = None if waiter.expired else self._clock.callLater(wait_seconds, self._expired, waiter)
         try:
-            place = await self._wait_for_claim(waiter)
+            position = await self._wait_for_claim(waiter)
         finally:
             if timer is not None and timer.active():
                 timer.cancel()
-        self._held[waiter.claim] = set(wanted)
-        return tuple(ReplicatedLease(self, waiter.claim, key, place) for key in wanted)
+        self._held[waiter.claim] = set(unique_keys)
+        return tuple(ReplicatedLease(self, waiter.claim, key, position) for key in unique_keys)
 
     async def _wait_for_claim(self, waiter: _Waiter) -> int:
         """Return the claim's position once it holds its keys. Release the claim on failure."""
         self._waiting[waiter.claim] = waiter
         waiter.queued = self._queue.add(LockRequest(self._session, waiter.claim, waiter.keys))
-        waiter.queued.answer.addCallbacks(waiter.answered, waiter.refuse)
+        waiter.queued.result.addCallbacks(waiter.on_applied, waiter.fail)
         try:
             return await waiter.granted
         except ResourceLocked:
             # Leave the queue before reporting the failure, unless that takes too long.
-            await with_timeout(self._withdraw(waiter), _ANSWER_SECONDS, self._clock, _locked)
+            await with_timeout(self._withdraw(waiter), _RESPONSE_GRACE_SECONDS, self._clock, _locked)
             raise
         except BaseException:
             self._withdraw(waiter)
@@ -241,9 +241,9 @@ class ReplicatedLocks:
         waiter.expired = True
         assert waiter.queued is not None
         if waiter.is_queued or not waiter.queued.sent:
-            waiter.refuse(_locked())
+            waiter.fail(_locked())
         else:
-            timer = self._clock.callLater(_ANSWER_SECONDS, waiter.refuse, _no_answer())
+            timer = self._clock.callLater(_RESPONSE_GRACE_SECONDS, waiter.fail, _unavailable())
             waiter.granted.addBoth(_cancel_timer, timer)
 
     def release(self, claim: bytes, key: str) -> Deferred[None]:
@@ -262,7 +262,7 @@ class ReplicatedLocks:
     async def _send(self, command: LockCommand) -> None:
         """Submit a command, and retry it in the background if it fails."""
         try:
-            await self._queue.add(command).answer
+            await self._queue.add(command).result
         except Exception:  # CommandBatcher has already logged unexpected errors
             if not self._closed:
                 self._retry_later(command)
@@ -274,8 +274,8 @@ class ReplicatedLocks:
 
     def _on_retry(self) -> None:
         self._retry = None
-        untold, self._unsent = self._unsent, []
-        for command in untold:
+        unsent, self._unsent = self._unsent, []
+        for command in unsent:
             self._send(command)
 
     def _propose(self, commands: bytes) -> Deferred[bytes]:
@@ -289,17 +289,17 @@ class ReplicatedLocks:
             self._claims_ended(frozenset())
         if changes.all_claims is not None:
             self._claims_ended(changes.all_claims)
-        for claim, place in changes.held.items():
+        for claim, position in changes.held.items():
             waiter = self._waiting.get(claim)
             if waiter is not None:
-                waiter.grant(place)
+                waiter.grant(position)
 
     def _claims_ended(self, all_claims: frozenset[bytes]) -> None:
         """
         Abandon every claim that is not in ``all_claims``. It has left the queues, so it would never be granted.
         """
         lost = self._held.keys() - all_claims
-        gone = [
+        dropped_waiters = [
             waiter
             for claim, waiter in self._waiting.items()
             if claim not in all_claims and waiter.queued is not None and waiter.queued.sent
@@ -309,8 +309,8 @@ class ReplicatedLocks:
         if lost:
             self._log.error("the leases on this node's locks expired", event="lock_lease_lost", count=len(lost))
             self._lost()
-        for waiter in gone:
-            waiter.refuse(
+        for waiter in dropped_waiters:
+            waiter.fail(
                 MetadataUnavailable(
                     "the cluster considered this node dead and ended its lock session; nothing was changed"
                 )
@@ -321,15 +321,15 @@ class ReplicatedLocks:
         if self._held or self._waiting:
             self._try_once(Renew(self._session))
         status = self._replicator.status().raft
-        leads = status.role is Role.LEADER
-        for session, heard in self._sessions.expired_sessions(status.term if leads else None).items():
-            self._try_once(EndSession(session, heard))
+        is_leader = status.role is Role.LEADER
+        for session, renewed_index in self._sessions.expired_sessions(status.term if is_leader else None).items():
+            self._try_once(EndSession(session, renewed_index))
 
     @returns_deferred
     async def _try_once(self, command: LockCommand) -> None:
         """Submit a command without retrying. The next heartbeat repeats it if necessary."""
         try:
-            await self._queue.add(command).answer
+            await self._queue.add(command).result
         except MetadataUnavailable as error:
             self._log.debug("the lock heartbeat failed: {reason}", reason=error.message)
         except Exception as error:
@@ -350,7 +350,7 @@ class ReplicatedLocks:
                 timer.cancel()
         waiting, self._waiting = self._waiting, {}
         for waiter in waiting.values():
-            waiter.refuse(_locked())
+            waiter.fail(_locked())
         self._held.clear()
         ending = shielded(self._try_once(EndSession(self._session, None)))
         try:

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from callfs.locks.raft.commands import (
-    MAX_TOGETHER,
+    MAX_BATCH_SIZE,
     EndSession,
     LockCommand,
     LockRequest,
@@ -27,7 +27,7 @@ from callfs.locks.raft.commands import (
     Renew,
     UnknownLockCommand,
     decode_commands,
-    encode_answers,
+    encode_results,
 )
 
 _SCHEMA = """
@@ -51,9 +51,9 @@ CREATE TABLE IF NOT EXISTS lock_lines (
 CREATE INDEX IF NOT EXISTS lock_lines_by_place ON lock_lines (place);
 """
 
-_SOMEBODY_BEFORE = """SELECT 1 FROM lock_lines mine WHERE mine.place = ? AND EXISTS (
+_HAS_EARLIER_CLAIM = """SELECT 1 FROM lock_lines mine WHERE mine.place = ? AND EXISTS (
     SELECT 1 FROM lock_lines earlier WHERE earlier.key = mine.key AND earlier.place < mine.place) LIMIT 1"""
-_FIRST_IN_LINE = """SELECT c.place, c.claim FROM lock_lines l JOIN lock_claims c ON c.place = l.place
+_FIRST_IN_QUEUE = """SELECT c.place, c.claim FROM lock_lines l JOIN lock_claims c ON c.place = l.place
     WHERE l.key = ? ORDER BY l.place LIMIT 1"""
 _ALL_HELD = """SELECT claim, place FROM lock_claims c WHERE NOT EXISTS (
     SELECT 1 FROM lock_lines mine JOIN lock_lines earlier
@@ -79,7 +79,7 @@ class LockChanges(msgspec.Struct, frozen=True):
     """
 
     held: dict[bytes, int] = msgspec.field(default_factory=dict)
-    heard: dict[bytes, int] = msgspec.field(default_factory=dict)
+    renewed: dict[bytes, int] = msgspec.field(default_factory=dict)
     ended: set[bytes] = msgspec.field(default_factory=set)
     all_claims: frozenset[bytes] | None = None
 
@@ -109,12 +109,14 @@ class LockTable:
         :raises UnknownLockCommand: the entry does not hold known lock commands.
         """
         entry = _Entry(connection, index)
-        answers = [entry.carry_out(number, wanted) for number, wanted in enumerate(decode_commands(command))]
+        results = [
+            entry.execute(number, lock_command) for number, lock_command in enumerate(decode_commands(command))
+        ]
         # Merge the changes only after all commands have succeeded, because a failed entry is rolled back.
         self._changes.held.update(entry.changes.held)
-        self._changes.heard.update(entry.changes.heard)
+        self._changes.renewed.update(entry.changes.renewed)
         self._changes.ended.update(entry.changes.ended)
-        return encode_answers(answers)
+        return encode_results(results)
 
     def committed(self) -> None:
         """Report the committed changes. Runs on the reactor thread."""
@@ -125,9 +127,9 @@ class LockTable:
     def replaced(self, connection: sqlite3.Connection) -> None:
         """Reload all claims after the whole state was replaced."""
         held = dict(connection.execute(_ALL_HELD).fetchall())
-        heard = dict(connection.execute("SELECT session, heard FROM lock_sessions").fetchall())
+        renewed = dict(connection.execute("SELECT session, heard FROM lock_sessions").fetchall())
         all_claims = frozenset(row[0] for row in connection.execute("SELECT claim FROM lock_claims").fetchall())
-        self._changes = LockChanges(held, heard, set(), all_claims)
+        self._changes = LockChanges(held, renewed, set(), all_claims)
 
 
 class _Entry:
@@ -138,69 +140,70 @@ class _Entry:
         self._index = index
         self.changes = LockChanges()
 
-    def carry_out(self, number: int, wanted: LockCommand) -> Place | None:
+    def execute(self, number: int, lock_command: LockCommand) -> Place | None:
         """Execute a command. ``number`` is its position in the entry."""
-        match wanted:
+        match lock_command:
             case LockRequest():
-                return self._claim(self._index * MAX_TOGETHER + number, wanted)
+                return self._claim(self._index * MAX_BATCH_SIZE + number, lock_command)
             case Release():
-                self._release(wanted)
+                self._release(lock_command)
             case Renew():
-                self._hear(wanted.session)
+                self._renew(lock_command.session)
             case EndSession():
-                self._end(wanted)
+                self._end(lock_command)
         return None
 
-    def _claim(self, place: int, wanted: LockRequest) -> Place:
-        self._hear(wanted.session)
+    def _claim(self, position: int, lock_command: LockRequest) -> Place:
+        self._renew(lock_command.session)
         self._connection.execute(
             "INSERT INTO lock_claims (place, claim, session) VALUES (?, ?, ?)",
-            (place, wanted.claim, wanted.session),
+            (position, lock_command.claim, lock_command.session),
         )
         self._connection.executemany(
-            "INSERT OR IGNORE INTO lock_lines (key, place) VALUES (?, ?)", [(key, place) for key in wanted.keys]
+            "INSERT OR IGNORE INTO lock_lines (key, place) VALUES (?, ?)",
+            [(key, position) for key in lock_command.keys],
         )
-        return Place(place, self._is_first(place))
+        return Place(position, self._is_first(position))
 
-    def _release(self, wanted: Release) -> None:
-        rows = self._rows("SELECT place FROM lock_claims WHERE claim = ?", wanted.claim)
+    def _release(self, lock_command: Release) -> None:
+        rows = self._rows("SELECT place FROM lock_claims WHERE claim = ?", lock_command.claim)
         if not rows:
             return
-        place = rows[0][0]
+        position = rows[0][0]
         self._connection.executemany(
-            "DELETE FROM lock_lines WHERE key = ? AND place = ?", [(key, place) for key in wanted.keys]
+            "DELETE FROM lock_lines WHERE key = ? AND place = ?", [(key, position) for key in lock_command.keys]
         )
-        if not self._rows("SELECT 1 FROM lock_lines WHERE place = ? LIMIT 1", place):
-            self._connection.execute("DELETE FROM lock_claims WHERE place = ?", (place,))
-            self.changes.held.pop(wanted.claim, None)
-        self._move_up(wanted.keys)
+        if not self._rows("SELECT 1 FROM lock_lines WHERE place = ? LIMIT 1", position):
+            self._connection.execute("DELETE FROM lock_claims WHERE place = ?", (position,))
+            self.changes.held.pop(lock_command.claim, None)
+        self._grant_next(lock_command.keys)
 
-    def _end(self, wanted: EndSession) -> None:
-        rows = self._rows("SELECT heard FROM lock_sessions WHERE session = ?", wanted.session)
-        if not rows or (wanted.heard is not None and rows[0][0] > wanted.heard):
+    def _end(self, lock_command: EndSession) -> None:
+        rows = self._rows("SELECT heard FROM lock_sessions WHERE session = ?", lock_command.session)
+        if not rows or (lock_command.heard is not None and rows[0][0] > lock_command.heard):
             return
-        lines = self._rows(_KEYS_OF_SESSION, wanted.session)
+        key_rows = self._rows(_KEYS_OF_SESSION, lock_command.session)
         for statement in _END_SESSION:
-            self._connection.execute(statement, (wanted.session,))
-        self.changes.heard.pop(wanted.session, None)
-        self.changes.ended.add(wanted.session)
-        self._move_up(key for (key,) in lines)
+            self._connection.execute(statement, (lock_command.session,))
+        self.changes.renewed.pop(lock_command.session, None)
+        self.changes.ended.add(lock_command.session)
+        self._grant_next(key for (key,) in key_rows)
 
-    def _hear(self, session: bytes) -> None:
+    def _renew(self, session: bytes) -> None:
         self._connection.execute(
             "INSERT OR REPLACE INTO lock_sessions (session, heard) VALUES (?, ?)", (session, self._index)
         )
-        self.changes.heard[session] = self._index
+        self.changes.renewed[session] = self._index
 
-    def _move_up(self, keys: Iterable[str]) -> None:
+    def _grant_next(self, keys: Iterable[str]) -> None:
         """Grant each claim that is now first in the queues of all of its keys."""
         for key in keys:
-            rows = self._rows(_FIRST_IN_LINE, key)
+            rows = self._rows(_FIRST_IN_QUEUE, key)
             if rows and self._is_first(rows[0][0]):
                 self.changes.held[rows[0][1]] = rows[0][0]
 
-    def _is_first(self, place: int) -> bool:
-        return not self._rows(_SOMEBODY_BEFORE, place)
+    def _is_first(self, position: int) -> bool:
+        return not self._rows(_HAS_EARLIER_CLAIM, position)
 
     def _rows(self, statement: str, *values: object) -> list[Any]:
         return self._connection.execute(statement, values).fetchall()

@@ -13,7 +13,7 @@ from zope.interface import implementer
 from callfs.locks.interfaces import ILease
 
 
-class Releases(Protocol):
+class LeaseReleaser(Protocol):
     """The part of the lock service that releases leases."""
 
     def release(self, lease: Lease) -> Deferred[None]:
@@ -28,7 +28,7 @@ class Lease:
     :ivar lost: whether the lease expired before it was released.
     """
 
-    def __init__(self, service: Releases, key: str, token: str, fencing: int, until: float) -> None:
+    def __init__(self, service: LeaseReleaser, key: str, token: str, fencing: int, until: float) -> None:
         self.key = key
         self.token = token
         self.fencing = fencing
@@ -64,7 +64,7 @@ class PendingReleases:
         """Add a release. Releases must be added in order of their expiry time, ``until``."""
         self._keys[token] = (key, until)
 
-    def forget(self, now: float) -> None:
+    def drop_expired(self, now: float) -> None:
         """Drop the releases whose leases have expired."""
         while self._keys and next(iter(self._keys.values()))[1] <= now:
             self._keys.popitem(last=False)
@@ -73,7 +73,7 @@ class PendingReleases:
         """Return up to ``count`` of the oldest releases, as a mapping from token to key."""
         return {token: key for token, (key, _) in islice(self._keys.items(), count)}
 
-    def told(self, tokens: Iterable[str]) -> None:
+    def mark_sent(self, tokens: Iterable[str]) -> None:
         """Drop releases that have been sent to Redis."""
         for token in tokens:
             self._keys.pop(token, None)

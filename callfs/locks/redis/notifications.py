@@ -14,7 +14,7 @@ from callfs.redis.access import RedisAccess
 from callfs.redis.connection import retry_seconds
 from callfs.runtime.tcp import keep_alive
 
-_SHORTEST_RETRY_SECONDS = 0.5
+_MIN_RETRY_SECONDS = 0.5
 
 
 class _Subscriber(SubscriberProtocol):
@@ -31,21 +31,21 @@ class _Subscriber(SubscriberProtocol):
     def connectionMade(self) -> Any:
         """Subscribe to the channel. Polling covers any releases that were published while disconnected."""
         keep_alive(self.transport)
-        made = super().connectionMade()
+        result = super().connectionMade()
         requests: list[Deferred[Any]] = []
         if login := self._access.login():
             requests.append(self.execute_command(*login))  # type: ignore[no-untyped-call]
         requests.append(self.subscribe([self._channel]))  # type: ignore[no-untyped-call]
         for request in requests:
             request.addErrback(lambda _: self.transport.abortConnection())
-        return made
+        return result
 
     def messageReceived(self, pattern: Any, channel: Any, message: bytes) -> None:
         """Forward the key of a released lock. Called by txredisapi."""
         self._received(message.decode())
 
 
-class _Subscribers(Factory):
+class _SubscriberFactory(Factory):
     noisy = False
 
     def __init__(self, *arguments: Any) -> None:
@@ -76,8 +76,8 @@ class ReleaseNotifications:
     ) -> None:
         self._service = ClientService(
             access.endpoint(reactor, connect_seconds),
-            _Subscribers(received, access, channel),
-            retryPolicy=lambda attempt: max(retry_seconds(attempt), _SHORTEST_RETRY_SECONDS),
+            _SubscriberFactory(received, access, channel),
+            retryPolicy=lambda attempt: max(retry_seconds(attempt), _MIN_RETRY_SECONDS),
             clock=reactor,
         )
 

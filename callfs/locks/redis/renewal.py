@@ -14,7 +14,7 @@ from callfs.redis.errors import RedisFault
 from callfs.redis.pool import RedisPool
 from callfs.telemetry.metrics import Metrics
 
-_RENEWED_AT_ONCE = 500
+_RENEW_BATCH_SIZE = 500
 
 
 class LeaseRenewal:
@@ -48,25 +48,25 @@ class LeaseRenewal:
     def renew(self) -> None:
         """Start renewing every lease that has not been lost."""
         leases = [lease for lease in self._held.values() if not lease.lost]
-        for start in range(0, len(leases), _RENEWED_AT_ONCE):
-            Deferred.fromCoroutine(self._renew_some(leases[start : start + _RENEWED_AT_ONCE]))
+        for start in range(0, len(leases), _RENEW_BATCH_SIZE):
+            Deferred.fromCoroutine(self._renew_batch(leases[start : start + _RENEW_BATCH_SIZE]))
 
-    async def _renew_some(self, leases: list[Lease]) -> None:
-        asked_at = self._clock.seconds()
-        words = [word for lease in leases for word in (lease.key, lease.token)]
+    async def _renew_batch(self, leases: list[Lease]) -> None:
+        sent_at = self._clock.seconds()
+        args = [arg for lease in leases for arg in (lease.key, lease.token)]
         try:
             reply = await self._pool.run_again(
-                RENEW, self._keys, int(self._lease_seconds * 1000), *words, deadline=self._pool.deadline()
+                RENEW, self._keys, int(self._lease_seconds * 1000), *args, deadline=self._pool.deadline()
             )
         except RedisFault:
             reply = b"?" * len(leases)
-        for lease, answer in zip(leases, reply.decode(), strict=True):
-            if answer == "1":
-                lease.until = asked_at + self._lease_seconds
-            elif answer == "0" or self._clock.seconds() >= lease.until:
-                self._lose(lease)
+        for lease, status in zip(leases, reply.decode(), strict=True):
+            if status == "1":
+                lease.until = sent_at + self._lease_seconds
+            elif status == "0" or self._clock.seconds() >= lease.until:
+                self._mark_lost(lease)
 
-    def _lose(self, lease: Lease) -> None:
+    def _mark_lost(self, lease: Lease) -> None:
         if lease.token in self._held and not lease.lost:
             lease.lost = True
             self._observer.error("locks", "lease_lost")

@@ -34,10 +34,10 @@ from callfs.telemetry.metrics import Metrics
 
 _POLL_SECONDS = 0.1
 _TICKET_SECONDS = 3.0
-_SHORTEST_ASK_SECONDS = 1.0
-_RELEASED_AT_ONCE = 500
-_LONGEST_TICK_SECONDS = 2.0
-_TAKING_BACK_SECONDS = 0.25
+_MIN_REQUEST_TIMEOUT_SECONDS = 1.0
+_RELEASE_BATCH_SIZE = 500
+_MAX_TICK_SECONDS = 2.0
+_ROLLBACK_WAIT_SECONDS = 0.25
 """How long a failed acquisition waits for its rollback, which then continues in the background."""
 
 
@@ -84,7 +84,7 @@ class RedisLocks:
         self._token_bytes = token_bytes
         self._lease_seconds = lease_seconds
         self._lease_milliseconds = int(lease_seconds * 1000)
-        self._tick_seconds = min(lease_seconds / 3, _LONGEST_TICK_SECONDS)
+        self._tick_seconds = min(lease_seconds / 3, _MAX_TICK_SECONDS)
         self._observer = Metrics() if observer is None else observer
         self._keys = (key_prefix + "{locks}:",)
         self._channel = key_prefix + "{locks}:freed"
@@ -103,7 +103,7 @@ class RedisLocks:
             reactor=reactor,
             connect_seconds=op_timeout_seconds,
             channel=self._channel,
-            received=self._freed,
+            received=self._on_released,
         )
         self._queues: dict[str, WaitQueue] = {}
         self._held: dict[str, Lease] = {}
@@ -117,7 +117,7 @@ class RedisLocks:
         )
         self._pending_releases = PendingReleases()
         self._acquiring: set[Deferred[Any]] = set()
-        self._taking_back: set[Deferred[Any]] = set()
+        self._rollbacks: set[Deferred[Any]] = set()
         self._next_tick: IDelayedCall | None = None
         self._started = False
         self._closed = False
@@ -154,7 +154,7 @@ class RedisLocks:
             timer = self._clock.callLater(wait_seconds, expire)
         self._acquiring.add(work)
 
-        def ended(result: Any) -> Any:
+        def on_finished(result: Any) -> Any:
             self._acquiring.discard(work)
             if timer is not None and timer.active():
                 timer.cancel()
@@ -162,7 +162,7 @@ class RedisLocks:
                 return Failure(_locked() if self._closed or self._pool.is_connected else _unavailable())
             return result
 
-        return work.addBoth(ended)
+        return work.addBoth(on_finished)
 
     @returns_deferred
     async def check(self) -> None:
@@ -185,7 +185,7 @@ class RedisLocks:
                 self._leave_queue(lease.key, lease.token)
             raise
         except BaseException:
-            await self._soon(DeferredList([self.release(lease) for lease in leases], consumeErrors=True))
+            await self._wait_briefly(DeferredList([self.release(lease) for lease in leases], consumeErrors=True))
             raise
         return tuple(leases)
 
@@ -196,26 +196,26 @@ class RedisLocks:
         work: Deferred[int] | None = None
         try:
             while True:
-                asked_at = self._clock.seconds()
-                work = Deferred.fromCoroutine(self._ask(key, token, deadline))
+                sent_at = self._clock.seconds()
+                work = Deferred.fromCoroutine(self._try_acquire(key, token, deadline))
                 fencing = await shielded(work)
                 if fencing:
                     break
                 if deadline is None:
                     raise _locked()
-                await self._until_freed(key)
+                await self._wait_for_release(key)
         except MetadataUnavailable:
             self._release_later(key, token)
             self._leave_queue(key, token)
             raise
         except BaseException:
-            await self._soon(Deferred.fromCoroutine(self._take_back(key, token, work)))
+            await self._wait_briefly(Deferred.fromCoroutine(self._roll_back(key, token, work)))
             raise
-        lease = Lease(self, key, token, fencing, asked_at + self._lease_seconds)
+        lease = Lease(self, key, token, fencing, sent_at + self._lease_seconds)
         self._held[token] = lease
         return lease
 
-    async def _take_back(self, key: str, token: str, work: Deferred[int] | None) -> None:
+    async def _roll_back(self, key: str, token: str, work: Deferred[int] | None) -> None:
         """
         Release a key that may have been granted.
 
@@ -224,17 +224,17 @@ class RedisLocks:
         """
         try:
             if work is not None:
-                await _quiet(work)
-            await self._give_back(key, token)
+                await _when_done(work)
+            await self._release_token(key, token)
         finally:
             self._leave_queue(key, token)
 
-    async def _soon(self, work: Deferred[Any]) -> None:
+    async def _wait_briefly(self, work: Deferred[Any]) -> None:
         """Wait briefly for ``work``. If it takes longer, it continues in the background."""
-        self._taking_back.add(work)
-        over = _quiet(work).addCallback(lambda _: self._taking_back.discard(work))
-        pause = self._pool.pause(_TAKING_BACK_SECONDS)
-        either = DeferredList([shielded(over), pause], fireOnOneCallback=True, consumeErrors=True)
+        self._rollbacks.add(work)
+        done = _when_done(work).addCallback(lambda _: self._rollbacks.discard(work))
+        pause = self._pool.pause(_ROLLBACK_WAIT_SECONDS)
+        either = DeferredList([shielded(done), pause], fireOnOneCallback=True, consumeErrors=True)
         try:
             await either
         except CancelledError:
@@ -242,11 +242,11 @@ class RedisLocks:
         finally:
             pause.cancel()
 
-    async def _ask(self, key: str, token: str, deadline: float | None) -> int:
-        life = 0 if deadline is None else int(_TICKET_SECONDS * 1000)
+    async def _try_acquire(self, key: str, token: str, deadline: float | None) -> int:
+        ticket_ttl = 0 if deadline is None else int(_TICKET_SECONDS * 1000)
         seconds = self._pool.op_timeout_seconds
         if deadline is not None:
-            seconds = min(seconds, max(deadline - self._clock.seconds(), _SHORTEST_ASK_SECONDS))
+            seconds = min(seconds, max(deadline - self._clock.seconds(), _MIN_REQUEST_TIMEOUT_SECONDS))
         try:
             reply = await self._pool.run_again(
                 ACQUIRE,
@@ -254,7 +254,7 @@ class RedisLocks:
                 key,
                 token,
                 self._lease_milliseconds,
-                life,
+                ticket_ttl,
                 deadline=self._pool.clock.seconds() + seconds,
             )
         except RedisFault as fault:
@@ -262,11 +262,11 @@ class RedisLocks:
             raise MetadataUnavailable("the Redis lock server is not responding; nothing was changed") from fault
         return int(reply or 0)
 
-    async def _until_freed(self, key: str) -> None:
+    async def _wait_for_release(self, key: str) -> None:
         """Wait for a release notification, but at most one poll interval, because the notification may be lost."""
         queue = self._queues[key]
         queue.wake = Deferred()
-        timer = self._clock.callLater(_POLL_SECONDS, self._freed, key)
+        timer = self._clock.callLater(_POLL_SECONDS, self._on_released, key)
         try:
             await queue.wake
         finally:
@@ -274,7 +274,7 @@ class RedisLocks:
             if timer.active():
                 timer.cancel()
 
-    def _freed(self, key: str) -> None:
+    def _on_released(self, key: str) -> None:
         queue = self._queues.get(key)
         if queue is not None and queue.wake is not None and not queue.wake.called:
             queue.wake.callback(None)
@@ -312,11 +312,11 @@ class RedisLocks:
         if self._held.pop(lease.token, None) is None:
             return
         try:
-            await self._give_back(lease.key, lease.token)
+            await self._release_token(lease.key, lease.token)
         finally:
             self._leave_queue(lease.key, lease.token)
 
-    async def _give_back(self, key: str, token: str) -> None:
+    async def _release_token(self, key: str, token: str) -> None:
         """
         Remove a token from Redis, as a holder or as a waiter.
 
@@ -327,7 +327,7 @@ class RedisLocks:
             self._release_later(key, token)
             return
         try:
-            await shielded(Deferred.fromCoroutine(self._tell_released({token: key})))
+            await shielded(Deferred.fromCoroutine(self._send_releases({token: key})))
         except RedisFault:
             self._release_later(key, token)
 
@@ -335,25 +335,25 @@ class RedisLocks:
         """Queue a release until the server is reachable or the lease has expired."""
         self._pending_releases.add(key, token, self._clock.seconds() + self._lease_seconds)
 
-    async def _tell_released(self, tokens: dict[str, str]) -> None:
-        words = [word for token, key in tokens.items() for word in (key, token)]
-        await self._pool.run_again(RELEASE, self._keys, self._channel, *words, deadline=self._pool.deadline())
+    async def _send_releases(self, tokens: dict[str, str]) -> None:
+        args = [arg for token, key in tokens.items() for arg in (key, token)]
+        await self._pool.run_again(RELEASE, self._keys, self._channel, *args, deadline=self._pool.deadline())
 
     def _tick(self) -> None:
         """Renew the held leases and send the pending releases. Called periodically."""
         self._next_tick = self._clock.callLater(self._tick_seconds, self._tick)
         self._renewal.renew()
-        self._pending_releases.forget(self._clock.seconds())
+        self._pending_releases.drop_expired(self._clock.seconds())
         if self._pending_releases and self._pool.is_connected:
-            Deferred.fromCoroutine(self._release_late())
+            Deferred.fromCoroutine(self._send_pending_releases())
 
-    async def _release_late(self) -> None:
-        tokens = self._pending_releases.first(_RELEASED_AT_ONCE)
+    async def _send_pending_releases(self) -> None:
+        tokens = self._pending_releases.first(_RELEASE_BATCH_SIZE)
         try:
-            await self._tell_released(tokens)
+            await self._send_releases(tokens)
         except RedisFault:
             return
-        self._pending_releases.told(tokens)
+        self._pending_releases.mark_sent(tokens)
 
     @returns_deferred
     async def close(self) -> None:
@@ -367,20 +367,20 @@ class RedisLocks:
         acquiring = list(self._acquiring)
         for work in acquiring:
             work.cancel()
-        await DeferredList([_quiet(work) for work in acquiring])
-        await DeferredList([_quiet(work) for work in self._taking_back])
+        await DeferredList([_when_done(work) for work in acquiring])
+        await DeferredList([_when_done(work) for work in self._rollbacks])
         await DeferredList([self.release(lease) for lease in list(self._held.values())])
         await self._notifications.stop()
         await self._pool.stop()
 
 
-def _quiet(deferred: Deferred[Any]) -> Deferred[None]:
+def _when_done(deferred: Deferred[Any]) -> Deferred[None]:
     """Return a Deferred that fires with ``None`` when ``deferred`` does, without consuming its result."""
-    ended: Deferred[None] = Deferred()
+    done: Deferred[None] = Deferred()
 
-    def over(result: Any) -> Any:
-        ended.callback(None)
+    def notify(result: Any) -> Any:
+        done.callback(None)
         return result
 
-    deferred.addBoth(over)
-    return ended
+    deferred.addBoth(notify)
+    return done

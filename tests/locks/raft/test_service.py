@@ -27,8 +27,8 @@ from callfs.locks.raft.commands import (
     Place,
     Release,
     Renew,
-    UnknownAnswer,
-    decode_answers,
+    UnknownResult,
+    decode_results,
     encode_commands,
 )
 from callfs.locks.raft.service import LEASE_SECONDS, LOCKS, ReplicatedLocks
@@ -385,7 +385,7 @@ class TestTable(LogCase):
 
     async def said(self, *commands: LockCommand) -> tuple[Place | None, ...]:
         """The answers to commands in one entry."""
-        return decode_answers((await self.log.propose(LOCKS + encode_commands(commands))).result)
+        return decode_results((await self.log.propose(LOCKS + encode_commands(commands))).result)
 
     async def test_moving_up(self) -> None:
         """A claim holds its keys when it is first in line for all of them, and not before."""
@@ -404,10 +404,10 @@ class TestTable(LogCase):
     async def test_refused_as_a_whole(self) -> None:
         """Of an entry that can't be carried out nothing is done, and nothing is told."""
         await self.said(LockRequest(b"s", b"1", ("/a",)), LockRequest(b"s", b"2", ("/a",)))
-        with pytest.raises(UnknownAnswer):
+        with pytest.raises(UnknownResult):
             await self.said(Release(b"1", ("/a",)), LockRequest(b"t", b"2", ("/b",)))
         assert logged(self) == [sqlite3.IntegrityError]
-        assert [(changes.held, set(changes.heard)) for changes in self.seen] == [({}, {b"s"})]
+        assert [(changes.held, set(changes.renewed)) for changes in self.seen] == [({}, {b"s"})]
         await self.said(Release(b"1", ("/a",)))
         assert set(self.seen[-1].held) == {b"2"}
 
