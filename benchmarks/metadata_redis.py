@@ -19,7 +19,7 @@ from twisted.internet.task import react
 from benchmarks.engine import EngineAdapter
 from benchmarks.stores import LARGE, SMALL, create_command, direct_creator, fill, measure_pages, rate, report
 from callfs.metadata.commands import CreateFile, Written
-from callfs.metadata.redis.facts import first_questions
+from callfs.metadata.redis.facts import initial_queries
 from callfs.metadata.redis.lua import FACTS, POINT
 from callfs.metadata.redis.store import RedisStore
 from callfs.redis.access import RedisAccess
@@ -63,7 +63,7 @@ async def creates(create: Callable[[str], Deferred[Written]], store_id: str, bar
         await bare.execute_command("EVALSHA", digest, 1, "bare:", *arguments)
 
     async def read_and_write(command: CreateFile) -> None:
-        queries = [word for query in first_questions(command) for word in query]
+        queries = [word for query in initial_queries(command) for word in query]
         await bare.execute_command("EVALSHA", FACTS.digest, 1, "callfs:{fs}:", store_id, "", "1000", *queries)
         await write(command)
 

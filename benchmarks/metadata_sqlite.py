@@ -26,7 +26,7 @@ from benchmarks.stores import LARGE, SMALL, create_command, direct_creator, fill
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import Written
 from callfs.metadata.sqlite.database_file import DatabaseFile
-from callfs.metadata.sqlite.rows import ROOT, packed
+from callfs.metadata.sqlite.rows import ROOT, pack_id
 from callfs.metadata.sqlite.statements import by_names
 from callfs.metadata.sqlite.store import SqliteStore
 
@@ -49,10 +49,10 @@ def create_bare(
     """Create one file durably using only the write statements, with no reads or checks."""
     command = create_command(f"{directory}/{name}", token_bytes)
     connection.execute("BEGIN IMMEDIATE")
-    inode_id = packed(command.inode_id)
-    connection.execute(INSERT_INODE, (packed(parent_id), name, packed(command.content_id), inode_id))
+    inode_id = pack_id(command.inode_id)
+    connection.execute(INSERT_INODE, (pack_id(parent_id), name, pack_id(command.content_id), inode_id))
     connection.execute(INSERT_BLOB, (inode_id, command.blob.id, command.blob.sha256))
-    connection.execute(TOUCH, (packed(parent_id),))
+    connection.execute(TOUCH, (pack_id(parent_id),))
     connection.execute("COMMIT")
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from callfs.ids import new_blob_id, new_inode_id
-from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, portions
+from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, batch_records
 from callfs.model import DIRECTORY_MODE, FILE_MODE, ROOT_INODE, BlobRef, Inode, InodeType, LocalPlacement
 from tests.support.daemon import Daemon
 from tests.support.forking import child_environment
@@ -40,7 +40,7 @@ def write_export(path: Path, files: int, per_directory: int, in_order: bool = Tr
     writer = ExportWriter(Header(store_id=STORE_ID, at=_TIMESTAMP, version=_OLDEST_VERSION))
     with path.open("wb") as file:
         file.write(writer.begin())
-        for records in portions(_records(files, per_directory, in_order)):
+        for records in batch_records(_records(files, per_directory, in_order)):
             file.write(writer.records(records))
         file.write(writer.end())
 

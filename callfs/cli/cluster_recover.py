@@ -17,7 +17,7 @@ from callfs.cluster.log.file import FILE_NAME, LogFile, LogUnusable
 from callfs.cluster.log.lost_majority import NothingToRecover, Recovery, Survivor
 from callfs.config.schema import Config
 from callfs.metadata.raft.codec import COMMAND_VERSION
-from callfs.metadata.raft.state_files import STATE_FOLDER, StateFolder, current_state, read_meta
+from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, current_state, read_meta
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.runtime.file_owner import owner_kept
 
@@ -133,7 +133,9 @@ def _locked_state(directory: Path) -> Iterator[SnapshotMeta]:
     if current_state(directory) is None:
         yield _NO_STATE
         return
-    state = StateFolder(directory / STATE_FOLDER, secrets.token_bytes, _BUSY_TIMEOUT_SECONDS, (), lambda _: None)
+    state = StateDirectory(
+        directory / STATE_DIRECTORY, secrets.token_bytes, _BUSY_TIMEOUT_SECONDS, (), lambda _: None
+    )
     file = state.open()
     try:
         connection = file.reader(may_wait=True)

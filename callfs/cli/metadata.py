@@ -138,7 +138,7 @@ def import_command(file: str, again: bool) -> None:
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         with open_input(file) as stream:
-            supports_all = store.keeps_contents and store.keeps_shards
+            supports_all = store.supports_inline_content and store.supports_shards
             if file == STDIO and not supports_all:
                 # Spool the input, because records that the store cannot hold must be detected before the import
                 # starts.

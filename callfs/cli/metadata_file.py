@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from callfs.cli.interrupt import cleanup_on_signal
-from callfs.metadata.export_format import Record, portions
+from callfs.metadata.export_format import Record, batch_records
 from callfs.metadata.export_reader import MAX_LINE_BYTES, ExportReader
 from callfs.runtime.durable_files import sync_folder
 
@@ -82,7 +82,7 @@ class Batches:
     def __init__(self, stream: BinaryIO) -> None:
         self.reader = ExportReader()
         self._stream = stream
-        self._batches = portions(self._records())
+        self._batches = batch_records(self._records())
 
     def next(self) -> Sequence[Record]:
         """

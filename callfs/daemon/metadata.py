@@ -139,7 +139,7 @@ def inline_space_check(
     if isinstance(store, SqliteStore):
         return lambda: gauge.has_room() or store.has_free_pages()
     # A Raft cluster stores inline content only once every node supports it.
-    return lambda: store.keeps_contents and gauge.has_room()
+    return lambda: store.supports_inline_content and gauge.has_room()
 
 
 def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:

@@ -266,7 +266,7 @@ async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
 
 
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
-    if request.attributes.headers and not context.metadata.keeps_headers:
+    if request.attributes.headers and not context.metadata.supports_headers:
         raise BadRequest("this metadata store cannot store file headers other than the content type")
     relocated = None
     if request.backend is not None or request.instance is not None:
@@ -331,7 +331,7 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
 async def lock_path(
     context: FileContext, principal: Principal, path: str, seconds: float, exclusive: bool, deep: bool, owner: str
 ) -> Locked:
-    if not context.metadata.keeps_headers:
+    if not context.metadata.supports_headers:
         raise BadRequest("locks are unavailable until all nodes of the cluster are upgraded")
     at = context.now()
     command = LockPath(

@@ -85,11 +85,11 @@ def create_command_factory(
             content_id=content_id or new_content_id(context.token_bytes),
             blob=blob,
             content_type=upload.content_type,
-            headers=upload.headers if upload.headers is not None and context.metadata.keeps_headers else None,
+            headers=upload.headers if upload.headers is not None and context.metadata.supports_headers else None,
             parent_ids=ids[1:],
             preconditions=upload.preconditions,
             replicate=_replication_task(context, blob),
-            mode=upload.mode if upload.mode is not None and context.metadata.knows_copies else None,
+            mode=upload.mode if upload.mode is not None and context.metadata.supports_copy_tracking else None,
         )
 
     return command
@@ -100,7 +100,7 @@ def _replication_task(context: FileContext, blob: BlobRef) -> ReplicationTask | 
     if context.settings.replica_backend is None and not blob.shards:
         return None
     task = task_for_new_content(blob, context.settings.replica_backend, context.write_target_id)
-    can_be_queued = context.metadata.queues_repairs or not blob.shards
+    can_be_queued = context.metadata.supports_repair_queue or not blob.shards
     return task if can_be_queued else None
 
 
@@ -136,12 +136,12 @@ def put_command_factory(
             content_id=content_id or new_content_id(context.token_bytes),
             blob=blob,
             content_type=upload.content_type,
-            headers=upload.headers if upload.headers is not None and context.metadata.keeps_headers else None,
+            headers=upload.headers if upload.headers is not None and context.metadata.supports_headers else None,
             parent_ids=ids[1:],
             garbage_not_before_at=context.garbage_not_before(at),
             preconditions=upload.preconditions,
             replicate=_replication_task(context, blob),
-            mode=upload.mode if upload.mode is not None and context.metadata.knows_copies else None,
+            mode=upload.mode if upload.mode is not None and context.metadata.supports_copy_tracking else None,
         )
 
     return command

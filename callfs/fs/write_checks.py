@@ -6,7 +6,7 @@ from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooL
 from callfs.fs.context import FileContext
 from callfs.fs.maintenance.closed_nodes import refresh_write_target
 from callfs.fs.types import Upload
-from callfs.metadata.decisions.lookup import already_there
+from callfs.metadata.decisions.lookup import already_exists_error
 from callfs.metadata.decisions.preconditions import check_preconditions
 from callfs.model import Inode, Principal
 from callfs.permissions import may_add_child, may_write, visible
@@ -24,7 +24,7 @@ async def check_create(context: FileContext, principal: Principal, path: str, up
     """
     existing, deepest = await _resolve(context, principal, path)
     if existing is not None:
-        raise already_there(existing)
+        raise already_exists_error(existing)
     _check_parent(context, principal, deepest)
     check_preconditions(None, upload.preconditions)
     check_upload(context, upload)

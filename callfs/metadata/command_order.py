@@ -49,8 +49,8 @@ LockSet = tuple[str, ...]
 
 def lock_set(command: Command[Any]) -> LockSet:
     """Return the resources that a command locks."""
-    things: Callable[[Any], LockSet] = _LOCK_SETS.get(type(command), _queue_of)
-    return things(command)
+    get_resources: Callable[[Any], LockSet] = _LOCK_SETS.get(type(command), _queue_of)
+    return get_resources(command)
 
 
 def _queue_of(command: Command[Any]) -> LockSet:
@@ -111,15 +111,15 @@ class Ticket:
     :ivar granted: fires when the command may run. Canceling it before then gives up the position.
     """
 
-    __slots__ = ("blocked", "come", "gone", "locks", "number", "under_way")
+    __slots__ = ("blocked", "granted", "in_flight", "locks", "number", "released")
 
-    def __init__(self, number: int, locks: Mapping[str, bool], given_up: Callable[[Ticket], None]) -> None:
+    def __init__(self, number: int, locks: Mapping[str, bool], on_cancel: Callable[[Ticket], None]) -> None:
         self.number = number
         self.locks = locks
         self.blocked = 0
-        self.under_way = False
-        self.gone = False
-        self.come: Deferred[None] = Deferred(lambda _: given_up(self))
+        self.in_flight = False
+        self.released = False
+        self.granted: Deferred[None] = Deferred(lambda _: on_cancel(self))
 
 
 class _Lock:
@@ -174,18 +174,18 @@ class CommandScheduler:
     :param max_concurrency: the maximum number of commands in flight, or infinity for no limit.
     """
 
-    def __init__(self, width: float = math.inf) -> None:
-        self._width = width
+    def __init__(self, max_concurrency: float = math.inf) -> None:
+        self._max_concurrency = max_concurrency
         self._locks: dict[str, _Lock] = {}
         self._number = 0
-        self._under_way = 0
+        self._in_flight = 0
         self._ready: list[tuple[int, Ticket]] = []
-        self._calling = False
+        self._dispatching = False
 
-    def enter(self, things: LockSet) -> Ticket:
+    def enter(self, resources: LockSet) -> Ticket:
         """Queue a command that locks ``resources`` and return its ticket."""
         self._number += 1
-        ticket = Ticket(self._number, _locks_of(things), self.leave)
+        ticket = Ticket(self._number, _locks_of(resources), self.leave)
         for name, exclusive in ticket.locks.items():
             lock = self._locks.get(name)
             if lock is None:
@@ -193,15 +193,15 @@ class CommandScheduler:
             ticket.blocked += lock.add(ticket, exclusive)
         if not ticket.blocked:
             heappush(self._ready, (ticket.number, ticket))
-            self._call_next()
+            self._dispatch()
         return ticket
 
     def leave(self, ticket: Ticket) -> None:
         """Release the locks of a finished or canceled command. This method is idempotent."""
-        if ticket.gone:
+        if ticket.released:
             return
-        ticket.gone = True
-        self._under_way -= ticket.under_way
+        ticket.released = True
+        self._in_flight -= ticket.in_flight
         for name in ticket.locks:
             lock = self._locks[name]
             for freed in lock.remove(ticket):
@@ -210,30 +210,30 @@ class CommandScheduler:
                     heappush(self._ready, (freed.number, freed))
             if not lock.tickets:
                 del self._locks[name]
-        self._call_next()
+        self._dispatch()
 
-    def _call_next(self) -> None:
+    def _dispatch(self) -> None:
         """Start ready commands. A loop avoids recursion when a command finishes synchronously."""
-        if self._calling:
+        if self._dispatching:
             return
-        self._calling = True
+        self._dispatching = True
         try:
-            while self._ready and self._under_way < self._width:
+            while self._ready and self._in_flight < self._max_concurrency:
                 _, ticket = heappop(self._ready)
-                if not ticket.gone:
-                    ticket.under_way = True
-                    self._under_way += 1
-                    ticket.come.callback(None)
+                if not ticket.released:
+                    ticket.in_flight = True
+                    self._in_flight += 1
+                    ticket.granted.callback(None)
         finally:
-            self._calling = False
+            self._dispatching = False
 
 
-def _locks_of(things: LockSet) -> dict[str, bool]:
+def _locks_of(resources: LockSet) -> dict[str, bool]:
     """Return the locks that a command needs, each mapped to whether it is exclusive."""
     locks: dict[str, bool] = {}
-    for thing in things:
-        locks[thing] = True
-        if thing.startswith(paths.ROOT):
-            for above in paths.ancestors(thing):
-                locks.setdefault(above, False)
+    for resource in resources:
+        locks[resource] = True
+        if resource.startswith(paths.ROOT):
+            for ancestor in paths.ancestors(resource):
+                locks.setdefault(ancestor, False)
     return locks

@@ -38,16 +38,16 @@ async def export_metadata(
     :return: the record counts.
     :raises callfs.errors.MetadataUnavailable: see :meth:`IMetadataStore.export`.
     """
-    writing = ExportWriter(Header(store_id=store.store_id, at=at))
-    write(writing.begin())
+    writer = ExportWriter(Header(store_id=store.store_id, at=at))
+    write(writer.begin())
 
     def consume(records: Sequence[Record]) -> None:
-        write(writing.records(records))
+        write(writer.records(records))
         progress(len(records))
 
     await store.export(consume)
-    write(writing.end())
-    return writing.tally.counts
+    write(writer.end())
+    return writer.tally.counts
 
 
 class Import:
@@ -74,11 +74,11 @@ class Import:
         :raises callfs.errors.Conflict: the store is not empty, or it has an unfinished import and ``again`` is
             false.
         """
-        if has_shards and not self._store.keeps_shards:
+        if has_shards and not self._store.supports_shards:
             raise ImportMismatch(
                 "the export contains erasure-coded files, which this type of store doesn't support"
             )
-        if has_contents and not self._store.keeps_contents:
+        if has_contents and not self._store.supports_inline_content:
             raise ImportMismatch(
                 "the export contains inline content of small files, which this type of store doesn't support. In "
                 "the old store, set backend.inline_max_size to 0, move the files to a backend (PATCH each "

@@ -32,9 +32,9 @@ The oldest readable format version. Version 2 added the replication queue, versi
 erasure-coded files.
 """
 
-MOST_RECORDS = 1000
+MAX_BATCH_RECORDS = 1000
 """The maximum number of records in a batch."""
-MOST_CONTENT_BYTES = 4 * 1024 * 1024
+MAX_BATCH_BYTES = 4 * 1024 * 1024
 """The approximate maximum size of a batch, including inline data. Inline data by itself never exceeds this."""
 
 
@@ -153,7 +153,7 @@ class Tally:
         """Add records to the tally."""
         for record in records:
             self._counts[GROUPS.index(type(record))] += 1
-            digest = hashlib.sha256(_encode(_placed(record))).digest()
+            digest = hashlib.sha256(_encode(_normalize(record))).digest()
             self.fingerprint = (self.fingerprint + int.from_bytes(digest)) % (1 << 256)
 
     @property
@@ -167,15 +167,15 @@ class Tally:
     __hash__ = None  # type: ignore[assignment]
 
 
-def kept_blob(record: Record) -> BlobRef | None:
+def inline_data_blob(record: Record) -> BlobRef | None:
     """Return the record's blob if it has inline data (content or checksums), otherwise ``None``."""
     blob = record.inode.blob if isinstance(record, InodeRecord) else None
     return blob if blob is not None and blob.metadata_bytes is not None else None
 
 
-def kept_blob_ids(records: Iterable[Record]) -> list[str]:
+def inline_data_blob_ids(records: Iterable[Record]) -> list[str]:
     """Return the IDs of the records' blobs that have inline data."""
-    return [kept.id for record in records if (kept := kept_blob(record)) is not None]
+    return [blob.id for record in records if (blob := inline_data_blob(record)) is not None]
 
 
 def with_contents(records: Sequence[Record], contents: Mapping[str, bytes]) -> Sequence[Record]:
@@ -185,14 +185,14 @@ def with_contents(records: Sequence[Record], contents: Mapping[str, bytes]) -> S
     :param contents: inline data by blob ID. A record whose data is missing gets none, and no store will import it.
     """
     return [
-        msgspec.structs.replace(record, content=contents.get(kept.id, b""))
-        if (kept := kept_blob(record)) is not None
+        msgspec.structs.replace(record, content=contents.get(blob.id, b""))
+        if (blob := inline_data_blob(record)) is not None
         else record
         for record in records
     ]
 
 
-def _placed(record: Record) -> Record:
+def _normalize(record: Record) -> Record:
     """
     Normalize a record for the tally. An inode with an overlong path is identified by its parent and name.
 
@@ -204,25 +204,25 @@ def _placed(record: Record) -> Record:
     return msgspec.structs.replace(record, inode=inode)
 
 
-def portions(records: Iterable[Record]) -> Iterator[list[Record]]:
+def batch_records(records: Iterable[Record]) -> Iterator[list[Record]]:
     """Split records into batches that are small enough for one transaction, one cluster message, and memory."""
-    portion: list[Record] = []
+    batch: list[Record] = []
     size = 0
     for record in records:
-        portion.append(record)
+        batch.append(record)
         size += _size_bytes(record)
-        if len(portion) == MOST_RECORDS or size > MOST_CONTENT_BYTES - MAX_CHECKSUM_BYTES:
-            yield portion
-            portion, size = [], 0
-    if portion:
-        yield portion
+        if len(batch) == MAX_BATCH_RECORDS or size > MAX_BATCH_BYTES - MAX_CHECKSUM_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
 
 
 def _size_bytes(record: Record) -> int:
     """Return the encoded size of a record, including inline data that may not have been loaded yet."""
-    kept = kept_blob(record)
-    is_there = isinstance(record, InodeRecord) and record.content
-    return len(_pack(record)) + (0 if kept is None or is_there else kept.metadata_bytes or 0)
+    blob = inline_data_blob(record)
+    is_loaded = isinstance(record, InodeRecord) and record.content
+    return len(_pack(record)) + (0 if blob is None or is_loaded else blob.metadata_bytes or 0)
 
 
 _pack = msgspec.msgpack.Encoder().encode

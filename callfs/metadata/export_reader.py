@@ -27,7 +27,7 @@ from callfs.metadata.export_format import (
     Record,
     ReplicationRecord,
     Tally,
-    kept_blob,
+    inline_data_blob,
 )
 from callfs.model import (
     MAX_CHECKSUM_BYTES,
@@ -76,7 +76,7 @@ class ExportReader:
     def __init__(self) -> None:
         self._header: Header | None = None
         self._hash = hashlib.sha256()
-        self._number = 0
+        self._line_number = 0
         self._ended = False
         self._group = 0
         self._path = ""
@@ -84,7 +84,7 @@ class ExportReader:
         self._directories: list[tuple[str, str]] = []
         self._top_id = ROOT_INODE_ID
         # Directories with overlong paths whose sections have not started yet.
-        self._waiting: set[str] = set()
+        self._pending_sections: set[str] = set()
         self.tally = Tally()
         self.has_contents = self.has_shards = False
 
@@ -105,34 +105,36 @@ class ExportReader:
         :return: the line's record, or ``None`` for the header and the trailer.
         :raises ExportUnreadable: the line is invalid.
         """
-        self._number += 1
+        self._line_number += 1
         if self._ended:
             if line.isspace():
                 return None
-            raise self._wrong("unexpected data after the end of the export")
-        if self._number == 1:
-            line = _recognised(line)
+            raise self._line_error("unexpected data after the end of the export")
+        if self._line_number == 1:
+            line = _check_encoding(line)
         if line.endswith(b"\r\n"):
             line = line[:-2] + b"\n"
         if not line.endswith(b"\n") and not self._is_end(line):
-            raise self._wrong("the line is truncated" if len(line) < MAX_LINE_BYTES else "the line is too long")
+            raise self._line_error(
+                "the line is truncated" if len(line) < MAX_LINE_BYTES else "the line is too long"
+            )
         if self._header is None:
-            self._header = self._first(line)
+            self._header = self._parse_header(line)
             self._hash.update(line)
             return None
-        value = self._decoded(line)
+        value = self._decode_line(line)
         if isinstance(value, Header):
-            raise self._wrong("unexpected second header")
+            raise self._line_error("unexpected second header")
         if isinstance(value, End):
             self._check_end(value)
             return None
         self._hash.update(line)
         self._check(value)
         self.tally.add([value])
-        kept = kept_blob(value)
-        if kept is not None:
-            self.has_contents = self.has_contents or not isinstance(kept.placement, ErasurePlacement)
-            self.has_shards = self.has_shards or isinstance(kept.placement, ErasurePlacement)
+        blob = inline_data_blob(value)
+        if blob is not None:
+            self.has_contents = self.has_contents or not isinstance(blob.placement, ErasurePlacement)
+            self.has_shards = self.has_shards or isinstance(blob.placement, ErasurePlacement)
         return value
 
     def end(self) -> None:
@@ -141,26 +143,26 @@ class ExportReader:
 
         :raises ExportUnreadable: the trailer is missing.
         """
-        if self._number == 0:
+        if self._line_number == 0:
             raise ExportUnreadable("it is empty")
         if not self._ended:
-            raise ExportUnreadable(f"it is truncated: the end record is missing after line {self._number}")
+            raise ExportUnreadable(f"it is truncated: the end record is missing after line {self._line_number}")
 
-    def _first(self, line: bytes) -> Header:
+    def _parse_header(self, line: bytes) -> Header:
         try:
-            promised = msgspec.json.decode(line, type=_Promise)
+            probe = msgspec.json.decode(line, type=_FormatProbe)
         except msgspec.DecodeError:
-            promised = _Promise()
-        if promised.format != FORMAT:
+            probe = _FormatProbe()
+        if probe.format != FORMAT:
             raise ExportUnreadable("it isn't an export of CallFS metadata")
-        if not OLDEST_VERSION <= promised.version <= VERSION:
+        if not OLDEST_VERSION <= probe.version <= VERSION:
             raise ExportUnreadable(
-                f"it uses format version {promised.version}, but this program supports {OLDEST_VERSION} to "
+                f"it uses format version {probe.version}, but this program supports {OLDEST_VERSION} to "
                 f"{VERSION}; use the version of CallFS that wrote it"
             )
-        value = self._decoded(line)
+        value = self._decode_line(line)
         if not isinstance(value, Header) or not _is_id(value.store_id):
-            raise self._wrong("invalid header")
+            raise self._line_error("invalid header")
         return value
 
     def _is_end(self, line: bytes) -> bool:
@@ -169,49 +171,49 @@ class ExportReader:
         except (msgspec.DecodeError, UnicodeDecodeError):
             return False
 
-    def _decoded(self, line: bytes) -> Header | Record | End:
+    def _decode_line(self, line: bytes) -> Header | Record | End:
         try:
             value: Header | Record | End = _decode(line)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise self._wrong(f"the record is damaged ({error})") from error
+            raise self._line_error(f"the record is damaged ({error})") from error
         return value
 
     def _check(self, record: Record) -> None:
         group = GROUPS.index(type(record))
         if group < self._group:
-            raise self._wrong("the record is out of order")
+            raise self._line_error("the record is out of order")
         self._group = group
         problem = _PROBLEMS[type(record)](record)
         if problem is not None:
-            raise self._wrong(problem)
+            raise self._line_error(problem)
         if isinstance(record, InodeRecord):
-            self._check_place(record.inode)
+            self._check_position(record.inode)
 
-    def _check_place(self, inode: Inode) -> None:
+    def _check_position(self, inode: Inode) -> None:
         """
         Check that the parent was read and that paths ascend bytewise (by code point), which puts the root first.
         """
         if paths.parent(inode.path) == paths.ELLIPSIS and inode.parent_id != self._top_id:
-            self._begin_part(inode.parent_id)
+            self._begin_section(inode.parent_id)
         if inode.path <= self._path:
-            raise self._wrong("the record is out of order")
+            raise self._line_error("the record is out of order")
         self._path = inode.path
         while self._directories and not inode.path.startswith(self._directories[-1][0]):
             self._directories.pop()
         if inode.path != paths.ROOT:
-            above = paths.parent(inode.path)
-            parents = [inode_id for path, inode_id in self._directories if path == above]
+            parent_path = paths.parent(inode.path)
+            parents = [inode_id for path, inode_id in self._directories if path == parent_path]
             if parents != [inode.parent_id]:
-                raise self._wrong("the parent directory is missing")
+                raise self._line_error("the parent directory is missing")
         if inode.is_directory:
             self._directories.append((inode.path, inode.id))
             if paths.is_too_long(inode.path):
-                self._waiting.add(inode.id)
+                self._pending_sections.add(inode.id)
 
-    def _begin_part(self, directory_id: str) -> None:
-        if directory_id not in self._waiting:
-            raise self._wrong("the parent directory is missing")
-        self._waiting.remove(directory_id)
+    def _begin_section(self, directory_id: str) -> None:
+        if directory_id not in self._pending_sections:
+            raise self._line_error("the parent directory is missing")
+        self._pending_sections.remove(directory_id)
         self._top_id, self._path, self._directories = directory_id, "", [(paths.ELLIPSIS, directory_id)]
 
     def _check_end(self, end: End) -> None:
@@ -221,19 +223,19 @@ class ExportReader:
             raise ExportUnreadable("the root directory is missing")
         self._ended = True
 
-    def _wrong(self, what: str) -> ExportUnreadable:
-        return ExportUnreadable(f"line {self._number}: {what}")
+    def _line_error(self, message: str) -> ExportUnreadable:
+        return ExportUnreadable(f"line {self._line_number}: {message}")
 
 
-class _Promise(msgspec.Struct, frozen=True):
+class _FormatProbe(msgspec.Struct, frozen=True):
     """The header fields that all format versions share."""
 
     format: str = ""
     version: int = 0
 
 
-_MARK = b"\xef\xbb\xbf"
-_OTHER_FORMS: Mapping[bytes, str] = MappingProxyType(
+_UTF8_BOM = b"\xef\xbb\xbf"
+_UNSUPPORTED_FORMATS: Mapping[bytes, str] = MappingProxyType(
     {
         b"\xff\xfe": "it is UTF-16, as PowerShell writes files; convert it with iconv -f UTF-16 -t UTF-8",
         b"\xfe\xff": "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8",
@@ -247,18 +249,18 @@ _OTHER_FORMS: Mapping[bytes, str] = MappingProxyType(
 """The magic bytes of unsupported encodings and compression formats, each mapped to its error message."""
 
 
-def _recognised(line: bytes) -> bytes:
+def _check_encoding(line: bytes) -> bytes:
     """
     Check the file's encoding and return the first line without a byte order mark.
 
     :raises ExportUnreadable: the file is compressed or uses an unsupported encoding. The message says which.
     """
-    for start, what in _OTHER_FORMS.items():
+    for start, message in _UNSUPPORTED_FORMATS.items():
         if line.startswith(start):
-            raise ExportUnreadable(what)
+            raise ExportUnreadable(message)
     if b"\r" in line.rstrip(b"\r\n"):
         raise ExportUnreadable("it uses CR line endings; convert them with tr '\\r' '\\n'")
-    return line.removeprefix(_MARK)
+    return line.removeprefix(_UTF8_BOM)
 
 
 def _is_id(text: str) -> bool:
@@ -311,8 +313,8 @@ def _content_problem(blob: BlobRef, content: bytes) -> str | None:
         case InlinePlacement():
             if blob.replicas or len(content) > MAX_INLINE_BYTES:
                 return "an inline file is too large or has replicas"
-            is_right = len(content) == blob.size and hashlib.sha256(content).digest() == blob.sha256
-            return None if is_right else "the inline content doesn't match its size or checksum"
+            is_valid = len(content) == blob.size and hashlib.sha256(content).digest() == blob.sha256
+            return None if is_valid else "the inline content doesn't match its size or checksum"
         case ErasurePlacement():
             return None if len(content) == blob.metadata_bytes else "the shard checksums are missing or incomplete"
         case _:

@@ -31,15 +31,15 @@ def instrumented_store(
         if name in _NOT_COUNTED:
             return method(*args, **kwargs)
         operation = args[0].__struct_config__.tag if name == "apply" else name
-        began = now_seconds()
+        started_at = now_seconds()
         deferred = method(*args, **kwargs)
         if is_settled(deferred):
-            observe(operation, now_seconds() - began)
+            observe(operation, now_seconds() - started_at)
             return deferred
-        return deferred.addBoth(ended, operation, began)
+        return deferred.addBoth(on_finished, operation, started_at)
 
-    def ended(result: R, operation: str, began: float) -> R:
-        observe(operation, now_seconds() - began)
+    def on_finished(result: R, operation: str, started_at: float) -> R:
+        observe(operation, now_seconds() - started_at)
         return result
 
     return make_proxy(store, call, IMetadataStore)

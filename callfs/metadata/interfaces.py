@@ -84,21 +84,25 @@ class IMetadataStore(Interface):
         "include nodes that predate the feature."
     )
 
-    keeps_headers: bool = Attribute("Whether files can have additional stored headers.")
+    supports_headers: bool = Attribute("Whether files can have additional stored headers.")
 
-    keeps_contents: bool = Attribute(
+    supports_inline_content: bool = Attribute(
         "Whether the store can hold the content of small files (blobs with inline placement)."
     )
 
-    keeps_shards: bool = Attribute("Whether files can be erasure-coded.")
+    supports_shards: bool = Attribute("Whether files can be erasure-coded.")
 
-    queues_repairs: bool = Attribute("Whether repairs of lost shards can be queued.")
+    supports_repair_queue: bool = Attribute("Whether repairs of lost shards can be queued.")
 
-    keeps_link_terms: bool = Attribute("Whether links can have terms and their uses can be claimed.")
+    supports_link_terms: bool = Attribute("Whether links can have terms and their uses can be claimed.")
 
-    knows_copies: bool = Attribute("Whether in-progress copies can be recorded and new files can be given a mode.")
+    supports_copy_tracking: bool = Attribute(
+        "Whether in-progress copies can be recorded and new files can be given a mode."
+    )
 
-    marks_draining: bool = Attribute("Whether nodes can be marked as draining, which closes them to new content.")
+    supports_draining: bool = Attribute(
+        "Whether nodes can be marked as draining, which closes them to new content."
+    )
 
     def open(importing: bool = False, expected_id: str | None = None) -> Deferred[None]:
         """

@@ -36,17 +36,17 @@ class StoreReads(ABC):
 
     @property
     @abstractmethod
-    def keeps_contents(self) -> bool:
+    def supports_inline_content(self) -> bool:
         """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
 
     @property
     @abstractmethod
-    def keeps_shards(self) -> bool:
+    def supports_shards(self) -> bool:
         """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
 
     @property
     @abstractmethod
-    def queues_repairs(self) -> bool:
+    def supports_repair_queue(self) -> bool:
         """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
 
     @abstractmethod
@@ -80,10 +80,10 @@ class StoreReads(ABC):
 
     def get_with_content(self, path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
         """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
-        if not self.keeps_contents:
+        if not self.supports_inline_content:
             return self.get(path, seen_by).addCallback(lambda inode: None if inode is None else StoredFile(inode))
-        is_limited = seen_by is not None and not seen_by.is_admin and self.enforces_mode
-        return self._look_up_file(path, seen_by if is_limited else None)
+        is_restricted = seen_by is not None and not seen_by.is_admin and self.enforces_mode
+        return self._look_up_file(path, seen_by if is_restricted else None)
 
     def _look_up_file(self, path: str, principal: Principal | None) -> Deferred[StoredFile | None]:
         """Run the query for :meth:`get_with_content`. Stores that can cache the result safely override this."""
@@ -91,7 +91,7 @@ class StoreReads(ABC):
 
     def get_content(self, blob_id: str) -> Deferred[bytes | None]:
         """Return a blob's inline data."""
-        if not self.keeps_contents and not self.keeps_shards:
+        if not self.supports_inline_content and not self.supports_shards:
             return succeed(None)
         return self._inline(self.queries.get_content, blob_id)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from twisted.logger import Logger
 
-_BETWEEN_SECONDS = 10.0
+_LOG_INTERVAL_SECONDS = 10.0
 _log = Logger()
 
 
@@ -20,12 +20,12 @@ class UpgradeProgress:
 
     def __init__(self, seconds: Callable[[], float] = time.monotonic) -> None:
         self._seconds = seconds
-        self._said_at = seconds()
+        self._logged_at = seconds()
 
     def report(self, done: int, total: int, what: str = "files and directories") -> None:
         """Log the progress, unless it was logged recently."""
-        if self._seconds() - self._said_at > _BETWEEN_SECONDS:
-            self._said_at = self._seconds()
+        if self._seconds() - self._logged_at > _LOG_INTERVAL_SECONDS:
+            self._logged_at = self._seconds()
             _log.info(
                 "upgrading the metadata: {done} of {total} {what}",
                 event="metadata_upgrade_progress",

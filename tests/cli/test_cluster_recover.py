@@ -12,7 +12,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.cluster.interfaces import SnapshotMeta, Step
 from callfs.cluster.log.file import LogFile, StoredLog
-from callfs.metadata.raft.state_files import StateFolder, store_id_of, write_meta
+from callfs.metadata.raft.state_files import StateDirectory, store_id_of, write_meta
 from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decoded
 from callfs.raft.messages import Entry, EntryKind
 from callfs.raft.types import HardState, Write, first_write
@@ -47,7 +47,7 @@ def write_log(folder: Path) -> None:
 
 def write_state(folder: Path, meta: SnapshotMeta) -> None:
     """A state that contains this."""
-    state = StateFolder(folder / "state", secrets.token_bytes, 1.0, (), lambda _: None)
+    state = StateDirectory(folder / "state", secrets.token_bytes, 1.0, (), lambda _: None)
     connection = state.open().writer(1.0)
     connection.execute("BEGIN")
     write_meta(connection, meta, 0)
@@ -121,7 +121,7 @@ class TestRecover:
         status, _, err = run(config, "cluster", "recover", CONFIRMED)
         log.close()
         assert (status, "in use by another process" in err) == (1, True)
-        state = StateFolder(folder / "state", secrets.token_bytes, 1.0, (), lambda _: None)
+        state = StateDirectory(folder / "state", secrets.token_bytes, 1.0, (), lambda _: None)
         state.open()
         status, _, err = run(config, "cluster", "recover", CONFIRMED)
         state.close()

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from callfs.cli.metadata_file import validate_export
-from callfs.metadata.decisions.write_locks import LOCKS, MOST_CHARACTERS_OF_USER, WriteLock
+from callfs.metadata.decisions.write_locks import LOCKS, MAX_LOCK_CHARACTERS_PER_USER, WriteLock
 from callfs.metadata.export_format import (
     CondemnedRecord,
     ExportWriter,
@@ -386,7 +386,7 @@ class TestDaemons:
 
 def test_the_locks_of_many_users() -> None:
     """However much text WebDAV's clients have in them, an export is read: they are in the root's line."""
-    owner = "\N{EURO SIGN}" * (MOST_CHARACTERS_OF_USER - 1)
+    owner = "\N{EURO SIGN}" * (MAX_LOCK_CHARACTERS_PER_USER - 1)
     locks = [
         WriteLock(token="t", path="/", inode_id=ROOT_INODE.id, user=str(number), ends_at=1, owner=owner)
         for number in range(30)

@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from callfs.cluster.interfaces import SnapshotMeta
-from callfs.metadata.raft.state_files import STATE_FOLDER, current_state
+from callfs.metadata.raft.state_files import STATE_DIRECTORY, current_state
 from callfs.raft.membership import NO_MEMBERSHIP
 from tests.cli.test_cluster import as_node
 from tests.cli.test_cluster_recover import OLD, write_state
@@ -43,7 +43,7 @@ def test_after_a_power_failure(tmp_path: Path) -> None:
         for _ in range(6):
             connection.execute("UPDATE raft_state SET applied_index = applied_index + 1")
         shutil.copytree(tmp_path / "raft", tmp_path / "left")
-    log = tmp_path / "left" / STATE_FOLDER / f"{path.name}-wal"
+    log = tmp_path / "left" / STATE_DIRECTORY / f"{path.name}-wal"
     content = bytearray(log.read_bytes())
     content[len(content) // 2] ^= 4
     log.write_bytes(content)

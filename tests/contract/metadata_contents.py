@@ -7,7 +7,7 @@ from typing import Any
 from callfs.errors import Conflict, ContentMoved, FileAlreadyExists
 from callfs.metadata.commands import Condemn
 from callfs.metadata.decisions.imports import BeginImport, ClearImport, FinishImport, ImportRecords
-from callfs.metadata.export_format import MOST_CONTENT_BYTES, GarbageRecord, InodeRecord, Record
+from callfs.metadata.export_format import MAX_BATCH_BYTES, GarbageRecord, InodeRecord, Record
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
 from callfs.model import INLINE, MAX_INLINE_BYTES, S3Placement
 from tests.contract.metadata_base import StoreTests
@@ -156,7 +156,7 @@ class ContentContract(StoreTests):
         records = [record for portion in portions for record in portion]
         assert {r.inode.path: r.content for r in records if isinstance(r, InodeRecord) and r.content} == data
         assert not [record for record in records if isinstance(record, GarbageRecord)]
-        assert max(map(_content_bytes, portions)) <= MOST_CONTENT_BYTES
+        assert max(map(_content_bytes, portions)) <= MAX_BATCH_BYTES
         other = await self.open_store()
         await self.fill_from(other, portions, "1" * 32)
         assert {path: await self.content(path, other) for path in data} == data

@@ -23,7 +23,7 @@ class CopyContract(StoreTests):
 
     async def test_notes(self) -> None:
         """Each is by itself, lasts longer when it is renewed, and goes when it is taken away, once or twice."""
-        if not self.store.knows_copies:
+        if not self.store.supports_copy_tracking:
             return
         for inode_id, ends_at in (("a", 10), ("b", 20), ("a", 30)):
             assert await self.apply(NoteCopy(at=self.make.tick(), inode_id=inode_id, ends_at=ends_at)) is None
@@ -35,7 +35,7 @@ class CopyContract(StoreTests):
 
     async def test_new_files_with_a_mode(self) -> None:
         """A new file has the mode that it was ordered with, also none at all; a replaced one keeps its own."""
-        if not self.store.knows_copies:
+        if not self.store.supports_copy_tracking:
             return
         assert (await self.apply(self.make.create("/a", mode=0o600))).inode.mode == 0o600
         assert (await self.apply(self.make.put("/b", mode=0))).inode.mode == 0
@@ -43,7 +43,7 @@ class CopyContract(StoreTests):
 
     async def test_beside_locks(self) -> None:
         """Locks and notes, which are kept in one place, leave each other alone."""
-        if not self.store.knows_copies:
+        if not self.store.supports_copy_tracking:
             return
         await self.apply(self.make.create("/f"))
         await self.apply(NoteCopy(at=self.make.tick(), inode_id="a", ends_at=10))

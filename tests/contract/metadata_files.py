@@ -233,7 +233,7 @@ class HeaderContract(StoreTests):
     async def test_they_come_with_the_content(self) -> None:
         """New content brings its own; a move and a relocation keep them; each can be changed and taken away."""
         first = {"content-encoding": "gzip", "cache-control": "no-cache"}
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             await self.refused(self.make.create("/f", headers=first), MetadataUnavailable)
             return
         created = (await self.apply(self.make.create("/f", headers=first))).inode

@@ -13,8 +13,8 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.metadata.decisions.write_locks import (
-    MOST_CHARACTERS_OF_USER,
-    MOST_LOCKS_OF_USER,
+    MAX_LOCK_CHARACTERS_PER_USER,
+    MAX_LOCKS_PER_USER,
     LockPath,
     RefreshLock,
     UnlockPath,
@@ -40,7 +40,7 @@ class WriteLockContract(StoreTests):
 
     async def test_a_locked_file(self) -> None:
         """Only its user changes it, and only with the token; everybody reads it."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         await self.apply(self.make.create("/d/f"))
         locked = await self.apply(self.lock("/d/f"))
@@ -61,7 +61,7 @@ class WriteLockContract(StoreTests):
 
     async def test_a_locked_folder(self) -> None:
         """Names come and go with the token alone, and with depth all that is below changes with it alone."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         await self.apply(self.make.create("/d/e/f"))
         await self.apply(self.lock("/d", token="flat"))
@@ -78,7 +78,7 @@ class WriteLockContract(StoreTests):
 
     async def test_shared_locks(self) -> None:
         """Several may have one, each changes things with its own, and nobody gets an exclusive one besides."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         await self.apply(self.make.create("/f"))
         for token in ("one", "two"):
@@ -89,7 +89,7 @@ class WriteLockContract(StoreTests):
 
     async def test_ends(self) -> None:
         """A lock is over at its end, when it is taken away, and lasts longer when that is asked for."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         await self.apply(self.make.create("/f"))
         soon = self.lock("/f")
@@ -107,7 +107,7 @@ class WriteLockContract(StoreTests):
 
     async def test_unlocking(self) -> None:
         """The user of a lock takes it away, or an administrator; nobody else does, and nobody refreshes it."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         await self.apply(self.make.create("/f"))
         for principal in (Principal("alice"), ADMIN):
@@ -124,10 +124,10 @@ class WriteLockContract(StoreTests):
 
     async def test_long_locks(self) -> None:
         """As much text as a user's locks may have is kept, and everything else goes on."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         written = await self.apply(self.make.create("/f"))
-        longest = self.lock("/f", owner="x" * (MOST_CHARACTERS_OF_USER - len("/f")))
+        longest = self.lock("/f", owner="x" * (MAX_LOCK_CHARACTERS_PER_USER - len("/f")))
         assert (await self.apply(longest)).lock.owner == longest.owner
         await self.refused(self.make.put("/f"), ResourceLocked)
         await self.apply(self.make.put("/f", **knowing(longest.token)))
@@ -141,12 +141,12 @@ class WriteLockContract(StoreTests):
 
     async def test_refusals(self) -> None:
         """What isn't there, or is another's, isn't locked; nor more than a user may have."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         await self.refused(self.lock("/f"), FileNotFound)
         await self.apply(self.make.create("/f"))
         await self.refused(self.lock("/f", "bob"), PermissionDenied)
-        await self.refused(self.lock("/f", owner="x" * MOST_CHARACTERS_OF_USER), InsufficientStorage)
-        for number in range(MOST_LOCKS_OF_USER):
+        await self.refused(self.lock("/f", owner="x" * MAX_LOCK_CHARACTERS_PER_USER), InsufficientStorage)
+        for number in range(MAX_LOCKS_PER_USER):
             await self.apply(self.lock("/f", token=f"urn:{number}", exclusive=False))
         await self.refused(self.lock("/f", exclusive=False), InsufficientStorage)

@@ -9,7 +9,7 @@ from callfs.errors import BadRequest, Conflict, LinkUsed
 from callfs.metadata.commands import Condemn, PostponeReplication, PurgeLinks, RegisterInstance
 from callfs.metadata.decisions.imports import BeginImport, ClearImport, FinishImport, ImportRecords
 from callfs.metadata.export_format import (
-    MOST_RECORDS,
+    MAX_BATCH_RECORDS,
     CondemnedRecord,
     GarbageRecord,
     InodeRecord,
@@ -246,7 +246,7 @@ class MovingContract(StoreTests):
         import_id = await self.begin(self.store)
         await self.refused(step, Conflict)
         await self.refused(end, Conflict)
-        many = (record,) * (MOST_RECORDS + 1)
+        many = (record,) * (MAX_BATCH_RECORDS + 1)
         await self.refused(ImportRecords(at=self.make.tick(), import_id=import_id, records=many), BadRequest)
 
     async def test_an_import_is_begun_again(self) -> None:

@@ -218,7 +218,7 @@ class MoveContract(StoreTests):
 
     async def test_properties_stay(self) -> None:
         """A file keeps its properties when its content is replaced, and a folder has some, too."""
-        if not self.store.keeps_headers:
+        if not self.store.supports_headers:
             return
         await self.apply(self.make.create("/f", headers={"cache-control": "no-store"}))
         await self.apply(self.make.change("/f", headers={"{urn:x}colour": "<colour/>"}))

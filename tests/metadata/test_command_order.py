@@ -17,14 +17,14 @@ make = Commands()
 
 def come(*turns: Ticket) -> list[bool]:
     """Whose turn it is."""
-    return [turn.come.called for turn in turns]
+    return [turn.granted.called for turn in turns]
 
 
 def meet(one: Command[Any], other: Command[Any]) -> bool:
     """Whether the later of two commands waits for the earlier."""
     lanes = CommandScheduler()
     lanes.enter(lock_set(one))
-    return not lanes.enter(lock_set(other)).come.called
+    return not lanes.enter(lock_set(other)).granted.called
 
 
 def test_what_is_about_other_things_passes_by() -> None:
@@ -67,8 +67,8 @@ def test_who_gives_up_is_passed_over() -> None:
     """A place that was given up holds up nobody."""
     lanes = CommandScheduler(2)
     first, second, third = (lanes.enter(("/a",)) for _ in range(3))
-    second.come.addErrback(lambda failure: failure.trap(CancelledError))
-    second.come.cancel()
+    second.granted.addErrback(lambda failure: failure.trap(CancelledError))
+    second.granted.cancel()
     lanes.leave(first)
     assert come(third) == [True]
 
@@ -79,8 +79,8 @@ def test_many_of_which_one_passes_below_the_other() -> None:
     inside = [lanes.enter((f"/a/{number}",)) for number in range(3)]
     whole, behind = lanes.enter(("/a",)), lanes.enter(("/a/3",))
     assert come(*inside, whole, behind) == [True, True, True, False, False]
-    whole.come.addErrback(lambda failure: failure.trap(CancelledError))
-    whole.come.cancel()
+    whole.granted.addErrback(lambda failure: failure.trap(CancelledError))
+    whole.granted.cancel()
     assert come(behind) == [True]
     last = lanes.enter(("/a",))
     for turn in (*inside, behind):
@@ -118,7 +118,7 @@ def test_thousands_that_end_at_once() -> None:
         lanes.leave(turn)
 
     for turn in turns:
-        turn.come.addCallback(ends, turn)
+        turn.granted.addCallback(ends, turn)
     lanes.leave(first)
     assert all(come(*turns))
 
@@ -141,14 +141,14 @@ def test_any_order_keeps_the_rule() -> None:
         if len(there) < 12 and chance.random() < 0.55:
             named = tuple(chance.sample(names, chance.randint(1, 2)))
             turn = lanes.enter(named)
-            turn.come.addErrback(lambda failure: failure.trap(CancelledError))
+            turn.granted.addErrback(lambda failure: failure.trap(CancelledError))
             things[turn] = named
             there.append(turn)
         elif there:
             turn = there.pop(chance.randrange(len(there)))
-            if turn.come.called:
+            if turn.granted.called:
                 lanes.leave(turn)
             else:
-                turn.come.cancel()
+                turn.granted.cancel()
         for number, turn in enumerate(there):
-            assert turn.come.called != blocked(things[turn], [things[each] for each in there[:number]])
+            assert turn.granted.called != blocked(things[turn], [things[each] for each in there[:number]])

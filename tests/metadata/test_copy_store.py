@@ -109,7 +109,7 @@ class MovingTests(SqliteBinding, TestCase):
         await self.source.apply(self.make.create("/small", **self.make.small(b"bytes")))
         reading, _ = await self.lines_of(self.source)
         target = await self.open_store()
-        target.keeps_contents = False
+        target.supports_inline_content = False
         moving = Import(target, now=self.make.tick, token_bytes=self.make.token_bytes)
         with pytest.raises(ImportMismatch, match="inline_max_size"):
             await moving.begin(again=False, has_contents=reading.has_contents)

@@ -29,7 +29,7 @@ from callfs.metadata.export_format import (
     Record,
     ReplicationRecord,
     Tally,
-    portions,
+    batch_records,
 )
 from callfs.metadata.export_reader import MAX_LINE_BYTES, ExportReader, ExportUnreadable
 from callfs.metadata.raft.codec import encode_command
@@ -296,7 +296,7 @@ def test_portions(is_in_shards: bool) -> None:
         shards = tuple(Shard(index, BLOB.id, 1, b"s" * 32, BLOB.placement) for index in range(MAX_SHARDS))
         blob = BlobRef(BLOB.id, 1, b"s" * 32, ErasurePlacement(MAX_SHARDS - 1, 1, 1), shards=shards)
     record = InodeRecord(inode=msgspec.structs.replace(FILE, blob=blob, headers=headers))
-    divided = list(portions([record] * 1500))
+    divided = list(batch_records([record] * 1500))
     assert sum(map(len, divided)) == 1500
     longest = max(divided, key=len)
     command = ImportRecords(at=1, import_id="i", records=tuple(longest))

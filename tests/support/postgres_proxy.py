@@ -88,7 +88,7 @@ class CommitProxy:
                 client.sendall(data)
         _shut(client)
 
-    def forget(self) -> None:
+    def close_readers(self) -> None:
         """Swallow what comes on the open connections, as a NAT does with those that were quiet for long."""
         self._forgotten.update(self._open)
 

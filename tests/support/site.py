@@ -108,7 +108,7 @@ class Counted:
 
     requests: list[tuple[str, str, int]] = field(default_factory=list)
     internal: list[tuple[str, str, int]] = field(default_factory=list)
-    under_way: int = 0
+    in_flight: int = 0
     received: int = 0
     sent: int = 0
     open: int = 0
@@ -124,11 +124,11 @@ class Counted:
 
     def request_started(self) -> None:
         """See :class:`callfs.web.http.context.HTTPMetrics`."""
-        self.under_way += 1
+        self.in_flight += 1
 
     def request_ended(self, received_bytes: int, sent_bytes: int) -> None:
         """See :class:`callfs.web.http.context.HTTPMetrics`."""
-        self.under_way -= 1
+        self.in_flight -= 1
         self.received += received_bytes
         self.sent += sent_bytes
 

@@ -29,7 +29,7 @@ from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict, InvalidPath
 from callfs.ids import is_blob_id, new_store_id
 from callfs.metadata.copy_store import Import
-from callfs.metadata.export_format import InodeRecord, InstanceRecord, Record, Tally, portions
+from callfs.metadata.export_format import InodeRecord, InstanceRecord, Record, Tally, batch_records
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import (
     DIRECTORY_MODE,
@@ -235,7 +235,7 @@ async def _fill(
         yield from tree.records(instance_id, now)
         yield InstanceRecord(instance=Instance(instance_id, root_id, config.advertise_url, now))
 
-    for batch in portions(records()):
+    for batch in batch_records(records()):
         tally.add(batch)
         await importer.add(batch)
     await importer.check(tally, lambda _count: None)

@@ -19,7 +19,7 @@ from callfs.daemon.workers.requests import ForwardedRequestHandler
 from callfs.daemon.workers.turns import WorkerPermits
 from callfs.errors import CallFSError, InternalError
 from callfs.fs.context import Semaphore
-from callfs.metadata.raft.codec import decode_command, encode_refusal, encode_result
+from callfs.metadata.raft.codec import decode_command, encode_error, encode_result
 from callfs.metadata.sqlite.activity import WriterActivity, shared_memory
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred, with_timeout
@@ -155,6 +155,6 @@ def _call_listener(listener: Callable[[], None], _body: bytes) -> None:
 
 def _encode_failure(failure: Failure) -> bytes:
     if isinstance(failure.value, CallFSError):
-        return encode_refusal(failure.value)
+        return encode_error(failure.value)
     _log.failure("a metadata command from a worker failed", failure)
-    return encode_refusal(InternalError("the metadata store couldn't apply this change"))
+    return encode_error(InternalError("the metadata store couldn't apply this change"))

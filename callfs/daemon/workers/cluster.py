@@ -24,12 +24,12 @@ def replicated_store(
 ) -> IMetadataStore:
     """Build the metadata store for a worker whose node is a member of a Raft cluster."""
     from callfs.metadata.raft.shared_store import SharedReplicatedStore, SharedState
-    from callfs.metadata.raft.state_files import STATE_FOLDER
+    from callfs.metadata.raft.state_files import STATE_DIRECTORY
 
     return SharedReplicatedStore(
         SharedState(
             channel.call,
-            config.raft.data_dir / STATE_FOLDER,
+            config.raft.data_dir / STATE_DIRECTORY,
             reactor=reactor,
             pool=pool,
             op_timeout_seconds=config.raft.apply_timeout,
@@ -54,4 +54,4 @@ def cluster_handlers(membership: Membership | None, locks: ILockService) -> tupl
         return held.handlers, held.release_all
     from callfs.metadata.raft.shared_store import SharedMembership
 
-    return {**SharedMembership(membership.raft, membership.state).answers, **held.handlers}, held.release_all
+    return {**SharedMembership(membership.raft, membership.state).handlers, **held.handlers}, held.release_all

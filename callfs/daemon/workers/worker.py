@@ -38,7 +38,7 @@ from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.raft.codec import decode_answer, encode_command
+from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.runtime.deferreds import returns_deferred
@@ -136,7 +136,7 @@ class WorkerProcessModel(ProcessModel):
             op_timeout_seconds=config.server.metadata_op_timeout,
             observer=metrics,
             submit=self._submit,
-            damaged=lambda: self._channel.notify("damaged"),
+            on_corruption=lambda: self._channel.notify("damaged"),
             activity=self.writer_activity,
         )
 
@@ -146,7 +146,7 @@ class WorkerProcessModel(ProcessModel):
 
     def _submit(self, command: Command[Any]) -> Deferred[Any]:
         reply = self._channel.call("apply", encode_command(command))
-        return reply.addCallback(lambda data: decode_answer(command, data))
+        return reply.addCallback(lambda data: decode_outcome(command, data))
 
     def limiter(self, rate: float, burst: int) -> RateLimiter:
         """See :class:`ProcessModel`."""

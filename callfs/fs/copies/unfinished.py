@@ -65,7 +65,7 @@ class CopyDirectory:
         """Record the lease. See :class:`callfs.metadata.decisions.unfinished_copies.NoteCopy`."""
         context = self._context
         # A Raft cluster enables this command only when all nodes support it.
-        if context.metadata.knows_copies:
+        if context.metadata.supports_copy_tracking:
             await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self._inode_id, ends_at=ends_at))
 
 

@@ -35,7 +35,7 @@ async def issue(
     inode = await stat(context, principal, path)
     if terms.kind is LinkKind.FILE:
         require_blob(inode)
-    if principal.is_admin and context.metadata.keeps_link_terms and inode.owner != principal.user:
+    if principal.is_admin and context.metadata.supports_link_terms and inode.owner != principal.user:
         terms = msgspec.structs.replace(terms, as_admin=True)
     random = tokens.new_random(context.token_bytes)
     at = context.now()

@@ -35,7 +35,7 @@ class SharedLinks:
     @property
     def counts_uses(self) -> bool:
         """Whether uses can be claimed. They cannot while the cluster includes nodes of an older version."""
-        return self._context.metadata.keeps_link_terms
+        return self._context.metadata.supports_link_terms
 
     async def issue(
         self,

@@ -15,7 +15,7 @@ DRAIN_STATE_TTL_SECONDS = 1.0
 
 async def mark_draining(context: StorageContext, instance_id: str, draining: bool) -> bool:
     """Set or clear a node's draining flag, and return whether the flag changed."""
-    if not context.metadata.marks_draining:
+    if not context.metadata.supports_draining:
         return False
     command = MarkDraining(at=context.now(), instance_id=instance_id, draining=draining)
     return bool((await context.metadata.apply(command)).count)

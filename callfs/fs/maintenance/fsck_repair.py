@@ -154,7 +154,7 @@ class Repair:
 
         The task is necessary because no scan detects a missing shard once its reference has been removed.
         """
-        if not blob.shards or not self._metadata.queues_repairs:
+        if not blob.shards or not self._metadata.supports_repair_queue:
             return None
         placement = next(shard.placement for shard in blob.shards if shard.id == lost_id)
         if isinstance(placement, LocalPlacement):

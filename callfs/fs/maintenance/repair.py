@@ -98,7 +98,7 @@ def _remaining_task(
     context: StorageContext, layout: ErasurePlacement, damaged: Collection[str], blob: BlobRef
 ) -> ReplicationTask | None:
     """Return the task for the shards that still need repair, or ``None`` if there is nothing to queue."""
-    if not missing_indexes(blob, layout, damaged) or not context.metadata.queues_repairs:
+    if not missing_indexes(blob, layout, damaged) or not context.metadata.supports_repair_queue:
         return None
     remaining = tuple(each.id for each in blob.shards if each.id in damaged)
     return ReplicationTask(DamagedShards(remaining), context.settings.instance_id)

@@ -26,7 +26,7 @@ async def queue_repair(context: StorageContext, inode: Inode, damaged: Collectio
 
 
 async def _queue(context: StorageContext, inode: Inode, damaged: Collection[str]) -> bool:
-    if inode.blob is None or not context.metadata.queues_repairs:
+    if inode.blob is None or not context.metadata.supports_repair_queue:
         return False
     command = QueueRepair(
         at=context.now(),

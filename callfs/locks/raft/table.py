@@ -92,13 +92,13 @@ class LockTable:
     """
 
     schema = _SCHEMA
-    unknown: type[Exception] = UnknownLockCommand
+    unknown_command_error: type[Exception] = UnknownLockCommand
 
     def __init__(self) -> None:
         self.changed: Callable[[LockChanges], None] = lambda changes: None
         self._changes = LockChanges()
 
-    def begun(self) -> None:
+    def transaction_started(self) -> None:
         """Discard the changes of an earlier transaction that was rolled back."""
         self._changes = LockChanges()
 

@@ -18,78 +18,81 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.lookup import (
     PathLookup,
-    already_there,
+    already_exists_error,
     check_parents,
-    find_place,
     new_directory,
     new_parents,
+    resolve_path,
 )
 from callfs.metadata.decisions.preconditions import check_preconditions
 from callfs.metadata.decisions.properties import with_new_headers
-from callfs.metadata.decisions.relocate import queued
+from callfs.metadata.decisions.relocate import replication_effects
 from callfs.metadata.decisions.write_locks import check_locks
 from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType
 
 
 def create_file(command: CreateFile, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.CreateFile`."""
-    place = find_place(facts, command.path, command.principal)
-    check_parents(place)
-    if place.inode is not None:
-        raise already_there(place.inode)
-    return _new_file(command, place, facts)
+    lookup = resolve_path(facts, command.path, command.principal)
+    check_parents(lookup)
+    if lookup.inode is not None:
+        raise already_exists_error(lookup.inode)
+    return _new_file(command, lookup, facts)
 
 
 def put_file(command: PutFile, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.PutFile`."""
-    place = find_place(facts, command.path, command.principal)
-    check_parents(place)
-    if place.inode is None:
-        return _new_file(command, place, facts)
-    if place.inode.is_directory or place.inode.blob is None:
+    lookup = resolve_path(facts, command.path, command.principal)
+    check_parents(lookup)
+    if lookup.inode is None:
+        return _new_file(command, lookup, facts)
+    if lookup.inode.is_directory or lookup.inode.blob is None:
         raise NotAFile(f"{command.path} is a directory")
-    if not access.may_write(command.principal, place.inode):
+    if not access.may_write(command.principal, lookup.inode):
         raise PermissionDenied(f"{command.path} belongs to another user")
-    check_preconditions(place.inode, command.preconditions)
-    check_locks(facts, place.way, command.path, command.at, command.principal, command.preconditions)
-    if place.inode.blob.placement not in (INLINE, command.blob.placement):
+    check_preconditions(lookup.inode, command.preconditions)
+    check_locks(facts, lookup.ancestors, command.path, command.at, command.principal, command.preconditions)
+    if lookup.inode.blob.placement not in (INLINE, command.blob.placement):
         raise ContentMoved(f"the content of {command.path} was relocated during the write; try again")
     _check_not_condemned(command.blob, facts)
-    return _new_content(command, place.inode, place.inode.blob)
+    return _replace_content(command, lookup.inode, lookup.inode.blob)
 
 
 def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.CreateDirectory`."""
-    place = find_place(facts, command.path, command.principal)
-    check_parents(place)
-    if place.inode is not None:
-        if not place.inode.is_directory:
-            raise already_there(place.inode)
-        check_preconditions(place.inode, command.preconditions)
-        return Decision(Written(place.inode, created=False))
-    _check_may_create(command, place, facts)
+    lookup = resolve_path(facts, command.path, command.principal)
+    check_parents(lookup)
+    if lookup.inode is not None:
+        if not lookup.inode.is_directory:
+            raise already_exists_error(lookup.inode)
+        check_preconditions(lookup.inode, command.preconditions)
+        return Decision(Written(lookup.inode, created=False))
+    _check_may_create(command, lookup, facts)
     check_preconditions(None, command.preconditions)
-    effects, parent_id = new_parents(place, command.parent_ids, command.principal.user, command.at)
+    effects, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
-    return Decision(Written(inode, created=True), (*effects, AddInode(inode), *_counted(facts, place, inode.owner)))
+    return Decision(
+        Written(inode, created=True),
+        (*effects, AddInode(inode), *_foreign_count_effects(facts, lookup, inode.owner)),
+    )
 
 
-def _counted(facts: Facts, place: PathLookup, owner: str) -> tuple[Effect, ...]:
+def _foreign_count_effects(facts: Facts, lookup: PathLookup, owner: str) -> tuple[Effect, ...]:
     """
     Update the foreign entry counts for the entry or topmost new parent added to the deepest existing directory.
     """
-    if owner == place.above.owner:
+    if owner == lookup.nearest_ancestor.owner:
         return ()
     entries = ForeignEntries(facts)
-    entries.change(place.way, before=False, after=True)
+    entries.change(lookup.ancestors, before=False, after=True)
     return entries.effects()
 
 
-def _new_file(command: CreateFile | PutFile, place: PathLookup, facts: Facts) -> Decision:
-    _check_may_create(command, place, facts)
+def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -> Decision:
+    _check_may_create(command, lookup, facts)
     check_preconditions(None, command.preconditions)
     _check_not_condemned(command.blob, facts)
-    effects, parent_id = new_parents(place, command.parent_ids, command.principal.user, command.at)
+    effects, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
     inode = Inode(
         id=command.inode_id,
         path=command.path,
@@ -105,14 +108,14 @@ def _new_file(command: CreateFile | PutFile, place: PathLookup, facts: Facts) ->
         content_id=command.content_id,
         blob=command.blob,
     )
-    replication = queued(command.blob.id, inode.id, command.replicate, command.at)
-    counted = _counted(facts, place, inode.owner)
+    replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
+    count_effects = _foreign_count_effects(facts, lookup, inode.owner)
     return Decision(
-        Written(inode, created=True), (*effects, AddInode(inode, command.content), *replication, *counted)
+        Written(inode, created=True), (*effects, AddInode(inode, command.content), *replication, *count_effects)
     )
 
 
-def _new_content(command: PutFile, old: Inode, old_blob: BlobRef) -> Decision:
+def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef) -> Decision:
     """Replace a file's content. Its ID, owner, mode and creation time stay, and its parent is not touched."""
     inode = msgspec.structs.replace(
         old,
@@ -125,16 +128,18 @@ def _new_content(command: PutFile, old: Inode, old_blob: BlobRef) -> Decision:
         blob=command.blob,
     )
     retention = Retention(command.at, command.garbage_not_before_at)
-    replication = queued(command.blob.id, inode.id, command.replicate, command.at)
+    replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content)
     return Decision(Written(inode, created=False), (ChangeInode(inode), replaced, *replication))
 
 
-def _check_may_create(command: CreateFile | PutFile | CreateDirectory, place: PathLookup, facts: Facts) -> None:
-    if facts.enforces_mode and not access.may_add_child(command.principal, place.above):
-        raise PermissionDenied(f"no permission to create entries in {place.above.path}")
-    highest = place.missing[0] if place.missing else command.path
-    check_locks(facts, place.way, highest, command.at, command.principal, command.preconditions, renames=True)
+def _check_may_create(command: CreateFile | PutFile | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:
+    if facts.enforces_mode and not access.may_add_child(command.principal, lookup.nearest_ancestor):
+        raise PermissionDenied(f"no permission to create entries in {lookup.nearest_ancestor.path}")
+    topmost = lookup.missing[0] if lookup.missing else command.path
+    check_locks(
+        facts, lookup.ancestors, topmost, command.at, command.principal, command.preconditions, renames=True
+    )
 
 
 def _check_not_condemned(blob: BlobRef, facts: Facts) -> None:

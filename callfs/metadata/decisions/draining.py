@@ -13,7 +13,7 @@ from callfs import paths
 from callfs.metadata.commands import Command, Purged
 from callfs.metadata.decisions.effects import ChangeInode, Decision
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.properties import with_note
+from callfs.metadata.decisions.properties import set_root_value
 from callfs.model import Inode
 
 DRAINING = "draining"
@@ -42,15 +42,15 @@ def draining_in(root: Inode) -> frozenset[str]:
 
 def mark_draining(command: MarkDraining, facts: Facts) -> Decision:
     """Decide :class:`MarkDraining`."""
-    effects = changed_mark(facts, command.instance_id, command.draining, command.at)
+    effects = drain_flag_effects(facts, command.instance_id, command.draining, command.at)
     return Decision(Purged(len(effects)), effects)
 
 
-def changed_mark(facts: Facts, instance_id: str, draining: bool, at: int) -> tuple[ChangeInode, ...]:
+def drain_flag_effects(facts: Facts, instance_id: str, draining: bool, at: int) -> tuple[ChangeInode, ...]:
     """Return the effects that set or clear a node's drain flag."""
     root = facts.chain(paths.ROOT)[0]
     marked = draining_in(root)
     if (instance_id in marked) == draining:
         return ()
     names = sorted(marked ^ {instance_id})
-    return (with_note(root, DRAINING, msgspec.json.encode(names).decode() if names else "", at),)
+    return (set_root_value(root, DRAINING, msgspec.json.encode(names).decode() if names else "", at),)

@@ -35,17 +35,17 @@ class Retention(msgspec.Struct, frozen=True):
     """
 
     local_at: int
-    elsewhere_at: int
+    remote_at: int
 
-    def instant_for(self, placement: Placement, is_shard: bool) -> int:
+    def timestamp_for(self, placement: Placement, is_shard: bool) -> int:
         """Return the earliest deletion time for a blob with this placement."""
         match placement:
             case LocalPlacement() if is_shard:
-                return self.elsewhere_at
+                return self.remote_at
             case LocalPlacement():
                 return self.local_at
             case S3Placement():
-                return self.elsewhere_at
+                return self.remote_at
             case InlinePlacement() | ErasurePlacement():
                 raise ValueError("this placement has no data on a backend")
             case _:
@@ -151,7 +151,7 @@ class DetachTree(msgspec.Struct, frozen=True):
     inode: Inode
 
 
-class CountForeign(msgspec.Struct, frozen=True):
+class SetForeignCount(msgspec.Struct, frozen=True):
     """Set a directory's foreign entry count; see :mod:`callfs.metadata.decisions.foreign_entries`."""
 
     directory_id: str
@@ -200,7 +200,7 @@ class PutInstance(msgspec.Struct, frozen=True):
     instance: Instance
 
 
-class ForgetNode(msgspec.Struct, frozen=True):
+class RemoveInstance(msgspec.Struct, frozen=True):
     """Remove a node and the garbage queue entries for its local disk."""
 
     instance_id: str
@@ -238,7 +238,7 @@ class MarkImport(msgspec.Struct, frozen=True):
     import_id: str
 
 
-class TakeIdentity(msgspec.Struct, frozen=True):
+class SetStoreId(msgspec.Struct, frozen=True):
     """Set the store's ID and clear the active import."""
 
     store_id: str
@@ -255,20 +255,20 @@ Effect = (
     | RemoveInode
     | RemoveTree
     | DetachTree
-    | CountForeign
+    | SetForeignCount
     | MoveTree
     | AddLink
     | UseLink
     | ChangeLink
     | RemoveLink
     | PutInstance
-    | ForgetNode
+    | RemoveInstance
     | ReplaceRoot
     | AddGarbage
     | DropContent
     | AddCondemned
     | MarkImport
-    | TakeIdentity
+    | SetStoreId
 )
 
 

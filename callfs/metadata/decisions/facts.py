@@ -87,7 +87,7 @@ class Facts(Protocol):
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""
 
-    def holdings(self, instance_id: str) -> InstanceUsage:
+    def instance_usage(self, instance_id: str) -> InstanceUsage:
         """Return the references that files and queues have to the node."""
 
     def unfinished_import(self) -> str | None:

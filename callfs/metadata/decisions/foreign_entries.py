@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from callfs.metadata.decisions.effects import CountForeign, Effect
+from callfs.metadata.decisions.effects import Effect, SetForeignCount
 from callfs.metadata.decisions.facts import Facts
 from callfs.model import Inode
 
@@ -25,8 +25,8 @@ class ForeignEntries:
 
     def count(self, directory_id: str) -> int:
         """Return a directory's foreign entry count, including this command's changes so far."""
-        counted = self._counts.get(directory_id)
-        return self._facts.foreign_entries(directory_id) if counted is None else counted
+        pending_count = self._counts.get(directory_id)
+        return self._facts.foreign_entries(directory_id) if pending_count is None else pending_count
 
     def is_foreign(self, entry: Inode, directory: Inode) -> bool:
         """Return whether ``entry`` is foreign to ``directory``."""
@@ -44,7 +44,7 @@ class ForeignEntries:
         if self._facts.counts_foreign:
             self._counts.update(dict.fromkeys(directory_ids, count))
 
-    def change(self, way: Sequence[Inode], before: bool, after: bool) -> None:
+    def change(self, ancestors: Sequence[Inode], before: bool, after: bool) -> None:
         """
         Update the counts when an entry is added, is removed, or changes owner.
 
@@ -52,15 +52,15 @@ class ForeignEntries:
         :param before: whether the entry existed and was foreign before the change.
         :param after: whether the entry exists and is foreign after the change.
         """
-        for position in reversed(range(len(way) if self._facts.counts_foreign else 0)):
+        for position in reversed(range(len(ancestors) if self._facts.counts_foreign else 0)):
             if before == after:
                 return
-            directory, old = way[position], self.count(way[position].id)
+            directory, old = ancestors[position], self.count(ancestors[position].id)
             new = self._counts[directory.id] = old + after - before
             # The root has no parent to propagate to.
-            differs = position > 0 and directory.owner != way[position - 1].owner
+            differs = position > 0 and directory.owner != ancestors[position - 1].owner
             before, after = differs or old > 0, differs or new > 0
 
     def effects(self) -> tuple[Effect, ...]:
         """Return the effects that store the changed counts."""
-        return tuple(CountForeign(directory_id, count) for directory_id, count in self._counts.items())
+        return tuple(SetForeignCount(directory_id, count) for directory_id, count in self._counts.items())

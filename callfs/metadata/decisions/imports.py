@@ -23,12 +23,12 @@ from callfs.metadata.decisions.effects import (
     PutInstance,
     QueueReplication,
     ReplaceRoot,
-    TakeIdentity,
+    SetStoreId,
     UseLink,
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.export_format import (
-    MOST_RECORDS,
+    MAX_BATCH_RECORDS,
     CondemnedRecord,
     GarbageRecord,
     InodeRecord,
@@ -77,7 +77,7 @@ class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"
     """
 
     import_id: str
-    limit: int = MOST_RECORDS
+    limit: int = MAX_BATCH_RECORDS
 
 
 class FinishImport(Command[None], frozen=True, kw_only=True, tag="finish_import"):
@@ -93,29 +93,29 @@ class FinishImport(Command[None], frozen=True, kw_only=True, tag="finish_import"
 
 def begin_import(command: BeginImport, facts: Facts) -> Decision:
     """Decide :class:`BeginImport`."""
-    under_way = facts.unfinished_import()
-    if under_way is not None and not command.again:
+    active_import = facts.unfinished_import()
+    if active_import is not None and not command.again:
         raise Conflict("an import into this store was started but not finished")
-    if under_way is None and not facts.is_empty():
+    if active_import is None and not facts.is_empty():
         raise Conflict("the store isn't empty; an import needs a store that has never been used")
     return Decision(None, (MarkImport(command.import_id),))
 
 
 def import_records(command: ImportRecords, facts: Facts) -> Decision:
     """Decide :class:`ImportRecords`."""
-    _check_under_way(command.import_id, facts)
-    if len(command.records) > MOST_RECORDS:
-        raise BadRequest(f"more than {MOST_RECORDS} records in one batch")
+    _check_active(command.import_id, facts)
+    if len(command.records) > MAX_BATCH_RECORDS:
+        raise BadRequest(f"more than {MAX_BATCH_RECORDS} records in one batch")
     return Decision(None, tuple(effect for record in command.records for effect in _effects(record)))
 
 
 def finish_import(command: FinishImport, facts: Facts) -> Decision:
     """Decide :class:`FinishImport`."""
-    _check_under_way(command.import_id, facts)
-    return Decision(None, (TakeIdentity(command.store_id),))
+    _check_active(command.import_id, facts)
+    return Decision(None, (SetStoreId(command.store_id),))
 
 
-def _check_under_way(import_id: str, facts: Facts) -> None:
+def _check_active(import_id: str, facts: Facts) -> None:
     if facts.unfinished_import() != import_id:
         raise Conflict("this import has already finished, or another import has taken over")
 

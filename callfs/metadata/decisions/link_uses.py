@@ -71,11 +71,11 @@ def claim_link(command: ClaimLink, facts: Facts) -> Decision:
         stalled = next((claim for claim in others if claim.is_stalled), None)
         if stalled is not None and terms.uses + len(others) >= terms.max_uses:
             others = tuple(claim for claim in others if claim is not stalled)
-        _check_free(command.at, link, len(others))
-    return _changed(link.with_terms(msgspec.structs.replace(terms, claims=(*others, new))))
+        _check_available(command.at, link, len(others))
+    return _update_link(link.with_terms(msgspec.structs.replace(terms, claims=(*others, new))))
 
 
-def _check_free(at: int, link: Link, claimed: int) -> None:
+def _check_available(at: int, link: Link, claimed: int) -> None:
     if at >= link.expires_at:
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
@@ -92,19 +92,19 @@ def settle_claim(command: SettleClaim, facts: Facts) -> Decision:
     if link is None:
         raise LinkNotFound(_NOT_FOUND)
     terms = link.terms
-    left = tuple(claim for claim in terms.claims if claim.id != command.claim_id)
-    if left == terms.claims:
+    remaining = tuple(claim for claim in terms.claims if claim.id != command.claim_id)
+    if remaining == terms.claims:
         return Decision(link)
     uses = terms.uses + 1
     if link.used_at is not None or not command.used:
-        return _changed(link.with_terms(msgspec.structs.replace(terms, claims=left)))
+        return _update_link(link.with_terms(msgspec.structs.replace(terms, claims=remaining)))
     if uses < terms.max_uses:
-        return _changed(link.with_terms(msgspec.structs.replace(terms, claims=left, uses=uses)))
-    used_up: LinkTerms = msgspec.structs.replace(terms, claims=left, uses=0)
-    return _changed(msgspec.structs.replace(link.with_terms(used_up), used_at=command.at))
+        return _update_link(link.with_terms(msgspec.structs.replace(terms, claims=remaining, uses=uses)))
+    used_up: LinkTerms = msgspec.structs.replace(terms, claims=remaining, uses=0)
+    return _update_link(msgspec.structs.replace(link.with_terms(used_up), used_at=command.at))
 
 
-def _changed(link: Link) -> Decision:
+def _update_link(link: Link) -> Decision:
     return Decision(link, (ChangeLink(link),))
 
 

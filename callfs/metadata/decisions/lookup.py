@@ -37,18 +37,18 @@ class PathLookup(msgspec.Struct, frozen=True):
 
     path: str
     inode: Inode | None
-    above: Inode
+    nearest_ancestor: Inode
     missing: tuple[str, ...] = ()
-    way: Sequence[Inode] = ()
+    ancestors: Sequence[Inode] = ()
 
 
-def find_place(facts: Facts, path: str, principal: Principal) -> PathLookup:
+def resolve_path(facts: Facts, path: str, principal: Principal) -> PathLookup:
     """Resolve ``path`` as the principal sees it."""
     chain = facts.chain(path)
     if facts.enforces_mode:
         chain = visible(principal, chain)
     if chain[-1].path == path:
-        return PathLookup(path, chain[-1], chain[-2] if len(chain) > 1 else chain[-1], way=chain[:-1])
+        return PathLookup(path, chain[-1], chain[-2] if len(chain) > 1 else chain[-1], ancestors=chain[:-1])
     existing = len(chain)
     missing = () if existing == paths.depth(path) else tuple(paths.ancestors(path))[existing:]
     return PathLookup(path, None, chain[-1], missing, chain)
@@ -63,33 +63,33 @@ def existing_inode(
     :raises callfs.errors.FileNotFound: the path does not exist. This includes the case that an ancestor is a file.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the path is a file.
     """
-    place = find_place(facts, path, principal)
-    if place.inode is None:
+    lookup = resolve_path(facts, path, principal)
+    if lookup.inode is None:
         raise FileNotFound(f"{path} doesn't exist")
-    if directory_expected and not place.inode.is_directory:
+    if directory_expected and not lookup.inode.is_directory:
         raise NotADirectory(f"{path} is a file; request it without the trailing slash")
-    return place.inode, place.way
+    return lookup.inode, lookup.ancestors
 
 
-def check_parents(place: PathLookup) -> None:
+def check_parents(lookup: PathLookup) -> None:
     """
     Check that all existing ancestors of the path are directories.
 
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     """
-    if not place.above.is_directory:
-        raise ParentNotADirectory(f"{place.above.path} is a file, not a directory")
+    if not lookup.nearest_ancestor.is_directory:
+        raise ParentNotADirectory(f"{lookup.nearest_ancestor.path} is a file, not a directory")
 
 
-def already_there(inode: Inode) -> FileAlreadyExists:
+def already_exists_error(inode: Inode) -> FileAlreadyExists:
     """Return an error that identifies the existing entry and, for a file, the location of its content."""
     details = {"existing_path": inode.path}
     if inode.blob is not None:
-        details |= _whereabouts(inode.blob.placement)
+        details |= _placement_details(inode.blob.placement)
     return FileAlreadyExists(f"a {inode.type.value} already exists at {inode.path}", **details)
 
 
-def _whereabouts(placement: Placement) -> dict[str, str]:
+def _placement_details(placement: Placement) -> dict[str, str]:
     match placement:
         case LocalPlacement(instance_id):
             return {"backend_type": "localfs", "instance_id": instance_id}
@@ -104,7 +104,7 @@ def _whereabouts(placement: Placement) -> dict[str, str]:
 
 
 def new_parents(
-    place: PathLookup, parent_ids: tuple[str, ...], owner: str, at: int
+    lookup: PathLookup, parent_ids: tuple[str, ...], owner: str, at: int
 ) -> tuple[tuple[Effect, ...], str]:
     """
     Create the missing ancestors, and touch the existing directory that gains a child.
@@ -113,11 +113,11 @@ def new_parents(
     :param owner: the owner of the new directories.
     :return: the effects, and the ID of the path's parent directory.
     """
-    parent_id = place.above.id
-    if not place.missing:
+    parent_id = lookup.nearest_ancestor.id
+    if not lookup.missing:
         return (TouchDirectory(parent_id, at),), parent_id
     effects: list[Effect] = [TouchDirectory(parent_id, at)]
-    for inode_id, path in zip(parent_ids, place.missing, strict=False):
+    for inode_id, path in zip(parent_ids, lookup.missing, strict=False):
         effects.append(AddInode(new_directory(path, inode_id, parent_id, owner, at)))
         parent_id = inode_id
     return tuple(effects), parent_id

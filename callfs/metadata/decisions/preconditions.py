@@ -18,7 +18,7 @@ def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> No
     """
     if preconditions.if_match is not None:
         if not _matches(inode, preconditions.if_match):
-            raise PreconditionFailed(_unmatched(preconditions.if_match))
+            raise PreconditionFailed(_if_match_message(preconditions.if_match))
     elif _modified_since(inode, preconditions.if_unmodified_since):
         raise PreconditionFailed("If-Unmodified-Since failed: the resource has changed since that date")
     if preconditions.if_none_match is not None and _matches_weakly(inode, preconditions.if_none_match):
@@ -27,7 +27,7 @@ def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> No
         raise PreconditionFailed("If-None-Match failed: the resource exists and has a matching entity tag")
 
 
-def _unmatched(tags: tuple[str, ...]) -> str:
+def _if_match_message(tags: tuple[str, ...]) -> str:
     if any(tag.startswith("W/") for tag in tags):
         return (
             "If-Match never matches a weak entity tag; send the tag without the W/ prefix, which compressing "
@@ -46,6 +46,6 @@ def _matches_weakly(inode: Inode | None, tags: tuple[str, ...]) -> bool:
     return _matches(inode, tags if tags == _ANY else tuple(tag.removeprefix("W/") for tag in tags))
 
 
-def _modified_since(inode: Inode | None, instant: int | None) -> bool:
+def _modified_since(inode: Inode | None, timestamp: int | None) -> bool:
     """Compare whole seconds, as HTTP dates do. A missing resource has no date to compare (section 13.1.4)."""
-    return inode is not None and instant is not None and inode.mtime // _SECOND > instant // _SECOND
+    return inode is not None and timestamp is not None and inode.mtime // _SECOND > timestamp // _SECOND

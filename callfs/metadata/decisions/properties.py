@@ -27,7 +27,7 @@ def with_new_headers(old: Inode, headers: dict[str, str] | None) -> dict[str, st
     return {name: old.headers[name] for name in names} | (headers or {})
 
 
-def with_note(root: Inode, name: str, text: str, at: int) -> ChangeInode:
+def set_root_value(root: Inode, name: str, text: str, at: int) -> ChangeInode:
     """Return the effect that stores a store-wide value in the root's headers. An empty ``text`` deletes it."""
     others = {other: value for other, value in (root.headers or {}).items() if other != name}
     headers = others | ({name: text} if text else {})

@@ -47,43 +47,43 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
         ChangeInode(changed),
         ReplaceCopies(changed.id, command.blob, command.content if is_new else None),
         *_garbage(command, old),
-        *queued(command.blob.id, changed.id, _to_be_made(command, old, facts), command.at),
+        *replication_effects(command.blob.id, changed.id, _replication_task(command, old, facts), command.at),
     )
     return Decision(Relocated(changed), effects)
 
 
-def _to_be_made(command: Relocate, old: BlobRef, facts: Facts) -> ReplicationTask | None:
+def _replication_task(command: Relocate, old: BlobRef, facts: Facts) -> ReplicationTask | None:
     """
     Return the replication task to queue: the command's own, plus any retained shards reported as damaged.
 
     Such a report may have arrived while other shards of the same content were being rebuilt.
     """
-    wanted = command.replicate
+    requested = command.replicate
     if command.blob.id != old.id or not old.shards:
-        return wanted
+        return requested
     entry = facts.replication(old.id)
     if entry is None or not isinstance(entry.order.target, DamagedShards):
-        return wanted
-    kept = {shard.id for shard in command.blob.shards}
-    ids = [shard_id for shard_id in entry.order.target.ids if shard_id in kept]
+        return requested
+    retained = {shard.id for shard in command.blob.shards}
+    ids = [shard_id for shard_id in entry.order.target.ids if shard_id in retained]
     if not ids:
-        return wanted
-    if wanted is not None and isinstance(wanted.target, DamagedShards):
-        ids += wanted.target.ids
-    by = entry.order.by if wanted is None else wanted.by
+        return requested
+    if requested is not None and isinstance(requested.target, DamagedShards):
+        ids += requested.target.ids
+    by = entry.order.by if requested is None else requested.by
     return ReplicationTask(DamagedShards(tuple(dict.fromkeys(ids))), by)
 
 
-def queued(blob_id: str, inode_id: str, order: ReplicationTask | None, at: int) -> tuple[Effect, ...]:
+def replication_effects(blob_id: str, inode_id: str, task: ReplicationTask | None, at: int) -> tuple[Effect, ...]:
     """
     Return the effects that queue a replication, due immediately.
 
     :param blob_id: the primary copy of the file ``inode_id``.
     :param task: the replication task, or ``None`` to queue nothing.
     """
-    if order is None:
+    if task is None:
         return ()
-    return (QueueReplication(Replication(blob_id, inode_id, order, queued_at=at, due_at=at)),)
+    return (QueueReplication(Replication(blob_id, inode_id, task, queued_at=at, due_at=at)),)
 
 
 def new_blob_ids(command: Relocate) -> list[str]:
@@ -93,9 +93,9 @@ def new_blob_ids(command: Relocate) -> list[str]:
 
 def _garbage(command: Relocate, old: BlobRef) -> Iterator[Effect]:
     """Yield the effects that discard the blobs the file no longer uses. As usual, local copies have no delay."""
-    kept, retention = set(command.blob.ids()), Retention(command.at, command.garbage_not_before_at)
-    if old.metadata_bytes is not None and old.id not in kept:
+    retained, retention = set(command.blob.ids()), Retention(command.at, command.garbage_not_before_at)
+    if old.metadata_bytes is not None and old.id not in retained:
         yield DropContent(old.id)
     for each in sorted(old.stored_blobs(), key=lambda each: each.id):
-        if each.id not in kept:
-            yield AddGarbage(each, retention.instant_for(each.placement, bool(old.shards)))
+        if each.id not in retained:
+            yield AddGarbage(each, retention.timestamp_for(each.placement, bool(old.shards)))

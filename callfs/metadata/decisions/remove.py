@@ -34,27 +34,31 @@ def remove(command: Remove, facts: Facts) -> Decision:
     """
     if command.path == paths.ROOT:
         raise BadRequest("the root can't be removed")
-    inode, way = existing_inode(facts, command.path, command.principal, command.directory_expected)
+    inode, ancestors = existing_inode(facts, command.path, command.principal, command.directory_expected)
     if not access.may_delete(command.principal, inode):
         raise PermissionDenied(f"{command.path} belongs to another user")
-    below = _check_content(command, inode, facts)
+    descendants = _check_descendants(command, inode, facts)
     check_preconditions(inode, command.preconditions)
-    check_locks(facts, way, command.path, command.at, command.principal, command.preconditions, renames=True)
+    check_locks(facts, ancestors, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)
-    entries.change(way, entries.is_foreign(inode, way[-1]), after=False)
-    effects = (*_removal(command, inode, below, facts), TouchDirectory(way[-1].id, command.at), *entries.effects())
-    return Decision(Removed(below + 1), effects)
+    entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
+    effects = (
+        *_removal_effects(command, inode, descendants, facts),
+        TouchDirectory(ancestors[-1].id, command.at),
+        *entries.effects(),
+    )
+    return Decision(Removed(descendants + 1), effects)
 
 
-def _removal(command: Remove, inode: Inode, below: int, facts: Facts) -> tuple[Effect, ...]:
-    if below and facts.rules > 1:
+def _removal_effects(command: Remove, inode: Inode, descendants: int, facts: Facts) -> tuple[Effect, ...]:
+    if descendants and facts.rules > 1:
         return (DetachTree(inode),)
     retention = Retention(command.at, command.garbage_not_before_at)
-    tree: tuple[Effect, ...] = (RemoveTree(inode.path, retention),) if below else ()
+    tree: tuple[Effect, ...] = (RemoveTree(inode.path, retention),) if descendants else ()
     return (*tree, RemoveInode(inode, retention))
 
 
-def _check_content(command: Remove, inode: Inode, facts: Facts) -> int:
+def _check_descendants(command: Remove, inode: Inode, facts: Facts) -> int:
     """
     Check that a directory's descendants may be removed with it.
 

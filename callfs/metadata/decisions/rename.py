@@ -35,11 +35,11 @@ from callfs.metadata.decisions.facts import Facts, FactsForRules1
 from callfs.metadata.decisions.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.lookup import (
     PathLookup,
-    already_there,
+    already_exists_error,
     check_parents,
     existing_inode,
-    find_place,
     new_parents,
+    resolve_path,
 )
 from callfs.metadata.decisions.preconditions import check_preconditions
 from callfs.metadata.decisions.properties import property_names
@@ -53,29 +53,31 @@ _MAX_PATH_BYTES_BY_RULES_1 = 2048
 def move(command: Move, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.Move`."""
     _check_request(command)
-    inode, way = existing_inode(facts, command.source, command.principal, command.directory_expected)
+    inode, ancestors = existing_inode(facts, command.source, command.principal, command.directory_expected)
     if not access.may_delete(command.principal, inode):
         raise PermissionDenied(f"{command.source} belongs to another user")
     _check_attributes(command, inode)
     if command.destination == command.source:
         check_preconditions(inode, command.preconditions)
-        _check_locks(command, way, facts, command.source, renames=False)
-        changed = _changed(command, inode, inode.parent_id)
+        _check_locks(command, ancestors, facts, command.source, renames=False)
+        changed = _updated_inode(command, inode, inode.parent_id)
         entries = ForeignEntries(facts)
-        was_foreign = changed.owner != inode.owner and entries.is_foreign(inode, way[-1])
+        was_foreign = changed.owner != inode.owner and entries.is_foreign(inode, ancestors[-1])
         if changed.owner != inode.owner:
             entries.recount(changed)
-            entries.change(way, was_foreign, entries.is_foreign(changed, way[-1]))
+            entries.change(ancestors, was_foreign, entries.is_foreign(changed, ancestors[-1]))
         return Decision(Moved(changed), (ChangeInode(changed), *entries.effects()))
-    place = _destination(command, inode, facts)
+    lookup = _resolve_destination(command, inode, facts)
     check_preconditions(inode, command.preconditions)
-    _check_locks(command, way, facts, command.source, renames=True)
-    _check_locks(command, way, facts, place.missing[0] if place.missing else command.destination, renames=True)
-    return _carried_out(command, inode, way, place, facts)
+    _check_locks(command, ancestors, facts, command.source, renames=True)
+    _check_locks(
+        command, ancestors, facts, lookup.missing[0] if lookup.missing else command.destination, renames=True
+    )
+    return _move_decision(command, inode, ancestors, lookup, facts)
 
 
-def _check_locks(command: Move, way: Sequence[Inode], facts: Facts, path: str, *, renames: bool) -> None:
-    check_locks(facts, way, path, command.at, command.principal, command.preconditions, renames=renames)
+def _check_locks(command: Move, ancestors: Sequence[Inode], facts: Facts, path: str, *, renames: bool) -> None:
+    check_locks(facts, ancestors, path, command.at, command.principal, command.preconditions, renames=renames)
 
 
 def _check_request(command: Move) -> None:
@@ -89,42 +91,42 @@ def _check_attributes(command: Move, inode: Inode) -> None:
     if command.attributes.owner is not None and not access.may_change_owner(command.principal):
         raise PermissionDenied("only administrators may change the owner")
     headers = command.attributes.headers or {}
-    has_further = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)
-    if inode.is_directory and has_further:
+    sets_headers = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)
+    if inode.is_directory and sets_headers:
         raise BadRequest("a directory can't have a content type or other headers")
 
 
-def _destination(command: Move, inode: Inode, facts: Facts) -> PathLookup:
+def _resolve_destination(command: Move, inode: Inode, facts: Facts) -> PathLookup:
     """Resolve and validate the destination."""
     if inode.is_directory and paths.is_within(command.destination, inode.path):
         raise BadRequest("a directory can't be moved into itself")
-    place = find_place(facts, command.destination, command.principal)
-    check_parents(place)
-    if place.missing and not command.create_parents:
-        raise BadRequest(f"{place.missing[-1]} doesn't exist; set create_parents to create it")
-    if facts.enforces_mode and not access.may_add_child(command.principal, place.above):
-        raise PermissionDenied(f"no permission to create entries in {place.above.path}")
-    if place.inode is not None:
-        _check_overwrite(command, inode, place.inode, facts)
+    lookup = resolve_path(facts, command.destination, command.principal)
+    check_parents(lookup)
+    if lookup.missing and not command.create_parents:
+        raise BadRequest(f"{lookup.missing[-1]} doesn't exist; set create_parents to create it")
+    if facts.enforces_mode and not access.may_add_child(command.principal, lookup.nearest_ancestor):
+        raise PermissionDenied(f"no permission to create entries in {lookup.nearest_ancestor.path}")
+    if lookup.inode is not None:
+        _check_overwrite(command, inode, lookup.inode, facts)
     _check_length(command, inode, facts)
-    return place
+    return lookup
 
 
-def _check_overwrite(command: Move, inode: Inode, taken: Inode, facts: Facts) -> None:
+def _check_overwrite(command: Move, inode: Inode, existing: Inode, facts: Facts) -> None:
     if not (command.overwrite or command.overwrite_tree):
-        raise already_there(taken)
-    if taken.type is not inode.type and not command.overwrite_tree:
-        raise already_there(taken)
-    if not access.may_delete(command.principal, taken):
-        raise PermissionDenied(f"{taken.path} belongs to another user")
-    if not taken.is_directory or not facts.has_children(taken.id):
+        raise already_exists_error(existing)
+    if existing.type is not inode.type and not command.overwrite_tree:
+        raise already_exists_error(existing)
+    if not access.may_delete(command.principal, existing):
+        raise PermissionDenied(f"{existing.path} belongs to another user")
+    if not existing.is_directory or not facts.has_children(existing.id):
         return
     if not command.overwrite_tree:
-        raise DirectoryNotEmpty(f"{taken.path} isn't empty")
-    if paths.is_within(inode.path, taken.path):
+        raise DirectoryNotEmpty(f"{existing.path} isn't empty")
+    if paths.is_within(inode.path, existing.path):
         raise BadRequest("a move can't replace a directory that contains the source")
-    if facts.foreign_entries(taken.id) and not access.may_delete_foreign(command.principal):
-        raise PermissionDenied(f"something in {taken.path} belongs to another user; nothing was changed")
+    if facts.foreign_entries(existing.id) and not access.may_delete_foreign(command.principal):
+        raise PermissionDenied(f"something in {existing.path} belongs to another user; nothing was changed")
 
 
 def _check_length(command: Move, inode: Inode, facts: Facts) -> None:
@@ -137,49 +139,53 @@ def _check_length(command: Move, inode: Inode, facts: Facts) -> None:
         raise InvalidPath(f"the move would make a path longer than {allowed} bytes")
 
 
-def _carried_out(command: Move, inode: Inode, way: Sequence[Inode], place: PathLookup, facts: Facts) -> Decision:
+def _move_decision(
+    command: Move, inode: Inode, ancestors: Sequence[Inode], lookup: PathLookup, facts: Facts
+) -> Decision:
     retention = Retention(command.at, command.garbage_not_before_at)
     effects: list[Effect] = []
-    if place.inode is not None:
-        tree = place.inode.is_directory and facts.has_children(place.inode.id)
-        effects.append(DetachTree(place.inode) if tree else RemoveInode(place.inode, retention))
-    parents, parent_id = new_parents(place, command.parent_ids, command.principal.user, command.at)
+    if lookup.inode is not None:
+        tree = lookup.inode.is_directory and facts.has_children(lookup.inode.id)
+        effects.append(DetachTree(lookup.inode) if tree else RemoveInode(lookup.inode, retention))
+    parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
     effects += parents
     if inode.is_directory:
         effects.append(MoveTree(inode.path, command.destination))
-    moved = _changed(command, inode, parent_id)
+    moved = _updated_inode(command, inode, parent_id)
     effects.append(ChangeInode(moved))
-    if way[-1].id != place.above.id:
-        effects.append(TouchDirectory(way[-1].id, command.at))
-    return Decision(Moved(moved), (*effects, *_counted(command, inode, moved, way, place, facts)))
+    if ancestors[-1].id != lookup.nearest_ancestor.id:
+        effects.append(TouchDirectory(ancestors[-1].id, command.at))
+    return Decision(
+        Moved(moved), (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
+    )
 
 
-def _counted(
-    command: Move, inode: Inode, moved: Inode, way: Sequence[Inode], place: PathLookup, facts: Facts
+def _foreign_count_effects(
+    command: Move, inode: Inode, moved: Inode, ancestors: Sequence[Inode], lookup: PathLookup, facts: Facts
 ) -> tuple[Effect, ...]:
     """
     Update the foreign entry counts of the source's ancestors, the new parents and the destination's ancestors.
     """
     entries = ForeignEntries(facts)
-    if place.inode is not None:
-        entries.change(place.way, entries.is_foreign(place.inode, place.above), after=False)
-    entries.change(way, entries.is_foreign(inode, way[-1]), after=False)
+    if lookup.inode is not None:
+        entries.change(lookup.ancestors, entries.is_foreign(lookup.inode, lookup.nearest_ancestor), after=False)
+    entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
     if moved.owner != inode.owner:
         entries.recount(moved)
-    above = place.above
-    if place.missing:
+    nearest_ancestor = lookup.nearest_ancestor
+    if lookup.missing:
         owner = command.principal.user
         if moved.owner != owner or entries.is_foreign(moved, moved):
-            entries.set_all(command.parent_ids[: len(place.missing)], 1)
-            entries.change(place.way, before=False, after=True)
+            entries.set_all(command.parent_ids[: len(lookup.missing)], 1)
+            entries.change(lookup.ancestors, before=False, after=True)
         else:
-            entries.change(place.way, before=False, after=owner != above.owner)
+            entries.change(lookup.ancestors, before=False, after=owner != nearest_ancestor.owner)
     else:
-        entries.change(place.way, before=False, after=entries.is_foreign(moved, above))
+        entries.change(lookup.ancestors, before=False, after=entries.is_foreign(moved, nearest_ancestor))
     return entries.effects()
 
 
-def _changed(command: Move, inode: Inode, parent_id: str) -> Inode:
+def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
     """Return the inode with its new path and attributes. As in POSIX, a plain move does not change the mtime."""
     attributes = command.attributes
     return msgspec.structs.replace(

@@ -40,13 +40,13 @@ def queue_repair(command: QueueRepair, facts: Facts) -> Decision:
         or not isinstance(blob.placement, ErasurePlacement)
     ):
         return Decision(Purged(0))
-    there = {shard.id for shard in blob.shards}
-    damaged = [shard_id for shard_id in command.damaged if shard_id in there]
-    if not damaged and len(there) == blob.placement.total_shards:
+    present = {shard.id for shard in blob.shards}
+    damaged = [shard_id for shard_id in command.damaged if shard_id in present]
+    if not damaged and len(present) == blob.placement.total_shards:
         return Decision(Purged(0))
     old = facts.replication(blob.id)
-    known = old.order.target.ids if old is not None and isinstance(old.order.target, DamagedShards) else ()
-    target = DamagedShards(tuple(dict.fromkeys((*known, *damaged))))
+    already_queued = old.order.target.ids if old is not None and isinstance(old.order.target, DamagedShards) else ()
+    target = DamagedShards(tuple(dict.fromkeys((*already_queued, *damaged))))
     if old is None:
         new = Replication(blob.id, inode.id, ReplicationTask(target, command.by), command.at, command.at)
     elif target == old.order.target:

@@ -42,10 +42,10 @@ def check_same_content(blob: BlobRef, old: BlobRef, content: bytes) -> None:
 
 def _check_copies(blob: BlobRef, old: BlobRef) -> None:
     """Validate full copies. A retained copy must keep its placement."""
-    copies, places = blob.copies(), {copy.id: copy.placement for copy in old.copies()}
+    copies, placements = blob.copies(), {copy.id: copy.placement for copy in old.copies()}
     if any((copy.size, copy.sha256) != (old.size, old.sha256) for copy in copies):
         raise Conflict("a copy doesn't match the size and digest of the content")
-    if any(places.get(copy.id, copy.placement) != copy.placement for copy in copies):
+    if any(placements.get(copy.id, copy.placement) != copy.placement for copy in copies):
         raise Conflict("a retained copy can't change its placement")
     if any(copy.metadata_bytes is not None for copy in copies):
         raise Conflict("inline content can't be the target of a relocation or have replicas")

@@ -15,7 +15,7 @@ from callfs import paths
 from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.properties import with_note
+from callfs.metadata.decisions.properties import set_root_value
 from callfs.model import Inode
 
 COPIES = "copies"
@@ -46,7 +46,7 @@ def copies_in(root: Inode) -> Mapping[str, int]:
 def note_copy(command: NoteCopy, facts: Facts) -> Decision:
     """Decide :class:`NoteCopy`."""
     root = facts.chain(paths.ROOT)[0]
-    noted = {**copies_in(root), command.inode_id: command.ends_at}
-    left = {inode_id: ends_at for inode_id, ends_at in noted.items() if ends_at}
-    text = msgspec.json.encode(left).decode() if left else ""
-    return Decision(None, (with_note(root, COPIES, text, command.at),))
+    recorded = {**copies_in(root), command.inode_id: command.ends_at}
+    remaining = {inode_id: ends_at for inode_id, ends_at in recorded.items() if ends_at}
+    text = msgspec.json.encode(remaining).decode() if remaining else ""
+    return Decision(None, (set_root_value(root, COPIES, text, command.at),))

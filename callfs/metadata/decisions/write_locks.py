@@ -20,13 +20,13 @@ from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import ChangeInode, Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.lookup import existing_inode
-from callfs.metadata.decisions.properties import with_note
+from callfs.metadata.decisions.properties import set_root_value
 from callfs.model import Inode, Preconditions, Principal
 
-MOST_LOCKS = 1000
+MAX_LOCKS = 1000
 """The maximum number of active locks in the whole tree."""
-MOST_LOCKS_OF_USER = 100
-MOST_CHARACTERS_OF_USER = 64 * 1024
+MAX_LOCKS_PER_USER = 100
+MAX_LOCK_CHARACTERS_PER_USER = 64 * 1024
 """The maximum total length of the paths and owners of one user's locks. Every request reads them with the root."""
 _SECOND = 1_000_000
 
@@ -122,10 +122,10 @@ def locks_in(root: Inode, at: int) -> tuple[WriteLock, ...]:
 
 def lock_path(command: LockPath, facts: Facts) -> Decision:
     """Decide :class:`LockPath`."""
-    inode, way = existing_inode(facts, command.path, command.principal)
+    inode, ancestors = existing_inode(facts, command.path, command.principal)
     if not access.may_write(command.principal, inode):
         raise PermissionDenied(f"{command.path} belongs to another user")
-    root = way[0] if way else inode
+    root = ancestors[0] if ancestors else inode
     locks = locks_in(root, command.at)
     new = WriteLock(
         token=command.token,
@@ -137,44 +137,44 @@ def lock_path(command: LockPath, facts: Facts) -> Decision:
         deep=command.deep,
         owner=command.owner,
     )
-    for lock in _alive((lock for lock in locks if _meet(new, lock)), facts):
+    for lock in _valid_locks((lock for lock in locks if _overlap(new, lock)), facts):
         if lock.exclusive or new.exclusive:
-            raise _refusal(lock, command.at)
+            raise _locked_error(lock, command.at)
     own = [len(lock.path) + len(lock.owner) for lock in (*locks, new) if lock.user == new.user]
-    if len(locks) >= MOST_LOCKS or len(own) > MOST_LOCKS_OF_USER or sum(own) > MOST_CHARACTERS_OF_USER:
+    if len(locks) >= MAX_LOCKS or len(own) > MAX_LOCKS_PER_USER or sum(own) > MAX_LOCK_CHARACTERS_PER_USER:
         raise InsufficientStorage("there are too many locks; release some, or wait until they expire")
-    return Decision(Locked(new, inode), (_changed(command.at, root, (*locks, new)),))
+    return Decision(Locked(new, inode), (_store_locks(command.at, root, (*locks, new)),))
 
 
 def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
     """Decide :class:`RefreshLock`."""
-    inode, way = existing_inode(facts, command.path, command.principal)
-    root = way[0] if way else inode
+    inode, ancestors = existing_inode(facts, command.path, command.principal)
+    root = ancestors[0] if ancestors else inode
     locks = locks_in(root, command.at)
-    for lock in _alive((each for each in locks if each.token in command.tokens), facts):
+    for lock in _valid_locks((each for each in locks if each.token in command.tokens), facts):
         if lock.user == command.principal.user and covers(lock, command.path):
-            longer = msgspec.structs.replace(lock, ends_at=command.ends_at)
+            refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at)
             others = (each for each in locks if each is not lock)
-            return Decision(Locked(longer, inode), (_changed(command.at, root, (*others, longer)),))
+            return Decision(Locked(refreshed, inode), (_store_locks(command.at, root, (*others, refreshed)),))
     raise PreconditionFailed("you no longer hold such a lock on this path")
 
 
 def unlock_path(command: UnlockPath, facts: Facts) -> Decision:
     """Decide :class:`UnlockPath`."""
-    inode, way = existing_inode(facts, command.path, command.principal)
-    root = way[0] if way else inode
+    inode, ancestors = existing_inode(facts, command.path, command.principal)
+    root = ancestors[0] if ancestors else inode
     locks = locks_in(root, command.at)
     lock = next((each for each in locks if each.token == command.token and covers(each, command.path)), None)
     if lock is None:
         raise Conflict("no such lock exists on this path")
     if not access.owns(command.principal, lock.user):
         raise PermissionDenied("the lock belongs to another user")
-    return Decision(Unlocked(), (_changed(command.at, root, [each for each in locks if each is not lock]),))
+    return Decision(Unlocked(), (_store_locks(command.at, root, [each for each in locks if each is not lock]),))
 
 
 def check_locks(
     facts: Facts,
-    way: Sequence[Inode],
+    ancestors: Sequence[Inode],
     path: str,
     at: int,
     principal: Principal,
@@ -189,17 +189,19 @@ def check_locks(
     :param renames: whether the change creates, removes or replaces the entry, which also affects its descendants.
     :raises ResourceLocked: a lock applies and the client did not submit its token.
     """
-    if not (locks := locks_in(way[0], at)):
+    if not (locks := locks_in(ancestors[0], at)):
         return
-    above = paths.parent(path)
-    meant = [
+    parent_path = paths.parent(path)
+    relevant = [
         lock
         for lock in locks
-        if covers(lock, path) or (renames and (lock.path == above or paths.is_within(lock.path, path)))
+        if covers(lock, path) or (renames and (lock.path == parent_path or paths.is_within(lock.path, path)))
     ]
-    held = {lock.path for lock in meant if lock.token in preconditions.lock_tokens and lock.user == principal.user}
-    for lock in _alive((lock for lock in meant if lock.path not in held), facts):
-        raise _refusal(lock, at)
+    held = {
+        lock.path for lock in relevant if lock.token in preconditions.lock_tokens and lock.user == principal.user
+    }
+    for lock in _valid_locks((lock for lock in relevant if lock.path not in held), facts):
+        raise _locked_error(lock, at)
 
 
 def covers(lock: WriteLock, path: str) -> bool:
@@ -207,25 +209,25 @@ def covers(lock: WriteLock, path: str) -> bool:
     return lock.path == path or (lock.deep and paths.is_within(path, lock.path))
 
 
-def _meet(new: WriteLock, lock: WriteLock) -> bool:
+def _overlap(new: WriteLock, lock: WriteLock) -> bool:
     return covers(lock, new.path) or covers(new, lock.path)
 
 
-def _alive(locks: Iterable[WriteLock], facts: Facts) -> Iterable[WriteLock]:
+def _valid_locks(locks: Iterable[WriteLock], facts: Facts) -> Iterable[WriteLock]:
     """Yield the locks whose inodes are still at the locked paths."""
     for lock in locks:
-        there = facts.chain(lock.path)[-1]
-        if there.id == lock.inode_id and there.path == lock.path:
+        current = facts.chain(lock.path)[-1]
+        if current.id == lock.inode_id and current.path == lock.path:
             yield lock
 
 
-def _refusal(lock: WriteLock, at: int) -> ResourceLocked:
+def _locked_error(lock: WriteLock, at: int) -> ResourceLocked:
     seconds = (lock.ends_at - at) / _SECOND
     return ResourceLocked(f"{lock.path} is locked by {lock.user} for {seconds:.0f} more seconds", seconds)
 
 
-def _changed(at: int, root: Inode, locks: Sequence[WriteLock]) -> ChangeInode:
-    return with_note(root, LOCKS, msgspec.json.encode(locks).decode() if locks else "", at)
+def _store_locks(at: int, root: Inode, locks: Sequence[WriteLock]) -> ChangeInode:
+    return set_root_value(root, LOCKS, msgspec.json.encode(locks).decode() if locks else "", at)
 
 
 def locks_on(inode: Inode, locks: Iterable[WriteLock]) -> list[WriteLock]:

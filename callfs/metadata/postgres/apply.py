@@ -22,28 +22,28 @@ from callfs.metadata.postgres.commit import (
     CommandAttempt,
     OutcomeExpired,
     apply_command,
-    decoded,
+    decode_result,
     resolve_outcome,
 )
-from callfs.metadata.postgres.errors import Cancelled, lost_connection, overtaken
+from callfs.metadata.postgres.errors import Cancelled, is_write_conflict, lost_connection
 from callfs.metadata.postgres.pool import Attempt
-from callfs.metadata.postgres.retry import Attempts, TimedOut, pauses
+from callfs.metadata.postgres.retry import AttemptRunner, TimedOut, retry_delays
 from callfs.runtime.deferreds import with_timeout
 from callfs.runtime.failpoints import Failpoint
 from callfs.telemetry.metrics import Metrics
 
-_MOST_OVERTAKINGS = 100
-_OVERTAKEN_PAUSE_SECONDS = 0.001
-_FINISHING_SECONDS = 3600.0
+_MAX_CONFLICTS = 100
+_CONFLICT_BACKOFF_SECONDS = 0.001
+_FINISH_IMPORT_TIMEOUT_SECONDS = 3600.0
 """The timeout for finishing an import, which scans all imported records while nothing else uses the store."""
 
 
 class _PendingCommand:
     """A command that has been submitted and has not finished."""
 
-    def __init__(self, command: Command[Any], turn: Ticket, deadline: float) -> None:
+    def __init__(self, command: Command[Any], ticket: Ticket, deadline: float) -> None:
         self.command = command
-        self.turn = turn
+        self.ticket = ticket
         self.deadline = deadline
         self.attempt: Attempt | None = None
         self.cancelled = False
@@ -63,21 +63,21 @@ class CommandExecutor:
 
     def __init__(
         self,
-        attempts: Attempts,
+        attempts: AttemptRunner,
         scheduler: CommandScheduler,
         *,
-        names_key: int,
+        lock_key: int,
         token_bytes: TokenBytes,
         observer: Metrics,
         failpoint: Failpoint,
     ) -> None:
         self._attempts = attempts
         self._scheduler = scheduler
-        self._names_key = names_key
+        self._lock_key = lock_key
         self._token_bytes = token_bytes
         self._observer = observer
         self._failpoint = failpoint
-        self._under_way: set[Deferred[Any]] = set()
+        self._in_flight: set[Deferred[Any]] = set()
 
     def submit(self, command: Command[Any]) -> Deferred[Any]:
         """
@@ -86,93 +86,95 @@ class CommandExecutor:
         :return: a Deferred that fires with the result once it is durable. Canceling it cancels the command only if
             the command has no connection yet. Otherwise the command runs to completion.
         """
-        deadline = self._attempts.deadline(_FINISHING_SECONDS if isinstance(command, FinishImport) else 0.0)
+        deadline = self._attempts.deadline(
+            _FINISH_IMPORT_TIMEOUT_SECONDS if isinstance(command, FinishImport) else 0.0
+        )
         pending = _PendingCommand(command, self._scheduler.enter(lock_set(command)), deadline)
-        answer: Deferred[Any] = Deferred(lambda _: self._cancel(pending))
-        work = Deferred.fromCoroutine(self._carry_out(pending))
-        self._under_way.add(work)
+        result_deferred: Deferred[Any] = Deferred(lambda _: self._cancel(pending))
+        work = Deferred.fromCoroutine(self._execute(pending))
+        self._in_flight.add(work)
 
-        def ended(result: Any) -> None:
-            self._under_way.discard(work)
-            if not answer.called:
-                answer.callback(result)
+        def on_finished(result: Any) -> None:
+            self._in_flight.discard(work)
+            if not result_deferred.called:
+                result_deferred.callback(result)
 
-        work.addBoth(ended)
-        return answer
+        work.addBoth(on_finished)
+        return result_deferred
 
-    async def finished(self) -> None:
+    async def wait_until_idle(self) -> None:
         """Wait until all submitted commands have finished."""
-        while self._under_way:
-            one: Deferred[None] = Deferred()
-            next(iter(self._under_way)).addBoth(one.callback)
-            await one
+        while self._in_flight:
+            done: Deferred[None] = Deferred()
+            next(iter(self._in_flight)).addBoth(done.callback)
+            await done
 
     @staticmethod
     def _cancel(pending: _PendingCommand) -> None:
         pending.cancelled = True
-        if not pending.turn.come.called:
-            pending.turn.come.cancel()
+        if not pending.ticket.granted.called:
+            pending.ticket.granted.cancel()
         elif pending.attempt is not None:
             pending.attempt.withdraw()
 
-    async def _carry_out(self, pending: _PendingCommand) -> Any:
+    async def _execute(self, pending: _PendingCommand) -> Any:
         try:
             seconds = self._attempts.seconds_left(pending.deadline)
-            await with_timeout(pending.turn.come, seconds, self._attempts.clock, self._attempts.too_slow)
-            return await self._try_often(pending)
+            await with_timeout(pending.ticket.granted, seconds, self._attempts.clock, self._attempts.timeout_error)
+            return await self._apply_with_retries(pending)
         finally:
-            self._scheduler.leave(pending.turn)
+            self._scheduler.leave(pending.ticket)
 
-    async def _try_often(self, pending: _PendingCommand) -> Any:
+    async def _apply_with_retries(self, pending: _PendingCommand) -> Any:
         """Retry the command until it has a result or the deadline leaves no time for another attempt."""
-        waits, overtakings = pauses(), 0
-        met: Exception | None = None
+        delays, conflicts = retry_delays(), 0
+        connection_error: Exception | None = None
         while not pending.cancelled:
             command_id = self._token_bytes(COMMAND_ID_BYTES)
             attempt = pending.attempt = Attempt()
             try:
-                return await self._attempts.once(
+                return await self._attempts.run_once(
                     attempt,
                     pending.deadline,
                     apply_command,
                     attempt,
-                    self._new_try(pending, command_id, overtakings > 0),
+                    self._new_attempt(pending, command_id, conflicts > 0),
                 )
             except CallFSError:
                 raise
             except Cancelled:
                 break
             except Exception as error:
-                attempt_failed = error
+                attempt_error = error
             if attempt.committing:
                 # The COMMIT may have reached the server, so the outcome is unknown whatever the error says.
-                result = await self._settled(pending.command, command_id, attempt.server_began)
+                result = await self._look_up_outcome(pending.command, command_id, attempt.server_began)
                 if result is not None:
-                    return decoded(pending.command, result)
-            if isinstance(attempt_failed, TimedOut):
-                raise self._attempts.out_of_time(attempt, met)
-            if overtaken(attempt_failed) and overtakings < _MOST_OVERTAKINGS:
-                overtakings += 1
-                pause = _OVERTAKEN_PAUSE_SECONDS * overtakings
-            elif lost_connection(attempt_failed):
-                pause, met = next(waits), attempt_failed
+                    return decode_result(pending.command, result)
+            if isinstance(attempt_error, TimedOut):
+                raise self._attempts.deadline_error(attempt, connection_error)
+            if is_write_conflict(attempt_error) and conflicts < _MAX_CONFLICTS:
+                conflicts += 1
+                delay = _CONFLICT_BACKOFF_SECONDS * conflicts
+            elif lost_connection(attempt_error):
+                delay, connection_error = next(delays), attempt_error
             else:
-                raise self._attempts.refusal(attempt_failed)
-            if not await self._attempts.paused(pause, pending.deadline):
-                raise self._attempts.refusal(attempt_failed)
+                raise self._attempts.report_failure(attempt_error)
+            if not await self._attempts.wait_before_retry(delay, pending.deadline):
+                raise self._attempts.report_failure(attempt_error)
         raise CancelledError
 
-    def _new_try(self, pending: _PendingCommand, command_id: bytes, overtaken: bool) -> CommandAttempt:
+    def _new_attempt(self, pending: _PendingCommand, command_id: bytes, after_conflict: bool) -> CommandAttempt:
         return CommandAttempt(
             command=pending.command,
             command_id=command_id,
-            names_key=self._names_key,
+            lock_key=self._lock_key,
             seconds_left=self._attempts.seconds_left(pending.deadline),
             failpoint=self._failpoint,
-            overtaken=overtaken,
+            after_conflict=after_conflict,
         )
 
-    async def _settled(self, command: Command[Any], command_id: bytes, server_began: float) -> bytes | None:
+    async def _look_up_outcome(self, command: Command[Any], command_id: bytes, server_began: float) -> bytes | None:
         """
         Look up the outcome of an attempt, retrying for up to one operation timeout.
 
@@ -181,13 +183,13 @@ class CommandExecutor:
         :raises OutcomeUnknown: the outcome could not be determined.
         """
         deadline = self._attempts.deadline()
-        for pause in pauses():
+        for delay in retry_delays():
             attempt = Attempt()
             try:
-                return await self._attempts.once(attempt, deadline, resolve_outcome, command_id, server_began)
+                return await self._attempts.run_once(attempt, deadline, resolve_outcome, command_id, server_began)
             except Exception as error:
                 reason = error
-            if isinstance(reason, OutcomeExpired) or not await self._attempts.paused(pause, deadline):
+            if isinstance(reason, OutcomeExpired) or not await self._attempts.wait_before_retry(delay, deadline):
                 break
         name = type(command).__name__
         self._observer.error("metadata", OutcomeUnknown.code)

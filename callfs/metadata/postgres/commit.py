@@ -27,21 +27,21 @@ from callfs.errors import CallFSError
 from callfs.metadata.commands import Command
 from callfs.metadata.postgres.lookup import Connection
 from callfs.metadata.postgres.pool import Attempt
-from callfs.metadata.postgres.statements import Statement, carry_out
-from callfs.metadata.postgres.transaction import Lock, NeedsTreeLock, decide, lock_of
+from callfs.metadata.postgres.statements import Statement, execute_statements
+from callfs.metadata.postgres.transaction import Lock, NeedsTreeLock, decide, initial_lock
 from callfs.runtime.failpoints import Failpoint
 
 COMMAND_ID_BYTES = 16
 
-_NOTE = "INSERT INTO callfs_applied_commands (id, result) VALUES (%s, %s)"
-_REFUSE = "INSERT INTO callfs_applied_commands (id) VALUES (%s) ON CONFLICT (id) DO NOTHING"
+_RECORD_RESULT = "INSERT INTO callfs_applied_commands (id, result) VALUES (%s, %s)"
+_FENCE_ATTEMPT = "INSERT INTO callfs_applied_commands (id) VALUES (%s) ON CONFLICT (id) DO NOTHING"
 _SERVER_SECONDS = "extract(epoch FROM now())::float8"
 _RESULT = "SELECT result, extract(epoch FROM now())::float8 FROM callfs_applied_commands WHERE id = %s"
-_FORGET = """DELETE FROM callfs_applied_commands WHERE id IN (
+_DELETE_EXPIRED = """DELETE FROM callfs_applied_commands WHERE id IN (
     SELECT id FROM callfs_applied_commands WHERE at < now() - interval '1 hour' ORDER BY at LIMIT %s)"""
-_NAMES_LOCK_CLASS = 0x43414C46
+_NAMESPACE_LOCK_CLASS = 0x43414C46
 _TREES_LOCK_CLASS = 0x43414C54
-_REMEMBERED_SECONDS = 1800.0
+_MAX_OUTCOME_AGE_SECONDS = 1800.0
 """The maximum age of an attempt whose missing row is trusted: half the retention time of the rows."""
 
 
@@ -62,13 +62,13 @@ class CommandAttempt(msgspec.Struct, frozen=True):
 
     command: Command[Any]
     command_id: bytes
-    names_key: int
+    lock_key: int
     seconds_left: float
     failpoint: Failpoint
-    overtaken: bool = False
+    after_conflict: bool = False
 
 
-def apply_command(connection: Connection, attempt: Attempt, given: CommandAttempt) -> Any:
+def apply_command(connection: Connection, attempt: Attempt, params: CommandAttempt) -> Any:
     """
     Apply the command in its own transaction. Runs on a pool thread.
 
@@ -77,39 +77,41 @@ def apply_command(connection: Connection, attempt: Attempt, given: CommandAttemp
     :raises psycopg.Error: a database error. Nothing was written unless ``attempt.committing`` is set.
     """
     try:
-        return _apply(connection, attempt, given, lock_of(given.command))
+        return _apply(connection, attempt, params, initial_lock(params.command))
     except NeedsTreeLock:
         connection.execute("ROLLBACK")
-        return _apply(connection, attempt, given, Lock.TREES)
+        return _apply(connection, attempt, params, Lock.TREES)
 
 
-def _apply(connection: Connection, attempt: Attempt, given: CommandAttempt, lock: Lock) -> Any:
-    attempt.server_began = _last_number(connection.execute(_begin(given, lock)))
+def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, lock: Lock) -> Any:
+    attempt.server_began = _last_number(connection.execute(_begin(params, lock)))
     try:
-        change = decide(connection, given.command, lock, given.overtaken)
+        change = decide(connection, params.command, lock, params.after_conflict)
     except CallFSError:
         connection.execute("ROLLBACK")
         raise
-    given.failpoint("metadata.decided")
-    note = Statement(_NOTE, (given.command_id, msgspec.msgpack.encode(change.result)), blind=True)
-    carry_out(connection, (*change.statements, note))
+    params.failpoint("metadata.decided")
+    record_result = Statement(
+        _RECORD_RESULT, (params.command_id, msgspec.msgpack.encode(change.result)), independent=True
+    )
+    execute_statements(connection, (*change.statements, record_result))
     attempt.begin_commit()
-    given.failpoint("metadata.before_commit")
+    params.failpoint("metadata.before_commit")
     connection.execute("COMMIT")
-    given.failpoint("metadata.after_commit")
+    params.failpoint("metadata.after_commit")
     return change.result
 
 
-def _begin(given: CommandAttempt, lock: Lock) -> str:
+def _begin(params: CommandAttempt, lock: Lock) -> str:
     """
     Return the SQL that begins the transaction, sets its timeouts and takes its locks.
 
     It needs one round trip but consists of separate statements, so statements after the lock see everything that
     the lock waited for. The last statement returns the start time of the transaction.
     """
-    milliseconds = max(1, math.ceil(given.seconds_left * 1000))
+    milliseconds = max(1, math.ceil(params.seconds_left * 1000))
     begin = f"BEGIN; SET LOCAL statement_timeout = {milliseconds}; SET LOCAL lock_timeout = {milliseconds}"
-    locks = lock.value.format(names=_NAMES_LOCK_CLASS, trees=_TREES_LOCK_CLASS, key=given.names_key)
+    locks = lock.value.format(names=_NAMESPACE_LOCK_CLASS, trees=_TREES_LOCK_CLASS, key=params.lock_key)
     return f"{begin}; SELECT {_SERVER_SECONDS}{locks}"
 
 
@@ -130,17 +132,17 @@ def resolve_outcome(connection: Connection, command_id: bytes, server_began: flo
     :return: the encoded result, or ``None`` if the attempt was not applied and never will be.
     :raises OutcomeExpired: the server may have deleted the record of the outcome.
     """
-    connection.execute(_REFUSE, (command_id,))
+    connection.execute(_FENCE_ATTEMPT, (command_id,))
     row = connection.execute(_RESULT, (command_id,)).fetchone()
     if row is None:
         raise OutcomeExpired
     result: bytes | None = row[0]
-    if result is None and row[1] - server_began >= _REMEMBERED_SECONDS:
+    if result is None and row[1] - server_began >= _MAX_OUTCOME_AGE_SECONDS:
         raise OutcomeExpired
     return result
 
 
-def decoded(command: Command[Any], result: bytes) -> Any:
+def decode_result(command: Command[Any], result: bytes) -> Any:
     """Decode a stored result."""
     return msgspec.msgpack.decode(result, type=_result_type(type(command)))
 
@@ -151,10 +153,10 @@ def _result_type(command: type[Command[Any]]) -> Any:
     return typing.get_args(base)[0]
 
 
-def forget_applied(connection: Connection, limit: int) -> int:
+def prune_applied(connection: Connection, limit: int) -> int:
     """
     Delete up to ``limit`` records of commands that were applied more than an hour ago.
 
     :return: the number of records deleted.
     """
-    return connection.execute(_FORGET, (limit,)).rowcount
+    return connection.execute(_DELETE_EXPIRED, (limit,)).rowcount

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from callfs.metadata.decisions.effects import ChangeInode, CountForeign, DetachTree, Effect, TouchDirectory
-from callfs.metadata.postgres.lookup import IS_IN, adapted
+from callfs.metadata.decisions.effects import ChangeInode, DetachTree, Effect, SetForeignCount, TouchDirectory
+from callfs.metadata.postgres.lookup import IN_DIRECTORY, adapt_sql
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import inode_values
@@ -21,22 +21,22 @@ from callfs.model import REMOVED_INODE_ID, Inode
 
 # ruff: noqa: S608 -- statements are built only from constants
 
-CHANGE_INODE = adapted(f"{sql.CHANGE_INODE} AND generation = ?")
+CHANGE_INODE = adapt_sql(f"{sql.CHANGE_INODE} AND generation = ?")
 _CHANGE_DIRECTORY = f"{CHANGE_INODE} AND (others > 0) = %s"
 _DETACH = """UPDATE callfs_inodes SET parent_id = %s, name = %s, generation = generation + 1
     WHERE id = %s AND generation = %s AND (others > 0) = %s"""
 _TOUCHED = "mtime = %s, ctime = %s, generation = generation + 1"
 _COUNTED = "others = others + %s"
-_AS_SEEN = "id = %s AND owner = %s"
-_COUNTED_AS_SEEN = f"{_AS_SEEN} AND {IS_IN} AND (others > 0) = %s AND (others + %s > 0) = %s"
-_TOUCH = f"UPDATE callfs_inodes SET {_TOUCHED} WHERE {_AS_SEEN}"
-COUNT = f"UPDATE callfs_inodes SET {_COUNTED} WHERE {_COUNTED_AS_SEEN}"
-TOUCH_AND_COUNT = f"UPDATE callfs_inodes SET {_TOUCHED}, {_COUNTED} WHERE {_COUNTED_AS_SEEN}"
-_KEEP_OWNER = f"SELECT 1 FROM callfs_inodes WHERE {_AS_SEEN} FOR SHARE"
+_OWNER_GUARD = "id = %s AND owner = %s"
+_COUNT_GUARD = f"{_OWNER_GUARD} AND {IN_DIRECTORY} AND (others > 0) = %s AND (others + %s > 0) = %s"
+_TOUCH = f"UPDATE callfs_inodes SET {_TOUCHED} WHERE {_OWNER_GUARD}"
+COUNT = f"UPDATE callfs_inodes SET {_COUNTED} WHERE {_COUNT_GUARD}"
+TOUCH_AND_COUNT = f"UPDATE callfs_inodes SET {_TOUCHED}, {_COUNTED} WHERE {_COUNT_GUARD}"
+_LOCK_OWNER = f"SELECT 1 FROM callfs_inodes WHERE {_OWNER_GUARD} FOR SHARE"
 _SET_COUNT = "UPDATE callfs_inodes SET others = %s WHERE id = %s AND others = %s"
 
 
-class Seen(NamedTuple):
+class ObservedInode(NamedTuple):
     """The state of an inode that a decision observed, which guards the decision's writes."""
 
     parent_id: str
@@ -51,13 +51,13 @@ class DirectoryChanges:
     :param seen: all inodes that the decision looked up by path, keyed by ID.
     """
 
-    def __init__(self, seen: Mapping[str, Seen], effects: Iterable[Effect]) -> None:
+    def __init__(self, seen: Mapping[str, ObservedInode], effects: Iterable[Effect]) -> None:
         self._seen = seen
         self._touched: dict[str, int] = {}
         self._counts: dict[str, int] = {}
         self._changed: dict[str, Inode] = {}
         self._detached: dict[str, Inode] = {}
-        self._relied_on: set[str] = set()
+        self._guarded: set[str] = set()
         for effect in effects:
             self._add(effect)
 
@@ -67,26 +67,26 @@ class DirectoryChanges:
                 self._touched[effect.directory_id] = effect.at
             case DetachTree():
                 self._detached[effect.inode.id] = effect.inode
-            case CountForeign():
+            case SetForeignCount():
                 self._counts[effect.directory_id] = effect.count
-                self._rely_on_parent(effect)
+                self._guard_parent(effect)
             case ChangeInode():
                 inode = effect.inode
                 if inode.is_directory:
                     self._changed[inode.id] = inode
                 if inode.id in self._seen and self._seen[inode.id].owner != inode.owner:
-                    self._relied_on.add(self._seen[inode.id].parent_id)
+                    self._guarded.add(self._seen[inode.id].parent_id)
 
-    def _rely_on_parent(self, effect: CountForeign) -> None:
+    def _guard_parent(self, effect: SetForeignCount) -> None:
         """Guard the parent if the count changes to or from 0, since its owner decides whether that propagates."""
         seen = self._seen.get(effect.directory_id)
         if seen is not None and (seen.others > 0) != (effect.count > 0):
-            self._relied_on.add(seen.parent_id)
+            self._guarded.add(seen.parent_id)
 
     def statements(self) -> Iterator[Statement]:
         """Yield the statements for all changes, in directory ID order."""
         written = {*self._touched, *self._counts, *self._changed, *self._detached}
-        for directory_id in sorted(written | self._relied_on):
+        for directory_id in sorted(written | self._guarded):
             if directory_id in self._detached:
                 yield self._detach(self._detached[directory_id])
             elif directory_id in self._changed:
@@ -111,16 +111,16 @@ class DirectoryChanges:
 
     def _touch_or_count(self, directory_id: str) -> Statement:
         seen = self._seen[directory_id]
-        as_seen = (directory_id, seen.owner)
+        owner_guard = (directory_id, seen.owner)
         change = self._counts.get(directory_id, seen.others) - seen.others
         at = self._touched.get(directory_id)
         if not change:
             if at is None:
-                return Statement(_KEEP_OWNER, as_seen, rows=1)
-            return Statement(_TOUCH, (at, at, *as_seen), rows=1, blind=True)
+                return Statement(_LOCK_OWNER, owner_guard, rows=1)
+            return Statement(_TOUCH, (at, at, *owner_guard), rows=1, independent=True)
         # Other commands may change the count concurrently, as long as that does not affect the ancestors.
         has_others, will_have = seen.others > 0, seen.others + change > 0
-        condition = (*as_seen, seen.parent_id, has_others, change, will_have)
+        condition = (*owner_guard, seen.parent_id, has_others, change, will_have)
         if at is None:
-            return Statement(COUNT, (change, *condition), rows=1, blind=True)
-        return Statement(TOUCH_AND_COUNT, (at, at, change, *condition), rows=1, blind=True)
+            return Statement(COUNT, (change, *condition), rows=1, independent=True)
+        return Statement(TOUCH_AND_COUNT, (at, at, change, *condition), rows=1, independent=True)

@@ -13,17 +13,23 @@ from psycopg.conninfo import conninfo_to_dict
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.telemetry.redaction import Redaction, secrets_in_dsn
 
-_LEAST_CONNECT_SECONDS = 2
+_MIN_CONNECT_TIMEOUT_SECONDS = 2
 """The minimum ``connect_timeout`` that libpq supports."""
 
 # NATs, load balancers and Docker Swarm silently drop connections that are idle for 4 to 15 minutes. The system's
 # default keepalives start only after two hours.
 _KEEPALIVES = {"keepalives_idle": 30, "keepalives_interval": 10, "keepalives_count": 3}
 
-_MISREAD = ("resolve host", "translate host name", "invalid integer value", "invalid port", "invalid host name")
+_MISPARSE_MESSAGES = (
+    "resolve host",
+    "translate host name",
+    "invalid integer value",
+    "invalid port",
+    "invalid host name",
+)
 """Error message fragments that appear if part of a password was parsed as the host or port."""
 
-_ESCAPE = (
+_ESCAPING_HINT = (
     "Does its password contain @, : or /? Special characters in a URL must be percent-encoded: %40 for @, %3A "
     "for :, %2F for /, %25 for %"
 )
@@ -38,17 +44,17 @@ class ConnectionString:
 
     def __init__(self, dsn: str) -> None:
         try:
-            given: Mapping[str, Any] = conninfo_to_dict(dsn)
+            parameters: Mapping[str, Any] = conninfo_to_dict(dsn)
         except psycopg.Error:
             # libpq's message would quote the part that it failed to parse, which may be the password.
             raise StoreUnusable(
                 "metadata_store.dsn cannot be parsed: it must be either a URL (postgresql://user@host/database) "
-                f"or 'host=... user=... dbname=...', with special characters escaped. {_ESCAPE}"
+                f"or 'host=... user=... dbname=...', with special characters escaped. {_ESCAPING_HINT}"
             ) from None
         self.reveal = dsn
-        self._given = given
+        self._parameters = parameters
         self._redaction = Redaction([dsn, *secrets_in_dsn(dsn)])
-        self._may_be_misread = _has_stray_delimiter(dsn)
+        self._may_be_misparsed = _has_stray_delimiter(dsn)
 
     def redacted(self, text: str) -> str:
         """Return ``text`` with the secrets masked."""
@@ -60,16 +66,16 @@ class ConnectionString:
 
         :raises StoreUnusable: the URL appears to have been split in the middle of the password.
         """
-        if self._may_be_misread and any(words in reason for words in _MISREAD):
+        if self._may_be_misparsed and any(fragment in reason for fragment in _MISPARSE_MESSAGES):
             # Do not quote the reason, because the host name in it is part of the password.
-            raise StoreUnusable(f"metadata_store.dsn does not specify a valid host. {_ESCAPE}") from None
+            raise StoreUnusable(f"metadata_store.dsn does not specify a valid host. {_ESCAPING_HINT}") from None
 
     def options(self, op_timeout_seconds: float) -> dict[str, Any]:
         """Return defaults for the connection parameters that the operator did not set."""
         options: dict[str, Any] = {"autocommit": True}
-        if "connect_timeout" not in self._given and "PGCONNECT_TIMEOUT" not in os.environ:
-            options["connect_timeout"] = max(_LEAST_CONNECT_SECONDS, math.ceil(op_timeout_seconds))
-        if not any(name.startswith("keepalives") for name in self._given):
+        if "connect_timeout" not in self._parameters and "PGCONNECT_TIMEOUT" not in os.environ:
+            options["connect_timeout"] = max(_MIN_CONNECT_TIMEOUT_SECONDS, math.ceil(op_timeout_seconds))
+        if not any(name.startswith("keepalives") for name in self._parameters):
             options |= _KEEPALIVES
         return options
 

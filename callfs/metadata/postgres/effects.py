@@ -19,34 +19,34 @@ from callfs.metadata.decisions.effects import (
     ChangeLink,
     DropContent,
     Effect,
-    ForgetNode,
     MarkImport,
     PutInstance,
     QueueReplication,
     RemoveInode,
+    RemoveInstance,
     RemoveLink,
     ReplaceBlob,
     ReplaceCopies,
     ReplaceReplication,
     ReplaceRoot,
     Retention,
-    TakeIdentity,
+    SetStoreId,
     UseLink,
 )
 from callfs.metadata.postgres.directories import CHANGE_INODE
-from callfs.metadata.postgres.lookup import adapted
+from callfs.metadata.postgres.lookup import adapt_sql
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
-    KEPT_KINDS,
+    INLINE_DATA_KINDS,
     LOCAL_KIND,
     garbage_values,
     inode_values,
     layout_column,
     link_values,
-    order_columns,
     placement_columns,
     replication_values,
+    target_columns,
     terms_column,
     with_roles,
 )
@@ -55,16 +55,18 @@ from callfs.model import INLINE, BlobRef
 # ruff: noqa: S608 -- statements are built only from constants
 
 OF_INODES = "inode_id = ANY(%s::uuid[])"
-BURY = f"""INSERT INTO callfs_garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
+QUEUE_GARBAGE = f"""INSERT INTO callfs_garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
     SELECT blob_id, kind, instance_id, size, sha256,
         CASE WHEN kind = %s AND role >= 0 THEN %s::bigint ELSE %s::bigint END
-    FROM callfs_blobs WHERE {OF_INODES} AND kind NOT IN {KEPT_KINDS} ORDER BY blob_id"""
+    FROM callfs_blobs WHERE {OF_INODES} AND kind NOT IN {INLINE_DATA_KINDS} ORDER BY blob_id"""
 DROP_CONTENTS = f"""DELETE FROM callfs_contents WHERE blob_id = ANY(ARRAY(
-    SELECT blob_id FROM callfs_blobs WHERE {OF_INODES} AND kind IN {KEPT_KINDS}))"""
-UNNAME = tuple(adapted(unname(OF_INODES)) for unname in (sql.unqueue, sql.unname_blobs))
-UNLINK = adapted(sql.unlink(OF_INODES))
+    SELECT blob_id FROM callfs_blobs WHERE {OF_INODES} AND kind IN {INLINE_DATA_KINDS}))"""
+DETACH_BLOBS = tuple(
+    adapt_sql(detach_blobs(OF_INODES)) for detach_blobs in (sql.delete_replications, sql.delete_blobs)
+)
+UNLINK = adapt_sql(sql.delete_links(OF_INODES))
 
-_ADD_INODE = adapted(sql.ADD_INODE)
+_ADD_INODE = adapt_sql(sql.ADD_INODE)
 _ADD_BLOB = """INSERT INTO callfs_blobs (inode_id, role, blob_id, kind, instance_id, size, sha256, layout)
     VALUES (%s, %s, %s, %s, %s, %s, %s, %s)"""
 _REPLACE_ONLY_COPY = """UPDATE callfs_blobs SET blob_id = %s, size = %s, sha256 = %s
@@ -73,12 +75,12 @@ _ADD_CONTENT = "INSERT INTO callfs_contents (blob_id, data) VALUES (%s, %s)"
 _REPLACE_CONTENT = "UPDATE callfs_contents SET blob_id = %s, data = %s WHERE blob_id = %s"
 _DROP_CONTENT = "DELETE FROM callfs_contents WHERE blob_id = %s"
 _LOCK_INODE = "SELECT 1 FROM callfs_inodes WHERE id = %s AND generation = %s FOR UPDATE"
-_REMOVE_INODE = adapted(sql.REMOVE_INODE)
+_REMOVE_INODE = adapt_sql(sql.REMOVE_INODE)
 _PUT_INSTANCE = """INSERT INTO callfs_instances (id, root_id, api_endpoint, last_seen_at) VALUES (%s, %s, %s, %s)
     ON CONFLICT (id) DO UPDATE SET root_id = excluded.root_id, api_endpoint = excluded.api_endpoint,
     last_seen_at = excluded.last_seen_at"""
 
-_READ_ALL = """SELECT set_config(name, 'on', true) FROM unnest(
+_ENABLE_FULL_SCANS = """SELECT set_config(name, 'on', true) FROM unnest(
     ARRAY['enable_seqscan', 'enable_bitmapscan', 'enable_hashjoin', 'enable_mergejoin']) name"""
 # A directory has foreign content if and only if some entry below it has a different owner than that entry's parent.
 _COUNT_FOREIGN = """WITH RECURSIVE marked (id) AS (
@@ -92,7 +94,7 @@ _COUNT_FOREIGN = """WITH RECURSIVE marked (id) AS (
 
 
 def _add_inode(effect: AddInode) -> Iterator[Statement]:
-    yield Statement(_ADD_INODE, inode_values(effect.inode), blind=True)
+    yield Statement(_ADD_INODE, inode_values(effect.inode), independent=True)
     if effect.inode.blob is not None:
         yield from _add_blob(effect.inode.id, effect.inode.blob)
         yield from _add_content(effect.inode.blob, effect.content)
@@ -100,44 +102,46 @@ def _add_inode(effect: AddInode) -> Iterator[Statement]:
 
 def _add_blob(inode_id: str, blob: BlobRef) -> Iterator[Statement]:
     for role, each in with_roles(blob):
-        place = placement_columns(each.placement)
-        values = (inode_id, role, each.id, *place, each.size, each.sha256, layout_column(each.placement))
-        yield Statement(_ADD_BLOB, values, blind=True)
+        location = placement_columns(each.placement)
+        values = (inode_id, role, each.id, *location, each.size, each.sha256, layout_column(each.placement))
+        yield Statement(_ADD_BLOB, values, independent=True)
 
 
 def _add_content(blob: BlobRef, content: bytes) -> Iterator[Statement]:
     if blob.metadata_bytes is not None:
-        yield Statement(_ADD_CONTENT, (blob.id, content), blind=True)
+        yield Statement(_ADD_CONTENT, (blob.id, content), independent=True)
 
 
 def _change_file(effect: ChangeInode) -> Iterator[Statement]:
     if not effect.inode.is_directory:
         values = (*inode_values(effect.inode), effect.inode.generation - 1)
-        yield Statement(CHANGE_INODE, values, rows=1, blind=True)
+        yield Statement(CHANGE_INODE, values, rows=1, independent=True)
 
 
 def _replace_blob(effect: ReplaceBlob) -> Iterator[Statement]:
     """Replace a file's blob. The preceding effect updated the inode, so its row is locked."""
     old, new = effect.old, effect.blob
     if old.placement == new.placement == INLINE:
-        yield Statement(_REPLACE_CONTENT, (new.id, effect.content, old.id), rows=1, blind=True)
-        yield Statement(_REPLACE_ONLY_COPY, (new.id, new.size, new.sha256, effect.inode_id), rows=1, blind=True)
+        yield Statement(_REPLACE_CONTENT, (new.id, effect.content, old.id), rows=1, independent=True)
+        yield Statement(
+            _REPLACE_ONLY_COPY, (new.id, new.size, new.sha256, effect.inode_id), rows=1, independent=True
+        )
         return
-    yield from _bury_blob(effect.inode_id, old, effect.retention)
+    yield from _discard_blob(effect.inode_id, old, effect.retention)
     yield from _add_blob(effect.inode_id, new)
     yield from _add_content(new, effect.content)
 
 
 def _replace_copies(effect: ReplaceCopies) -> Iterator[Statement]:
     """Replace a file's copies. The preceding effect updated the inode, so its row is locked."""
-    yield from unname([effect.inode_id])
+    yield from detach_blobs([effect.inode_id])
     yield from _add_blob(effect.inode_id, effect.blob)
     if effect.content is not None:
         yield from _add_content(effect.blob, effect.content)
 
 
 def _queue_replication(effect: QueueReplication) -> Iterator[Statement]:
-    yield Statement(adapted(sql.QUEUE_REPLICATION), replication_values(effect.replication), blind=True)
+    yield Statement(adapt_sql(sql.QUEUE_REPLICATION), replication_values(effect.replication), independent=True)
 
 
 def _replace_replication(effect: ReplaceReplication) -> Iterator[Statement]:
@@ -145,53 +149,53 @@ def _replace_replication(effect: ReplaceReplication) -> Iterator[Statement]:
     if effect.old is None:
         yield from _queue_replication(QueueReplication(effect.replication))
         return
-    before, after = (order_columns(each.order.target)[0] for each in (effect.old, effect.replication))
-    yield Statement(adapted(sql.CHANGE_REPLICATION), (after, effect.old.blob_id, before), rows=1)
+    before, after = (target_columns(each.order.target)[0] for each in (effect.old, effect.replication))
+    yield Statement(adapt_sql(sql.CHANGE_REPLICATION), (after, effect.old.blob_id, before), rows=1)
 
 
 def _remove_inode(effect: RemoveInode) -> Iterator[Statement]:
     inode = effect.inode
     yield Statement(_LOCK_INODE, (inode.id, inode.generation), rows=1)
     if inode.blob is not None:
-        yield from _bury_blob(inode.id, inode.blob, effect.retention)
+        yield from _discard_blob(inode.id, inode.blob, effect.retention)
     yield Statement(UNLINK, ([inode.id],))
     yield Statement(_REMOVE_INODE, (inode.id,), rows=1)
 
 
-def _bury_blob(inode_id: str, blob: BlobRef, retention: Retention) -> Iterator[Statement]:
+def _discard_blob(inode_id: str, blob: BlobRef, retention: Retention) -> Iterator[Statement]:
     """Detach an inode's blob. Content in the metadata store is deleted, and the rest is queued for deletion."""
     if blob.metadata_bytes is not None:
         yield Statement(_DROP_CONTENT, (blob.id,))
-    yield from bury([inode_id], retention) if blob.stored_blobs() else unname([inode_id])
+    yield from queue_for_deletion([inode_id], retention) if blob.stored_blobs() else detach_blobs([inode_id])
 
 
-def bury(inode_ids: list[str], retention: Retention) -> Iterator[Statement]:
+def queue_for_deletion(inode_ids: list[str], retention: Retention) -> Iterator[Statement]:
     """Move the blobs of the given inodes to the garbage queue."""
-    yield Statement(BURY, (LOCAL_KIND, retention.local_at, retention.elsewhere_at, inode_ids))
-    yield from unname(inode_ids)
+    yield Statement(QUEUE_GARBAGE, (LOCAL_KIND, retention.local_at, retention.remote_at, inode_ids))
+    yield from detach_blobs(inode_ids)
 
 
-def unname(inode_ids: list[str]) -> Iterator[Statement]:
+def detach_blobs(inode_ids: list[str]) -> Iterator[Statement]:
     """Remove the blob references of the given inodes, and their replication queue entries."""
-    for text in UNNAME:
+    for text in DETACH_BLOBS:
         yield Statement(text, (inode_ids,))
 
 
 def _add_link(effect: AddLink) -> Iterator[Statement]:
-    yield Statement(adapted(sql.ADD_LINK), link_values(effect.link))
+    yield Statement(adapt_sql(sql.ADD_LINK), link_values(effect.link))
 
 
 def _use_link(effect: UseLink) -> Iterator[Statement]:
-    yield Statement(adapted(sql.USE_LINK), (effect.at, effect.token_hash), rows=1)
+    yield Statement(adapt_sql(sql.USE_LINK), (effect.at, effect.token_hash), rows=1)
 
 
 def _change_link(effect: ChangeLink) -> Iterator[Statement]:
     link = effect.link
-    yield Statement(adapted(sql.CHANGE_LINK), (link.used_at, terms_column(link), link.token_hash), rows=1)
+    yield Statement(adapt_sql(sql.CHANGE_LINK), (link.used_at, terms_column(link), link.token_hash), rows=1)
 
 
 def _remove_link(effect: RemoveLink) -> Iterator[Statement]:
-    yield Statement(adapted(sql.REMOVE_LINK), (effect.token_hash,), rows=1)
+    yield Statement(adapt_sql(sql.REMOVE_LINK), (effect.token_hash,), rows=1)
 
 
 def _put_instance(effect: PutInstance) -> Iterator[Statement]:
@@ -199,28 +203,28 @@ def _put_instance(effect: PutInstance) -> Iterator[Statement]:
     yield Statement(_PUT_INSTANCE, (node.id, node.root_id, node.api_endpoint, node.last_seen_at))
 
 
-def _forget_node(effect: ForgetNode) -> Iterator[Statement]:
-    yield Statement(adapted(sql.DROP_GARBAGE_ON), (LOCAL_KIND, effect.instance_id))
-    yield Statement(adapted(sql.FORGET_INSTANCE), (effect.instance_id,))
+def _forget_node(effect: RemoveInstance) -> Iterator[Statement]:
+    yield Statement(adapt_sql(sql.DROP_GARBAGE_ON), (LOCAL_KIND, effect.instance_id))
+    yield Statement(adapt_sql(sql.FORGET_INSTANCE), (effect.instance_id,))
 
 
-def _take_identity(effect: TakeIdentity) -> Iterator[Statement]:
+def _take_identity(effect: SetStoreId) -> Iterator[Statement]:
     """Finish an import, and compute the foreign entry counts that its records do not include."""
-    yield Statement(_READ_ALL, ())
+    yield Statement(_ENABLE_FULL_SCANS, ())
     yield Statement(_COUNT_FOREIGN, ())
-    yield Statement(adapted(sql.TAKE_IDENTITY), (effect.store_id,))
+    yield Statement(adapt_sql(sql.SET_STORE_ID), (effect.store_id,))
 
 
 def _replace_root(effect: ReplaceRoot) -> Iterator[Statement]:
-    yield Statement(adapted(sql.CHANGE_INODE), inode_values(effect.inode), rows=1)
+    yield Statement(adapt_sql(sql.CHANGE_INODE), inode_values(effect.inode), rows=1)
 
 
 def _add_garbage(effect: AddGarbage) -> Iterator[Statement]:
-    yield Statement(adapted(sql.ADD_GARBAGE), garbage_values(effect.blob, effect.not_before_at))
+    yield Statement(adapt_sql(sql.ADD_GARBAGE), garbage_values(effect.blob, effect.not_before_at))
 
 
 def _add_condemned(effect: AddCondemned) -> Iterator[Statement]:
-    yield Statement(adapted(sql.ADD_CONDEMNED), (effect.blob_id, effect.condemned_at))
+    yield Statement(adapt_sql(sql.ADD_CONDEMNED), (effect.blob_id, effect.condemned_at))
 
 
 EFFECTS: Mapping[type[Effect], Callable[[Any], Iterator[Statement]]] = MappingProxyType(
@@ -237,13 +241,13 @@ EFFECTS: Mapping[type[Effect], Callable[[Any], Iterator[Statement]]] = MappingPr
         ChangeLink: _change_link,
         RemoveLink: _remove_link,
         PutInstance: _put_instance,
-        ForgetNode: _forget_node,
+        RemoveInstance: _forget_node,
         ReplaceRoot: _replace_root,
         AddGarbage: _add_garbage,
         DropContent: lambda effect: iter([Statement(_DROP_CONTENT, (effect.blob_id,))]),
         AddCondemned: _add_condemned,
-        MarkImport: lambda effect: iter([Statement(adapted(sql.MARK_IMPORT), (effect.import_id,))]),
-        TakeIdentity: _take_identity,
+        MarkImport: lambda effect: iter([Statement(adapt_sql(sql.MARK_IMPORT), (effect.import_id,))]),
+        SetStoreId: _take_identity,
     }
 )
 """The function that yields each effect type's statements, in execution order."""

@@ -6,7 +6,9 @@ import psycopg
 
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, MetadataUnavailable
 
-_RACES = frozenset({"callfs_inodes_name", "callfs_links_hash", "callfs_replications_blob", "instances_id"})
+_CONFLICT_CONSTRAINTS = frozenset(
+    {"callfs_inodes_name", "callfs_links_hash", "callfs_replications_blob", "instances_id"}
+)
 """Unique constraints that concurrent commands can violate. The losing command is decided again."""
 
 _UNIQUE_VIOLATION = "23505"
@@ -20,13 +22,13 @@ _CANCELLED = "57014"
 _NO_SESSION = frozenset({"42P05", "26000"})
 """A prepared statement exists that this connection did not create, or one that it created is missing."""
 _DAMAGED = frozenset({"XX001", "XX002"})
-_GOING_AWAY = frozenset({"57P01", "57P02", "57P03", "57P05", "25P03", "25P04"})
+_SESSION_TERMINATED = frozenset({"57P01", "57P02", "57P03", "57P05", "25P03", "25P04"})
 _ENVIRONMENT = ("08", "53", "54", "55", "57", "58", "28", "3D", "42501", "25")
 """SQLSTATE prefixes for errors caused by the server's state or configuration rather than by our statements."""
 
 
-_FINAL = ("FATAL", "SSL", "invalid")
-_PASSING = (
+_PERMANENT_MESSAGES = ("FATAL", "SSL", "invalid")
+_TRANSIENT_MESSAGES = (
     "starting up",
     "system is not yet accepting connections",
     "system is not accepting connections",
@@ -59,30 +61,30 @@ def lost_connection(error: BaseException) -> bool:
         return False
     # Check the code first: psycopg raises InternalError if the server closes a connection during a transaction.
     if error.sqlstate is not None:
-        return error.sqlstate in _GOING_AWAY or error.sqlstate.startswith("08")
+        return error.sqlstate in _SESSION_TERMINATED or error.sqlstate.startswith("08")
     return isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
 
 
-def may_come_up(reason: str) -> bool:
+def is_transient_connect_failure(reason: str) -> bool:
     """
     Return whether a failed connection attempt may succeed later without operator action.
 
     libpq does not keep the SQLSTATE of a failed connection, so this inspects the message. FATAL means that the
     server rejects this database, user or password, unless the server is starting, stopping or overloaded.
     """
-    if any(word in reason for word in _PASSING):
+    if any(fragment in reason for fragment in _TRANSIENT_MESSAGES):
         return True
-    return not any(word in reason for word in _FINAL)
+    return not any(fragment in reason for fragment in _PERMANENT_MESSAGES)
 
 
-def overtaken(error: BaseException) -> bool:
+def is_write_conflict(error: BaseException) -> bool:
     """Return whether the error is a write conflict, after which the command should be decided again."""
     if isinstance(error, ConcurrentUpdate):
         return True
     if not isinstance(error, psycopg.Error):
         return False
     if error.sqlstate == _UNIQUE_VIOLATION:
-        return error.diag.constraint_name in _RACES
+        return error.diag.constraint_name in _CONFLICT_CONSTRAINTS
     return error.sqlstate in (_FOREIGN_KEY_VIOLATION, _SERIALIZATION_FAILURE, _DEADLOCK)
 
 
@@ -96,24 +98,24 @@ def is_damaged(error: BaseException) -> bool:
     return isinstance(error, psycopg.Error) and error.sqlstate in _DAMAGED
 
 
-def makes_connection_useless(error: BaseException) -> bool:
+def is_read_only_server(error: BaseException) -> bool:
     """Return whether the connection works but leads to a read-only server, so that reconnecting may help."""
     return isinstance(error, NotPrimary) or (isinstance(error, psycopg.Error) and error.sqlstate == _READ_ONLY)
 
 
-def name_of(error: BaseException) -> str:
+def error_name(error: BaseException) -> str:
     """Return the error's label for metrics: its SQLSTATE if it has one, otherwise its class name."""
     code = error.sqlstate if isinstance(error, psycopg.Error) else None
     return code or type(error).__name__
 
 
-def text_of(error: BaseException) -> str:
+def error_text(error: BaseException) -> str:
     """Return the error's primary message for the log. The detail is omitted because it may contain file names."""
     primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
     return primary or str(error)
 
 
-def translated(error: BaseException) -> CallFSError:
+def translate_error(error: BaseException) -> CallFSError:
     """
     Translate an error for the caller, given that nothing was changed. The result contains no SQL or address.
 
@@ -124,7 +126,7 @@ def translated(error: BaseException) -> CallFSError:
         return error
     if isinstance(error, NotPrimary):
         return MetadataUnavailable("the metadata store is currently a standby; nothing was changed")
-    if overtaken(error):
+    if is_write_conflict(error):
         return MetadataUnavailable("too many conflicts with concurrent changes; nothing was changed")
     if lost_connection(error):
         return MetadataUnavailable("the metadata store is currently unreachable; nothing was changed")

@@ -6,16 +6,16 @@ from collections.abc import Sequence
 
 from callfs.metadata.decisions.facts import InstanceUsage
 from callfs.metadata.postgres import lookup, queries
-from callfs.metadata.postgres.directories import Seen
+from callfs.metadata.postgres.directories import ObservedInode
 from callfs.metadata.postgres.errors import ConcurrentUpdate
 from callfs.metadata.postgres.export import LOCKED_IMPORT
-from callfs.metadata.postgres.lookup import Connection, adapted
+from callfs.metadata.postgres.lookup import Connection, adapt_sql
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import LOCAL_KIND, instance_from_row, link_from_row, replication_from_row
 from callfs.model import Inode, Instance, Link, Replication
 
-ANY_CHILD = adapted(sql.ANY_CHILD)
-FOREIGN_ENTRIES = adapted(sql.FOREIGN_ENTRIES)
+ANY_CHILD = adapt_sql(sql.ANY_CHILD)
+FOREIGN_ENTRIES = adapt_sql(sql.FOREIGN_ENTRIES)
 ANY_CONDEMNED = "SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s) LIMIT 1"
 CHAIN_AND_CONDEMNED = lookup.CHAIN.replace(
     ", i.number FROM way", ", EXISTS (SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s)) FROM way", 1
@@ -23,8 +23,8 @@ CHAIN_AND_CONDEMNED = lookup.CHAIN.replace(
 LOCKED_DIRECTORY = "SELECT 1 FROM callfs_inodes WHERE id = %s AND owner = %s FOR NO KEY UPDATE"
 LOCKED_LINK = f"{queries.LINK} FOR UPDATE"
 COPIES_ON = "SELECT 1 FROM callfs_blobs WHERE instance_id = %s LIMIT 1"
-REPLICATION = adapted(sql.REPLICATION)
-_REPLICATIONS_ON = adapted(sql.REPLICATIONS_ON)
+REPLICATION = adapt_sql(sql.REPLICATION)
+_REPLICATIONS_ON = adapt_sql(sql.REPLICATIONS_ON)
 LOCKED_GARBAGE_ON = """SELECT count(*) FROM
     (SELECT id FROM callfs_garbage WHERE kind = %s AND instance_id = %s ORDER BY id FOR UPDATE) g"""
 
@@ -44,14 +44,14 @@ class PostgresFacts:
     counts_foreign = True
 
     def __init__(
-        self, connection: Connection, together: tuple[str, str] | None = None, blob_ids: Sequence[str] = ()
+        self, connection: Connection, path_pair: tuple[str, str] | None = None, blob_ids: Sequence[str] = ()
     ) -> None:
-        self.seen: dict[str, Seen] = {}
+        self.seen: dict[str, ObservedInode] = {}
         self._connection = connection
-        self._together = together
+        self._path_pair = path_pair
         self._blob_ids = list(blob_ids)
         self._chains: dict[str, Sequence[Inode]] = {}
-        self._any_of_them_condemned: bool | None = None
+        self._any_condemned: bool | None = None
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
@@ -60,28 +60,28 @@ class PostgresFacts:
     def chain(self, path: str) -> Sequence[Inode]:
         """Return the inodes that exist for ``path`` and its ancestors."""
         if path not in self._chains:
-            if self._together is None or path not in self._together:
+            if self._path_pair is None or path not in self._path_pair:
                 self._look_up(path)
             else:
-                self._look_up_both(*self._together)
+                self._look_up_both(*self._path_pair)
         return self._chains[path]
 
     def _look_up(self, path: str) -> None:
-        names = lookup.names_of(path)
+        names = lookup.path_segments(path)
         if self._blob_ids:
             rows = self._connection.execute(CHAIN_AND_CONDEMNED, (names, self._blob_ids)).fetchall()
-            self._any_of_them_condemned = rows[0][-1]
+            self._any_condemned = rows[0][-1]
         else:
             rows = self._connection.execute(lookup.CHAIN, (names,)).fetchall()
-        self._learn(path, rows)
+        self._cache_chain(path, rows)
 
     def _look_up_both(self, *both: str) -> None:
-        rows = self._connection.execute(lookup.CHAINS, tuple(map(lookup.names_of, both))).fetchall()
+        rows = self._connection.execute(lookup.CHAINS, tuple(map(lookup.path_segments, both))).fetchall()
         for number, path in enumerate(both):
-            self._learn(path, [row for row in rows if row[-1] == number])
+            self._cache_chain(path, [row for row in rows if row[-1] == number])
 
-    def _learn(self, path: str, rows: Sequence[lookup.Row]) -> None:
-        self.seen |= {row[0]: Seen(row[1], row[5], row[-2]) for row in rows}
+    def _cache_chain(self, path: str, rows: Sequence[lookup.Row]) -> None:
+        self.seen |= {row[0]: ObservedInode(row[1], row[5], row[-2]) for row in rows}
         self._chains[path] = lookup.chain_from_rows(rows)
 
     def has_children(self, directory_id: str) -> bool:
@@ -105,8 +105,8 @@ class PostgresFacts:
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
         """Return whether any of the blobs is condemned. The namespace lock prevents new condemnations."""
-        if self._any_of_them_condemned is not None and list(blob_ids) == self._blob_ids:
-            return self._any_of_them_condemned
+        if self._any_condemned is not None and list(blob_ids) == self._blob_ids:
+            return self._any_condemned
         return self._connection.execute(ANY_CONDEMNED, (list(blob_ids),)).fetchone() is not None
 
     def replication(self, blob_id: str) -> Replication | None:
@@ -127,7 +127,7 @@ class PostgresFacts:
         ).fetchone()
         return None if row is None else instance_from_row(row)
 
-    def holdings(self, instance_id: str) -> InstanceUsage:
+    def instance_usage(self, instance_id: str) -> InstanceUsage:
         """Return what is stored on or queued for the node. Its garbage is locked until this transaction ends."""
         copies = self._connection.execute(COPIES_ON, (instance_id,)).fetchone()
         waiting = self._connection.execute(_REPLICATIONS_ON, (instance_id, instance_id)).fetchone()
@@ -141,4 +141,4 @@ class PostgresFacts:
 
     def is_empty(self) -> bool:
         """Return whether the store contains only the root."""
-        return bool(self._connection.execute(adapted(sql.IS_EMPTY)).fetchall()[0][0])
+        return bool(self._connection.execute(adapt_sql(sql.IS_EMPTY)).fetchall()[0][0])

@@ -28,12 +28,12 @@ _TABLES = re.compile(
 )
 
 
-def adapted(text: str) -> str:
+def adapt_sql(text: str) -> str:
     """Adapt a statement shared by the SQL stores to psycopg's placeholders and this store's table names."""
     return _TABLES.sub(r"callfs_\1", text).replace("?", "%s")
 
 
-IS_IN = "parent_id::text = %s::uuid::text"
+IN_DIRECTORY = "parent_id::text = %s::uuid::text"
 """
 The condition that an inode, looked up by ID, is still in a given directory.
 
@@ -87,31 +87,31 @@ CHAINS = f"{DOWN_BOTH} SELECT {COLUMNS}, i.others, i.number FROM way i {BLOB} OR
 BY_ID = f"{UP} SELECT {COLUMNS}, i.depth FROM way i {BLOB}"
 BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_blobs WHERE blob_id = %s)", 1)
 # The ancestor chains are followed in parallel, and only as far as the limit consumes rows.
-FOLDERS_ABOVE = f"""WITH RECURSIVE above AS (
+ANCESTORS = f"""WITH RECURSIVE above AS (
     SELECT id, parent_id, name FROM callfs_inodes WHERE id = ANY(%s::uuid[])
     UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_inodes i ON i.id = above.parent_id)
     SELECT id, parent_id, name FROM above LIMIT {32 * paths.MAX_ANCESTOR_DEPTH}"""
 
 
-def names_of(path: str) -> list[str]:
+def path_segments(path: str) -> list[str]:
     """Return the segments of ``path``, starting below the root."""
     return [] if path == paths.ROOT else path.split("/")[1:]
 
 
 def get(connection: Connection, path: str, seen_by: Principal | None = None) -> Inode | None:
     """Return the inode at ``path``, or ``None`` if it is missing or the principal cannot access an ancestor."""
-    row = connection.execute(BY_PATH, _asked(path, seen_by)).fetchone()
+    row = connection.execute(BY_PATH, _path_parameters(path, seen_by)).fetchone()
     return None if row is None else inode_from_row(row, path)
 
 
 def get_with_content(connection: Connection, path: str, seen_by: Principal | None) -> StoredFile | None:
     """Like :func:`get`, but also return the file's inline content from the same snapshot."""
-    row = connection.execute(WITH_CONTENT, _asked(path, seen_by), binary=True).fetchone()
+    row = connection.execute(WITH_CONTENT, _path_parameters(path, seen_by), binary=True).fetchone()
     return None if row is None else StoredFile(inode_from_row(row, path), row[-1])
 
 
-def _asked(path: str, seen_by: Principal | None) -> tuple[Any, ...]:
-    names = names_of(path)
+def _path_parameters(path: str, seen_by: Principal | None) -> tuple[Any, ...]:
+    names = path_segments(path)
     return names, len(names), None if seen_by is None else seen_by.user
 
 
@@ -123,7 +123,7 @@ def get_content(connection: Connection, blob_id: str) -> bytes | None:
 
 def get_chain(connection: Connection, path: str) -> Sequence[Inode]:
     """Return the inodes that exist for ``path`` and its ancestors, root first."""
-    return chain_from_rows(connection.execute(CHAIN, (names_of(path),)).fetchall())
+    return chain_from_rows(connection.execute(CHAIN, (path_segments(path),)).fetchall())
 
 
 def chain_from_rows(rows: Sequence[Row]) -> list[Inode]:
@@ -136,15 +136,15 @@ def chain_from_rows(rows: Sequence[Row]) -> list[Inode]:
 
 def get_by_id(connection: Connection, inode_id: str) -> Inode | None:
     """Return the inode with this ID, or ``None`` if it does not exist or is in a removed tree."""
-    return _from_way_up(connection.execute(BY_ID, (inode_id,)).fetchall())
+    return _inode_from_ancestors(connection.execute(BY_ID, (inode_id,)).fetchall())
 
 
 def get_by_blob(connection: Connection, blob_id: str) -> Inode | None:
     """Return the file that references this blob."""
-    return _from_way_up(connection.execute(BY_BLOB, (blob_id,)).fetchall())
+    return _inode_from_ancestors(connection.execute(BY_BLOB, (blob_id,)).fetchall())
 
 
-def _from_way_up(rows: list[tuple[Any, ...]]) -> Inode | None:
+def _inode_from_ancestors(rows: list[tuple[Any, ...]]) -> Inode | None:
     rows.sort(key=lambda row: int(row[-1]))
     if not rows or rows[-1][0] == REMOVED_INODE_ID:
         return None
@@ -155,15 +155,15 @@ def _from_way_up(rows: list[tuple[Any, ...]]) -> Inode | None:
 
 def paths_of(connection: Connection, inode_ids: Sequence[str]) -> dict[str, str]:
     """Return the paths of inodes by ID, omitting those in removed trees. Overlong paths keep only their end."""
-    rows = connection.execute(FOLDERS_ABOVE, (list(inode_ids),)).fetchall()
-    above = {inode_id: (parent_id, name) for inode_id, parent_id, name in rows}
-    above.pop(ROOT_INODE_ID, None)
+    rows = connection.execute(ANCESTORS, (list(inode_ids),)).fetchall()
+    ancestors = {inode_id: (parent_id, name) for inode_id, parent_id, name in rows}
+    ancestors.pop(ROOT_INODE_ID, None)
     found = {}
     for inode_id in inode_ids:
         names: list[str] = []
         at = inode_id
-        while at in above and at != REMOVED_INODE_ID and len(names) < paths.MAX_ANCESTOR_DEPTH:
-            at, name = above[at]
+        while at in ancestors and at != REMOVED_INODE_ID and len(names) < paths.MAX_ANCESTOR_DEPTH:
+            at, name = ancestors[at]
             names.append(name)
         if at != REMOVED_INODE_ID:
             found[inode_id] = paths.shortened(paths.from_names(names[::-1], at == ROOT_INODE_ID))

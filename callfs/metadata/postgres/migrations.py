@@ -16,7 +16,7 @@ from callfs.metadata.upgrade_progress import UpgradeProgress
 
 Scripts = Sequence[tuple[int, str]]
 
-OLDEST_SERVER = 120000
+MIN_SERVER_VERSION = 120000
 """PostgreSQL 12, in the format of ``server_version``."""
 
 _MIGRATIONS = (
@@ -42,7 +42,7 @@ _PROBED_TABLES = (
 """Table names that the early migrations use, which must be free before a new store is created."""
 _RENAMED_SINCE = 5
 """The migration that gave all tables the ``callfs_`` prefix."""
-_OLD_NAMES_LOCK_CLASS = 0x43414C46
+_OLD_NAMESPACE_LOCK_CLASS = 0x43414C46
 _OLD_TABLES = (
     "condemned",
     "inodes",
@@ -79,8 +79,8 @@ def migrations() -> Scripts:
     The list is fixed rather than read from the directory. An installation can contain leftover files from other
     versions, and running those would produce a schema that this version refuses.
     """
-    folder = resources.files("callfs.metadata.postgres") / "schema"
-    return [(int(name.partition("_")[0]), (folder / name).read_text("utf-8")) for name in _MIGRATIONS]
+    directory = resources.files("callfs.metadata.postgres") / "schema"
+    return [(int(name.partition("_")[0]), (directory / name).read_text("utf-8")) for name in _MIGRATIONS]
 
 
 def prepare(
@@ -117,7 +117,7 @@ def prepare(
 
 
 def _check_server(connection: Connection) -> None:
-    if connection.info.server_version < OLDEST_SERVER:
+    if connection.info.server_version < MIN_SERVER_VERSION:
         raise StoreUnusable("PostgreSQL 12 or newer is needed")
     (encoding,) = connection.execute("SHOW server_encoding").fetchall()[0]
     if encoding != "UTF8":
@@ -195,7 +195,7 @@ def _migrate(connection: Connection, token_bytes: TokenBytes, scripts: Scripts) 
             f"{latest}: reinstall the newer version"
         )
     if version == 0:
-        _check_free(connection)
+        _check_table_names_unused(connection)
         connection.execute(
             "CREATE TABLE callfs_migrations (number integer PRIMARY KEY, applied_at timestamptz DEFAULT now())"
         )
@@ -228,19 +228,19 @@ def _lock_old_tables(connection: Connection) -> None:
     taking that lock could deadlock with them.
     """
     connection.execute(
-        "SELECT pg_advisory_xact_lock(%s, 'inodes'::regclass::oid::integer)", (_OLD_NAMES_LOCK_CLASS,)
+        "SELECT pg_advisory_xact_lock(%s, 'inodes'::regclass::oid::integer)", (_OLD_NAMESPACE_LOCK_CLASS,)
     )
     rows = connection.execute(
         "SELECT tablename FROM pg_tables WHERE schemaname = current_schema() AND tablename = ANY(%s)",
         (list(_OLD_TABLES),),
     ).fetchall()
-    there = {row[0] for row in rows}
+    existing = {row[0] for row in rows}
     for table in _OLD_TABLES:
-        if table in there:
+        if table in existing:
             connection.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
 
 
-def _check_free(connection: Connection) -> None:
+def _check_table_names_unused(connection: Connection) -> None:
     rows = connection.execute(
         "SELECT tablename FROM pg_tables WHERE schemaname = current_schema() AND tablename = ANY(%s)",
         (list(_PROBED_TABLES),),

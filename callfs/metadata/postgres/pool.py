@@ -24,7 +24,7 @@ from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 from twisted.python.threadpool import ThreadPool
 
 from callfs.metadata.postgres.dsn import ConnectionString
-from callfs.metadata.postgres.errors import Cancelled, NotPrimary, makes_connection_useless
+from callfs.metadata.postgres.errors import Cancelled, NotPrimary, is_read_only_server
 from callfs.metadata.postgres.lookup import Connection
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.threads import ThreadRunner
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 _LINGER_SECONDS = 0.05
 """How long a thread waits for more work before returning to the thread pool. Shutdown waits for this too."""
-_QUIET_SECONDS = 60.0
+_MAX_IDLE_SECONDS = 60.0
 """Idle time after which a connection is replaced, because the network may have dropped it silently."""
 
 # Every query is an index lookup or an index range scan, whatever its parameters, so it is planned only once. Other
@@ -98,7 +98,7 @@ class Attempt:
         self.connecting = False
         self.committing = False
         self.server_began = 0.0
-        self._begun = False
+        self._started = False
 
     def prepare(self, connection: Connection) -> None:
         """
@@ -120,7 +120,7 @@ class Attempt:
         with self._lock:
             if self.abandoned:
                 raise Cancelled
-            self._begun = True
+            self._started = True
             self._connection = connection
 
     def begin_commit(self) -> None:
@@ -143,7 +143,7 @@ class Attempt:
     def withdraw(self) -> bool:
         """Abandon the attempt unless it has started, and return whether it is abandoned."""
         with self._lock:
-            if not self._begun:
+            if not self._started:
                 self.abandoned = True
             return self.abandoned
 
@@ -159,11 +159,11 @@ class Attempt:
             self.abandoned = True
             if self._connection is None or self._connection.closed:
                 return False
-            _cut(self._connection)
+            _abort_connection(self._connection)
             return True
 
 
-def _cut(connection: Connection) -> None:
+def _abort_connection(connection: Connection) -> None:
     """Shut down the socket in both directions, so that the thread blocked on it sees end of stream."""
     try:
         with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
@@ -198,10 +198,10 @@ class ConnectionPool:
         self._op_timeout_seconds = op_timeout_seconds
         self._threads = ThreadPool(0, size, "callfs-postgres")
         self._runner = ThreadRunner(reactor, self._threads, _LINGER_SECONDS)
-        self._own = _OwnConnection()
+        self._local = _ThreadConnection()
         self._open: set[Connection] = set()
-        self._trusted_from = 0.0
-        self._under_way: set[Deferred[Any]] = set()
+        self._stale_before = 0.0
+        self._in_flight: set[Deferred[Any]] = set()
 
     def start(self) -> None:
         """Start the pool. Connections are opened on demand."""
@@ -215,25 +215,25 @@ class ConnectionPool:
             does not affect the work.
         """
         done = self._runner.run(self._run, attempt, work, *args)
-        self._under_way.add(done)
-        return shielded(done.addBoth(self._ended, done))
+        self._in_flight.add(done)
+        return shielded(done.addBoth(self._on_finished, done))
 
     def replace_idle(self) -> None:
         """Mark all idle connections for replacement, because another connection has just stopped responding."""
-        self._trusted_from = self._clock.seconds()
+        self._stale_before = self._clock.seconds()
 
     @property
     def is_connected(self) -> bool:
         """Whether any connection is open."""
         return bool(self._open)
 
-    def _ended(self, result: T, done: Deferred[Any]) -> T:
-        self._under_way.discard(done)
+    def _on_finished(self, result: T, done: Deferred[Any]) -> T:
+        self._in_flight.discard(done)
         return result
 
     async def close(self) -> None:
         """Wait for running work to finish, then close all connections."""
-        await DeferredList([shielded(done) for done in self._under_way], consumeErrors=True)
+        await DeferredList([shielded(done) for done in self._in_flight], consumeErrors=True)
         self._threads.stop()
         while self._open:
             self._open.pop().close()
@@ -244,30 +244,30 @@ class ConnectionPool:
         if attempt.abandoned:
             raise Cancelled
         connection = self._connection(attempt)
-        is_good = True
+        is_reusable = True
         try:
             attempt.begin(connection)
             return work(connection, *args)
         except BaseException as error:
-            is_good = not makes_connection_useless(error) and _is_free(connection)
+            is_reusable = not is_read_only_server(error) and _reset_for_reuse(connection)
             raise
         finally:
-            self._own.used_at = self._clock.seconds()
+            self._local.used_at = self._clock.seconds()
             # End the attempt first, so that it cannot abort a connection that is being closed.
-            if attempt.end() or not is_good:
+            if attempt.end() or not is_reusable:
                 self._discard()
 
     def _connection(self, attempt: Attempt) -> Connection:
         """Return this thread's connection, opening a new one if necessary."""
-        trusted_from = max(self._trusted_from, self._clock.seconds() - _QUIET_SECONDS)
-        if self._own.used_at < trusted_from:
+        stale_before = max(self._stale_before, self._clock.seconds() - _MAX_IDLE_SECONDS)
+        if self._local.used_at < stale_before:
             self._discard()
-        if self._own.connection is None:
+        if self._local.connection is None:
             attempt.connecting = True
-            self._own.connection = connection = self.connect(attempt)
+            self._local.connection = connection = self.connect(attempt)
             self._open.add(connection)
             attempt.connecting = False
-        return self._own.connection
+        return self._local.connection
 
     def connect(self, attempt: Attempt) -> Connection:
         """
@@ -291,20 +291,20 @@ class ConnectionPool:
 
     def _discard(self) -> None:
         """Close this thread's connection. Its next unit of work opens a new one."""
-        connection, self._own.connection = self._own.connection, None
+        connection, self._local.connection = self._local.connection, None
         if connection is not None:
             self._open.discard(connection)
             connection.close()
 
 
-class _OwnConnection(threading.local):
+class _ThreadConnection(threading.local):
     """A thread's connection and the time of its last use."""
 
     connection: Connection | None = None
     used_at = 0.0
 
 
-def _is_free(connection: Connection) -> bool:
+def _reset_for_reuse(connection: Connection) -> bool:
     """Roll back any transaction that failed work left open, and return whether the connection is reusable."""
     if connection.closed:
         return False

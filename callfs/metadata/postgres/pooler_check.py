@@ -18,7 +18,7 @@ NO_SESSIONS = (
     "metadata_store.dsn points to a connection pooler that does not preserve sessions, such as PgBouncer in "
     "transaction mode: set pool_mode = session for this database, or connect to PostgreSQL directly"
 )
-TOO_FEW = (
+TOO_FEW_CONNECTIONS = (
     "no more connections are available. A pooler such as PgBouncer needs a default_pool_size of at least "
     "metadata_store.pool_size times the number of nodes, and PostgreSQL needs max_connections to be at least as "
     "high"
@@ -40,7 +40,7 @@ def check_sessions(connection: Connection, connect: Callable[[Attempt], Connecti
     :param seconds: how long the second connection may wait for a server process.
     :raises StoreUnusable: the connections share a process.
     """
-    if _process_of(connection) == connection.info.backend_pid:
+    if _backend_pid(connection) == connection.info.backend_pid:
         return  # No pooler: it would have reported a made-up PID at connection time.
     # A pooler with no free server connection makes the client wait, for two minutes by default.
     attempt = Attempt()
@@ -49,15 +49,15 @@ def check_sessions(connection: Connection, connect: Callable[[Attempt], Connecti
     try:
         with closing(connect(attempt)) as other:
             for _ in range(_ROUNDS):
-                if _process_of(connection) == _process_of(other):
+                if _backend_pid(connection) == _backend_pid(other):
                     raise StoreUnusable(NO_SESSIONS)
             attempt.end()
     except (psycopg.OperationalError, Cancelled):
         text = "the metadata database has only one connection for this node: {cause}"
-        _log.warn(text, event="metadata_connections_short", cause=TOO_FEW)
+        _log.warn(text, event="metadata_connections_short", cause=TOO_FEW_CONNECTIONS)
     finally:
         timer.cancel()
 
 
-def _process_of(connection: Connection) -> int:
+def _backend_pid(connection: Connection) -> int:
     return int(connection.execute("SELECT pg_backend_pid()").fetchall()[0][0])

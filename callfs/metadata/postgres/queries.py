@@ -15,7 +15,7 @@ from typing import Any
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import ReplicationBacklog, StoreStatistics
 from callfs.metadata.postgres import lookup, tree
-from callfs.metadata.postgres.lookup import Connection, adapted
+from callfs.metadata.postgres.lookup import Connection, adapt_sql
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     ERASURE_KIND,
@@ -32,32 +32,32 @@ from callfs.paths import ELLIPSIS, MAX_PATH_BYTES
 
 # ruff: noqa: S608 -- statements are built only from constants
 
-_MOST_FINDINGS = 1000
+_MAX_FINDINGS = 1000
 
 _GARBAGE = """SELECT id, blob_id, size, sha256, kind, instance_id, not_before_at FROM callfs_garbage
     WHERE kind = %s AND {instance} AND not_before_at <= %s
     ORDER BY instance_id, not_before_at, id LIMIT %s"""
-LINK = adapted(sql.LINK)
-LINKS_OF = adapted(sql.LINKS_OF)
+LINK = adapt_sql(sql.LINK)
+LINKS_OF = adapt_sql(sql.LINKS_OF)
 GARBAGE_OF_INSTANCE = _GARBAGE.format(instance="instance_id = %s")
 GARBAGE_OF_ALL = _GARBAGE.format(instance="instance_id IS NULL")
 NAMED_BLOBS = f"""SELECT blob_id FROM callfs_blobs WHERE blob_id = ANY(%(ids)s) AND kind <> '{ERASURE_KIND}'
     UNION SELECT blob_id FROM callfs_garbage WHERE blob_id = ANY(%(ids)s)"""
-CONDEMNED = adapted(sql.CONDEMNED)
+CONDEMNED = adapt_sql(sql.CONDEMNED)
 _BLOBS = "SELECT blob_id, size, sha256, kind, instance_id, inode_id FROM callfs_blobs"
 BLOBS = f"{_BLOBS} WHERE blob_id > %s AND kind <> '{ERASURE_KIND}' ORDER BY blob_id LIMIT %s"
 BLOBS_ON = f"{_BLOBS} WHERE instance_id = %s AND blob_id > %s ORDER BY instance_id, blob_id LIMIT %s"
-REPLICATIONS = adapted(sql.REPLICATIONS)
+REPLICATIONS = adapt_sql(sql.REPLICATIONS)
 LISTED = f"""{lookup.UP}, folder AS (
     SELECT CASE WHEN bool_or(id = '{ROOT_INODE_ID}') AND sum(octet_length(name) + 1) <= {MAX_PATH_BYTES + 1} THEN
     coalesce(string_agg('/' || name, '' ORDER BY depth DESC) FILTER (WHERE name > ''), '') END AS path FROM way)
     SELECT {lookup.COLUMNS}, (SELECT path FROM folder) {tree.OF_CHILDREN}"""
-_SHOWN = r"ltrim(replace({}::text, '-', ''), '\x')".format
+_DISPLAY_ID = r"ltrim(replace({}::text, '-', ''), '\x')".format
 INVARIANTS = tuple(
-    (sentence, adapted(query))
+    (sentence, adapt_sql(query))
     for sentence, query in (
-        *sql.invariants(f"'{REMOVED_INODE_ID}'", _SHOWN),
-        *sql.invariants_of_contents(f"b.kind = '{INLINE_KIND}'", f"b.kind = '{ERASURE_KIND}'", _SHOWN),
+        *sql.invariants(f"'{REMOVED_INODE_ID}'", _DISPLAY_ID),
+        *sql.invariants_of_contents(f"b.kind = '{INLINE_KIND}'", f"b.kind = '{ERASURE_KIND}'", _DISPLAY_ID),
     )
 )
 
@@ -94,7 +94,7 @@ def walk(
 def walk_below(connection: Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
     """Return a page of the descendants of the directory with this ID."""
     with snapshot(connection):
-        return list(islice(tree.walked_from(connection, (ELLIPSIS, directory_id), after_path), limit))
+        return list(islice(tree.walk_from(connection, (ELLIPSIS, directory_id), after_path), limit))
 
 
 def get_link(connection: Connection, token_hash: bytes) -> Link | None:
@@ -137,8 +137,10 @@ def list_blobs(
             rows = connection.execute(BLOBS, (after_id, limit)).fetchall()
         else:
             rows = connection.execute(BLOBS_ON, (instance_id, after_id, limit)).fetchall()
-        where = lookup.paths_of(connection, [row[5] for row in rows])
-    return [(BlobRef(row[0], row[1], row[2], placement(row[3], row[4])), where.get(row[5], "")) for row in rows]
+        paths_by_id = lookup.paths_of(connection, [row[5] for row in rows])
+    return [
+        (BlobRef(row[0], row[1], row[2], placement(row[3], row[4])), paths_by_id.get(row[5], "")) for row in rows
+    ]
 
 
 def replications(connection: Connection, now: int, by: str, limit: int) -> Sequence[Replication]:
@@ -149,13 +151,13 @@ def replications(connection: Connection, now: int, by: str, limit: int) -> Seque
 def replication_backlog(connection: Connection) -> Sequence[ReplicationBacklog]:
     """Return the replication backlog of each node. This counts the whole queue."""
     with snapshot(connection, whole_store=True):
-        rows = connection.execute(adapted(sql.REPLICATION_BACKLOG)).fetchall()
+        rows = connection.execute(adapt_sql(sql.REPLICATION_BACKLOG)).fetchall()
     return [ReplicationBacklog(*row) for row in rows]
 
 
 def instances(connection: Connection) -> Sequence[Instance]:
     """Return all nodes that have ever registered."""
-    return [instance_from_row(row) for row in connection.execute(adapted(sql.INSTANCES)).fetchall()]
+    return [instance_from_row(row) for row in connection.execute(adapt_sql(sql.INSTANCES)).fetchall()]
 
 
 def statistics(connection: Connection) -> StoreStatistics:
@@ -179,17 +181,17 @@ def verify(connection: Connection) -> Sequence[str]:
         return [
             sentence.format(row[0])
             for sentence, query in INVARIANTS
-            for row in connection.execute(f"{query} LIMIT {_MOST_FINDINGS}").fetchall()
+            for row in connection.execute(f"{query} LIMIT {_MAX_FINDINGS}").fetchall()
         ]
 
 
 def is_empty(connection: Connection) -> bool:
     """Return whether the store contains only the root."""
-    return connection.execute(adapted(sql.ANY_CHILD), (ROOT_INODE_ID,)).fetchone() is None
+    return connection.execute(adapt_sql(sql.ANY_CHILD), (ROOT_INODE_ID,)).fetchone() is None
 
 
 def _row(connection: Connection, query: str) -> tuple[Any, ...]:
-    return connection.execute(adapted(query)).fetchall()[0]
+    return connection.execute(adapt_sql(query)).fetchall()[0]
 
 
 @contextmanager

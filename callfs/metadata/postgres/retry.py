@@ -14,25 +14,25 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.metadata.postgres.errors import (
     Cancelled,
+    error_name,
+    error_text,
     is_damaged,
+    is_read_only_server,
     lacks_session,
     lost_connection,
-    makes_connection_useless,
-    name_of,
-    text_of,
-    translated,
+    translate_error,
 )
 from callfs.metadata.postgres.pool import Attempt, ConnectionPool
-from callfs.metadata.postgres.pooler_check import NO_SESSIONS, TOO_FEW
+from callfs.metadata.postgres.pooler_check import NO_SESSIONS, TOO_FEW_CONNECTIONS
 from callfs.runtime.deferreds import with_timeout
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.outage import OutageLog
 
 T = TypeVar("T")
 
-_PAUSES = (0.0, 0.01, 0.02, 0.05, 0.1)
-_LONGEST_PAUSE = 0.2
-_SLOW_EVERY_SECONDS = 60.0
+_RETRY_DELAYS = (0.0, 0.01, 0.02, 0.05, 0.1)
+_MAX_RETRY_DELAY = 0.2
+_SLOW_LOG_INTERVAL_SECONDS = 60.0
 """The minimum interval between warnings about slow requests."""
 
 
@@ -40,16 +40,16 @@ class TimedOut(Exception):
     """The server did not respond before the deadline."""
 
 
-def pauses() -> Iterator[float]:
+def retry_delays() -> Iterator[float]:
     """
     Yield the delay in seconds before each retry. The first few are short, in case a connection was only stale.
     """
-    yield from _PAUSES
+    yield from _RETRY_DELAYS
     while True:
-        yield _LONGEST_PAUSE
+        yield _MAX_RETRY_DELAY
 
 
-class Attempts:
+class AttemptRunner:
     """
     A runner that adds timeouts and retries to the pool. All methods must be called on the reactor thread.
 
@@ -74,12 +74,12 @@ class Attempts:
         self._op_timeout_seconds = op_timeout_seconds
         self._observer = observer
         self._redacted = redacted
-        self._reading: set[Attempt] = set()
-        self._unattended: dict[Attempt, IDelayedCall] = {}
+        self._reads_in_flight: set[Attempt] = set()
+        self._orphaned_reads: dict[Attempt, IDelayedCall] = {}
         self._outage = OutageLog(
             self._log, "the metadata database", clock, "metadata_unavailable", "metadata_available"
         )
-        self._answered_at = self._slow_at = -math.inf
+        self._last_response_at = self._slow_logged_at = -math.inf
 
     def deadline(self, at_least_seconds: float = 0.0) -> float:
         """Return the deadline, on the clock, for an operation that starts now."""
@@ -97,30 +97,30 @@ class Attempts:
         :raises callfs.errors.CallFSError: the query failed. The error is already translated for the caller.
         """
         deadline = self.deadline()
-        met: Exception | None = None
-        for pause in pauses():
+        connection_error: Exception | None = None
+        for delay in retry_delays():
             attempt = Attempt()
-            self._reading.add(attempt)
+            self._reads_in_flight.add(attempt)
             try:
-                return await self.once(attempt, deadline if limited else None, query, *args)
+                return await self.run_once(attempt, deadline if limited else None, query, *args)
             except CancelledError:
-                self._let_go(attempt, deadline if limited else None)
+                self._detach_read(attempt, deadline if limited else None)
                 raise
             except TimedOut:
-                raise self.out_of_time(attempt, met) from None
+                raise self.deadline_error(attempt, connection_error) from None
             except Cancelled:
                 raise MetadataUnavailable("the metadata store is closed") from None
             except Exception as error:
                 if attempt.abandoned:
                     raise MetadataUnavailable("the metadata store is closed") from None
-                if not (lost_connection(error) and await self.paused(pause, deadline)):
-                    raise self.refusal(error) from None
-                met = error
+                if not (lost_connection(error) and await self.wait_before_retry(delay, deadline)):
+                    raise self.report_failure(error) from None
+                connection_error = error
             finally:
-                self._reading.discard(attempt)
+                self._reads_in_flight.discard(attempt)
         raise AssertionError
 
-    async def once(self, attempt: Attempt, deadline: float | None, work: Callable[..., T], *args: Any) -> T:
+    async def run_once(self, attempt: Attempt, deadline: float | None, work: Callable[..., T], *args: Any) -> T:
         """
         Run a single attempt.
 
@@ -136,18 +136,18 @@ class Attempts:
             if attempt.abandon():
                 self._pool.replace_idle()
             raise
-        self._answered_at = self.clock.seconds()
+        self._last_response_at = self.clock.seconds()
         self._outage.end()
         return result
 
-    async def paused(self, seconds: float, deadline: float) -> bool:
+    async def wait_before_retry(self, seconds: float, deadline: float) -> bool:
         """Wait before a retry and return true, or return false immediately if the deadline leaves no time."""
         if seconds >= self.seconds_left(deadline):
             return False
         await deferLater(self.clock, seconds)
         return True
 
-    def _let_go(self, attempt: Attempt, deadline: float | None) -> None:
+    def _detach_read(self, attempt: Attempt, deadline: float | None) -> None:
         """
         Withdraw a read whose caller canceled it, or abort it at the deadline if it has started.
 
@@ -156,22 +156,22 @@ class Attempts:
         if attempt.withdraw():
             return
 
-        def cut() -> None:
-            del self._unattended[attempt]
+        def abort() -> None:
+            del self._orphaned_reads[attempt]
             attempt.abandon()
 
         seconds = 0.0 if deadline is None else self.seconds_left(deadline)
-        self._unattended[attempt] = self.clock.callLater(seconds, cut)
+        self._orphaned_reads[attempt] = self.clock.callLater(seconds, abort)
 
-    def cut_reads(self) -> None:
+    def abort_reads(self) -> None:
         """Abort all reads that are in flight."""
-        for timer in self._unattended.values():
+        for timer in self._orphaned_reads.values():
             timer.cancel()
-        for attempt in (*self._reading, *self._unattended):
+        for attempt in (*self._reads_in_flight, *self._orphaned_reads):
             attempt.abandon()
-        self._unattended.clear()
+        self._orphaned_reads.clear()
 
-    def too_slow(self, cause: str = "it is overloaded") -> CallFSError:
+    def timeout_error(self, cause: str = "it is overloaded") -> CallFSError:
         """
         Report a timeout that changed nothing, and return the error for the caller.
 
@@ -179,47 +179,47 @@ class Attempts:
         """
         self._observer.error("metadata", "timeout")
         now = self.clock.seconds()
-        if self._answered_at <= now - self._op_timeout_seconds:
+        if self._last_response_at <= now - self._op_timeout_seconds:
             self._outage.begin("the metadata database is not responding in time")
-        elif self._slow_at <= now - _SLOW_EVERY_SECONDS:
-            self._slow_at = now
+        elif self._slow_logged_at <= now - _SLOW_LOG_INTERVAL_SECONDS:
+            self._slow_logged_at = now
             self._log.warn(
                 "some requests to the metadata database are timing out: {cause}", event="metadata_slow", cause=cause
             )
         return MetadataUnavailable("the metadata store did not respond in time; nothing was changed")
 
-    def out_of_time(self, attempt: Attempt, met: Exception | None) -> CallFSError:
+    def deadline_error(self, attempt: Attempt, connection_error: Exception | None) -> CallFSError:
         """
         Return the error for an operation that reached its deadline without changing anything.
 
         :param connection_error: the error with which an earlier attempt lost its connection, if any. It is more
             useful to the operator than the timeout of the last attempt.
         """
-        if met is not None:
-            return self.refusal(met)
-        return self.too_slow(TOO_FEW) if attempt.connecting else self.too_slow()
+        if connection_error is not None:
+            return self.report_failure(connection_error)
+        return self.timeout_error(TOO_FEW_CONNECTIONS) if attempt.connecting else self.timeout_error()
 
-    def refusal(self, error: Exception) -> CallFSError:
+    def report_failure(self, error: Exception) -> CallFSError:
         """Return the caller's error for a failure that changed nothing, and report faults to the operator."""
-        answer = translated(error)
+        caller_error = translate_error(error)
         if isinstance(error, CallFSError):
-            return answer
-        self._observer.error("metadata", name_of(error))
-        reason = self._redacted(text_of(error))
+            return caller_error
+        self._observer.error("metadata", error_name(error))
+        reason = self._redacted(error_text(error))
         if is_damaged(error):
-            self._log.critical("the metadata database is DAMAGED: {error}", error=reason, code=name_of(error))
-        elif makes_connection_useless(error):
+            self._log.critical("the metadata database is DAMAGED: {error}", error=reason, code=error_name(error))
+        elif is_read_only_server(error):
             self._log.error(
                 "the metadata database is READ-ONLY, possibly a standby ({error}): metadata_store.dsn must point "
                 "to the primary",
                 error=reason,
-                code=name_of(error),
+                code=error_name(error),
             )
         elif lacks_session(error):
-            self._log.error("{reason}", event="metadata_sessions_lost", reason=NO_SESSIONS, code=name_of(error))
+            self._log.error("{reason}", event="metadata_sessions_lost", reason=NO_SESSIONS, code=error_name(error))
         elif not lost_connection(error):
-            self._log.error("the metadata database failed: {error}", error=reason, code=name_of(error))
+            self._log.error("the metadata database failed: {error}", error=reason, code=error_name(error))
         else:
             text = "the metadata database can't be reached: {error}"
-            self._outage.begin(text, error=reason, code=name_of(error))
-        return answer
+            self._outage.begin(text, error=reason, code=error_name(error))
+        return caller_error

@@ -16,7 +16,7 @@ from callfs.metadata.postgres.lookup import Connection
 
 
 _NO_RESULT = -1
-_MOST_TOGETHER = 6
+_MAX_COMBINED = 6
 
 
 class Statement(msgspec.Struct, frozen=True):
@@ -33,24 +33,24 @@ class Statement(msgspec.Struct, frozen=True):
     text: str
     parameters: tuple[Any, ...]
     rows: int | None = None
-    blind: bool = False
+    independent: bool = False
 
 
-def carry_out(connection: Connection, statements: Sequence[Statement]) -> None:
+def execute_statements(connection: Connection, statements: Sequence[Statement]) -> None:
     """
     Execute the statements in order.
 
     :raises ConcurrentUpdate: a statement did not find the state that the decision was based on.
     """
-    if 0 < len(statements) <= _MOST_TOGETHER and all(statement.blind for statement in statements):
-        _as_one(connection, statements)
+    if 0 < len(statements) <= _MAX_COMBINED and all(statement.independent for statement in statements):
+        _execute_combined(connection, statements)
     else:
-        _in_a_pipeline(connection, statements)
+        _execute_pipelined(connection, statements)
 
 
-def _as_one(connection: Connection, statements: Sequence[Statement]) -> None:
+def _execute_combined(connection: Connection, statements: Sequence[Statement]) -> None:
     """Send a few changes as one statement, which is much cheaper than a pipeline for both client and server."""
-    text = together(tuple(statement.text for statement in statements))
+    text = combine_statements(tuple(statement.text for statement in statements))
     parameters = [value for statement in statements for value in statement.parameters]
     found = connection.execute(text, parameters).fetchall()[0]
     for statement, count in zip(statements, found, strict=True):
@@ -59,7 +59,7 @@ def _as_one(connection: Connection, statements: Sequence[Statement]) -> None:
 
 
 @functools.lru_cache(64)
-def together(texts: tuple[str, ...]) -> str:
+def combine_statements(texts: tuple[str, ...]) -> str:
     """Combine several statements into one that returns the row count of each."""
     # Each CTE runs when its count is selected, so they run in this order, which is the lock order. PostgreSQL
     # behaves this way but does not guarantee it. In any other order two commands could deadlock, in which case the
@@ -69,21 +69,21 @@ def together(texts: tuple[str, ...]) -> str:
     return f"WITH {changes} SELECT {counts}"
 
 
-def _in_a_pipeline(connection: Connection, statements: Sequence[Statement]) -> None:
+def _execute_pipelined(connection: Connection, statements: Sequence[Statement]) -> None:
     cursors = [connection.cursor() for _ in statements]
-    refused: psycopg.Error | None = None
+    first_error: psycopg.Error | None = None
     try:
         with connection.pipeline():
             try:
                 for statement, cursor in zip(statements, cursors, strict=True):
                     cursor.execute(statement.text, statement.parameters)
             except psycopg.Error as error:
-                refused = error  # caught here because the pipeline's exit would log that the rest was aborted
+                first_error = error  # caught here because the pipeline's exit would log that the rest was aborted
     except psycopg.Error as error:
-        refused = refused or error
+        first_error = first_error or error
     # A failed guard takes precedence, because it is the cause of any error in a later statement.
     for statement, cursor in zip(statements, cursors, strict=True):
         if statement.rows is not None and cursor.rowcount not in (statement.rows, _NO_RESULT):
             raise ConcurrentUpdate
-    if refused is not None:
-        raise refused
+    if first_error is not None:
+        raise first_error

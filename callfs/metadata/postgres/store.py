@@ -19,15 +19,15 @@ from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, UnfinishedImport
 from callfs.metadata.postgres import queries
 from callfs.metadata.postgres.apply import CommandExecutor
-from callfs.metadata.postgres.commit import forget_applied
+from callfs.metadata.postgres.commit import prune_applied
 from callfs.metadata.postgres.dsn import ConnectionString
-from callfs.metadata.postgres.errors import lost_connection, may_come_up, text_of
+from callfs.metadata.postgres.errors import error_text, is_transient_connect_failure, lost_connection
 from callfs.metadata.postgres.export import Export
 from callfs.metadata.postgres.lookup import Connection
 from callfs.metadata.postgres.migrations import Opened, migrations, prepare
 from callfs.metadata.postgres.pool import Attempt, ConnectionPool
 from callfs.metadata.postgres.pooler_check import check_sessions
-from callfs.metadata.postgres.retry import Attempts, pauses
+from callfs.metadata.postgres.retry import AttemptRunner, retry_delays
 from callfs.metadata.reads import StoreReads
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -37,8 +37,8 @@ from callfs.telemetry.metrics import Metrics
 
 R = TypeVar("R")
 
-_FORGET_EVERY_SECONDS = 300.0
-_FORGET_AT_ONCE = 10_000
+_PRUNE_INTERVAL_SECONDS = 300.0
+_PRUNE_BATCH_SIZE = 10_000
 
 
 @implementer(IMetadataStore)
@@ -70,13 +70,13 @@ class PostgresStore(StoreReads):
     queries = queries
     rules = 2
     enforces_mode = True
-    keeps_headers = True
-    keeps_contents = True
-    keeps_shards = True
-    queues_repairs = True
-    keeps_link_terms = True
-    knows_copies = True
-    marks_draining = True
+    supports_headers = True
+    supports_inline_content = True
+    supports_shards = True
+    supports_repair_queue = True
+    supports_link_terms = True
+    supports_copy_tracking = True
+    supports_draining = True
     _log = Logger()
 
     def __init__(
@@ -106,15 +106,15 @@ class PostgresStore(StoreReads):
         self._read_only = read_only
         self._failpoint = failpoint
         self._pool: ConnectionPool | None = None
-        self._attempts: Attempts | None = None
-        self._applying: CommandExecutor | None = None
-        self._forgetting = PeriodicJob(
+        self._attempts: AttemptRunner | None = None
+        self._executor: CommandExecutor | None = None
+        self._prune_job = PeriodicJob(
             "forget_commands",
-            self._forget,
-            interval_seconds=_FORGET_EVERY_SECONDS,
+            self._prune_command_ids,
+            interval_seconds=_PRUNE_INTERVAL_SECONDS,
             clock=self._clock,
             metrics=self._observer,
-            failed=self._not_forgotten,
+            failed=self._log_prune_failure,
         )
 
     @returns_deferred
@@ -136,7 +136,7 @@ class PostgresStore(StoreReads):
             op_timeout_seconds=self._op_timeout_seconds,
         )
         pool.start()
-        attempts = Attempts(
+        attempts = AttemptRunner(
             pool,
             clock=self._clock,
             op_timeout_seconds=self._op_timeout_seconds,
@@ -144,7 +144,7 @@ class PostgresStore(StoreReads):
             redacted=dsn.redacted,
         )
         try:
-            opened = self._shared or await self._prepared(attempts, pool, dsn, expected_id)
+            opened = self._shared or await self._connect_and_prepare(attempts, pool, dsn, expected_id)
             if not (opened.is_whole or importing):
                 raise UnfinishedImport
         except BaseException:
@@ -152,53 +152,53 @@ class PostgresStore(StoreReads):
             raise
         self.opened, self.store_id, self.was_empty = opened, opened.store_id, opened.was_empty
         self._pool, self._attempts = pool, attempts
-        self._applying = CommandExecutor(
+        self._executor = CommandExecutor(
             attempts,
             CommandScheduler(max(1, self._pool_size - max(1, self._pool_size // 4))),
-            names_key=opened.names_key,
+            lock_key=opened.names_key,
             token_bytes=self._token_bytes,
             observer=self._observer,
             failpoint=self._failpoint,
         )
         if self._shared is None:
-            self._forgetting.start()
+            self._prune_job.start()
 
-    async def _prepared(
-        self, attempts: Attempts, pool: ConnectionPool, dsn: ConnectionString, expected_id: str | None
+    async def _connect_and_prepare(
+        self, attempts: AttemptRunner, pool: ConnectionPool, dsn: ConnectionString, expected_id: str | None
     ) -> Opened:
         """Connect and prepare the tables. The timeout applies to reaching the server, but not to migrations."""
         deadline = attempts.deadline()
-        wanted = (self._token_bytes, migrations(), expected_id, self._read_only)
-        for pause in pauses():
+        prepare_args = (self._token_bytes, migrations(), expected_id, self._read_only)
+        for delay in retry_delays():
             attempt = Attempt()
             try:
-                return await attempts.once(attempt, None, self._prepare, pool, wanted)
+                return await attempts.run_once(attempt, None, self._prepare, pool, prepare_args)
             except psycopg.Error as error:
-                dsn.check_reason(text_of(error))
-                reason = dsn.redacted(text_of(error)).strip()
-                if not (lost_connection(error) and may_come_up(reason)):
+                dsn.check_reason(error_text(error))
+                reason = dsn.redacted(error_text(error)).strip()
+                if not (lost_connection(error) and is_transient_connect_failure(reason)):
                     raise StoreUnusable(f"can't use the PostgreSQL database: {reason}") from None
-                if not await attempts.paused(pause, deadline):
+                if not await attempts.wait_before_retry(delay, deadline):
                     raise MetadataUnavailable(f"can't reach the PostgreSQL database: {reason}") from None
         raise AssertionError
 
-    def _prepare(self, connection: Connection, pool: ConnectionPool, wanted: tuple[Any, ...]) -> Opened:
+    def _prepare(self, connection: Connection, pool: ConnectionPool, prepare_args: tuple[Any, ...]) -> Opened:
         """Check for an unsuitable pooler, then prepare the tables. Runs on a pool thread."""
         check_sessions(connection, pool.connect, self._op_timeout_seconds)
-        return prepare(connection, *wanted)
+        return prepare(connection, *prepare_args)
 
     @returns_deferred
     async def close(self) -> None:
         """Wait for in-flight commands, abort reads, and close the connections."""
         pool, self._pool = self._pool, None
-        applying, self._applying = self._applying, None
+        executor, self._executor = self._executor, None
         attempts, self._attempts = self._attempts, None
-        forgetting_ended = self._forgetting.stop()
+        prune_job_stopped = self._prune_job.stop()
         if attempts is not None:
-            attempts.cut_reads()
-        if applying is not None:
-            await applying.finished()
-        await forgetting_ended
+            attempts.abort_reads()
+        if executor is not None:
+            await executor.wait_until_idle()
+        await prune_job_stopped
         if pool is not None:
             await pool.close()
 
@@ -216,15 +216,15 @@ class PostgresStore(StoreReads):
 
         Canceling withdraws the command if it has no connection yet. Otherwise the command runs to completion.
         """
-        return _not_open() if self._applying is None else self._applying.submit(command)
+        return _not_open() if self._executor is None else self._executor.submit(command)
 
     @returns_deferred
     async def export(self, consume: Callable[[Sequence[Record]], None]) -> None:
         """Export all records from one snapshot. ``consume`` is called on a pool thread."""
         export = Export(consume)
         await self._threaded(export.run, limited=False)
-        if export.refused is not None:
-            raise export.refused
+        if export.consumer_error is not None:
+            raise export.consumer_error
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._threaded(queries.get, path, principal)
@@ -234,13 +234,13 @@ class PostgresStore(StoreReads):
             return _not_open()
         return Deferred.fromCoroutine(self._attempts.read(query, *args, limited=limited))
 
-    async def _forget(self) -> None:
+    async def _prune_command_ids(self) -> None:
         """Delete the IDs of commands that are too old to be looked up."""
         while self._attempts is not None:
-            if await self._attempts.read(forget_applied, _FORGET_AT_ONCE) < _FORGET_AT_ONCE:
+            if await self._attempts.read(prune_applied, _PRUNE_BATCH_SIZE) < _PRUNE_BATCH_SIZE:
                 break
 
-    def _not_forgotten(self, error: Exception) -> None:
+    def _log_prune_failure(self, error: Exception) -> None:
         self._log.warn(
             "could not prune old metadata command IDs: {reason}; will retry",
             event="commands_not_forgotten",

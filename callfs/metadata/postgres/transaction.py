@@ -48,11 +48,11 @@ from callfs.metadata.commands import (
 from callfs.metadata.decisions.draining import MarkDraining
 from callfs.metadata.decisions.effects import (
     ChangeInode,
-    CountForeign,
     Decision,
     DetachTree,
     Effect,
     MoveTree,
+    SetForeignCount,
     TouchDirectory,
 )
 from callfs.metadata.decisions.imports import ClearImport
@@ -61,24 +61,33 @@ from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.decisions.unfinished_copies import NoteCopy
 from callfs.metadata.decisions.write_locks import LockPath, RefreshLock, UnlockPath
 from callfs.metadata.postgres import lookup, queries
-from callfs.metadata.postgres.directories import DirectoryChanges, Seen
+from callfs.metadata.postgres.directories import DirectoryChanges, ObservedInode
 from callfs.metadata.postgres.effects import EFFECTS
 from callfs.metadata.postgres.facts import PostgresFacts
-from callfs.metadata.postgres.lookup import Connection, adapted
-from callfs.metadata.postgres.statements import Statement, carry_out
-from callfs.metadata.postgres.take_apart import clear_import, take_apart
+from callfs.metadata.postgres.lookup import Connection, adapt_sql
+from callfs.metadata.postgres.statements import Statement, execute_statements
+from callfs.metadata.postgres.take_apart import clear_import, purge_removed
 from callfs.metadata.sql import statements as sql
 
 # ruff: noqa: S608 -- statements are built only from constants and "?"
 
 
 # Use an array rather than a join, so that the planner uses an index however wrong its statistics are.
-PURGE_LINKS = adapted(f"DELETE FROM links WHERE token_hash = ANY(ARRAY({sql.OLD_LINKS}))")
-POSTPONE = adapted(sql.POSTPONE)
-HOLD = f"""{lookup.DOWN_BOTH} SELECT 1 FROM callfs_inodes WHERE id = ANY(ARRAY(
+PURGE_LINKS = adapt_sql(f"DELETE FROM links WHERE token_hash = ANY(ARRAY({sql.OLD_LINKS}))")
+POSTPONE = adapt_sql(sql.POSTPONE)
+LOCK_PATHS = f"""{lookup.DOWN_BOTH} SELECT 1 FROM callfs_inodes WHERE id = ANY(ARRAY(
     SELECT id FROM way WHERE depth >= (CASE number WHEN 0 THEN %s::integer ELSE %s::integer END) - 1))
     ORDER BY id FOR NO KEY UPDATE"""
-_SHARE_NAMES = (CreateFile, PutFile, CreateDirectory, Remove, Move, Relocate, PostponeReplication, QueueRepair)
+_SHARED_LOCK_COMMANDS = (
+    CreateFile,
+    PutFile,
+    CreateDirectory,
+    Remove,
+    Move,
+    Relocate,
+    PostponeReplication,
+    QueueRepair,
+)
 """Commands that take the shared lock. The last two refer to a node that may be about to be forgotten."""
 
 
@@ -91,9 +100,9 @@ class Lock(enum.Enum):
     """
 
     NONE = ""
-    NAMES = ", pg_advisory_xact_lock_shared({names}, {key})"
+    SHARED = ", pg_advisory_xact_lock_shared({names}, {key})"
     TREES = ", pg_advisory_xact_lock_shared({names}, {key}), pg_advisory_xact_lock({trees}, {key})"
-    ALL_NAMES = ", pg_advisory_xact_lock({names}, {key})"
+    EXCLUSIVE = ", pg_advisory_xact_lock({names}, {key})"
 
 
 class NeedsTreeLock(Exception):
@@ -107,16 +116,16 @@ class Change(msgspec.Struct, frozen=True):
     statements: tuple[Statement, ...]
 
 
-def lock_of(command: Command[Any]) -> Lock:
+def initial_lock(command: Command[Any]) -> Lock:
     """Return the lock that a command takes initially."""
     if isinstance(
         command, Condemn | ForgetInstance | MarkDraining | LockPath | RefreshLock | UnlockPath | NoteCopy
     ):
-        return Lock.ALL_NAMES
-    return Lock.NAMES if isinstance(command, _SHARE_NAMES) else Lock.NONE
+        return Lock.EXCLUSIVE
+    return Lock.SHARED if isinstance(command, _SHARED_LOCK_COMMANDS) else Lock.NONE
 
 
-def decide(connection: Connection, command: Command[Any], lock: Lock, overtaken: bool) -> Change:
+def decide(connection: Connection, command: Command[Any], lock: Lock, after_conflict: bool) -> Change:
     """
     Decide a command in the open transaction, which holds ``lock``.
 
@@ -124,11 +133,11 @@ def decide(connection: Connection, command: Command[Any], lock: Lock, overtaken:
     :raises callfs.errors.CallFSError: the command was rejected.
     :raises NeedsTreeLock: ``lock`` is not sufficient.
     """
-    sweep = _SWEEPS.get(type(command))
-    if sweep is not None:
-        return Change(sweep(connection, command), ())
-    if overtaken or lock is Lock.TREES:
-        _hold(connection, command)
+    handler = _MAINTENANCE_HANDLERS.get(type(command))
+    if handler is not None:
+        return Change(handler(connection, command), ())
+    if after_conflict or lock is Lock.TREES:
+        _lock_paths(connection, command)
     both = (command.source, command.destination) if isinstance(command, Move) else None
     facts = PostgresFacts(connection, both, _new_blobs(command))
     decision = DECISIONS[type(command)](command, facts)
@@ -137,7 +146,7 @@ def decide(connection: Connection, command: Command[Any], lock: Lock, overtaken:
     return Change(decision.result, tuple(_statements(decision, facts.seen)))
 
 
-def _hold(connection: Connection, command: Command[Any]) -> None:
+def _lock_paths(connection: Connection, command: Command[Any]) -> None:
     """
     Lock the inodes that a command moves or removes, and their old and new parent directories.
 
@@ -147,8 +156,8 @@ def _hold(connection: Connection, command: Command[Any]) -> None:
     if isinstance(command, Move | Remove):
         source = command.source if isinstance(command, Move) else command.path
         destination = command.destination if isinstance(command, Move) else command.path
-        both = (lookup.names_of(source), lookup.names_of(destination))
-        connection.execute(HOLD, (*both, *map(len, both)))
+        both = (lookup.path_segments(source), lookup.path_segments(destination))
+        connection.execute(LOCK_PATHS, (*both, *map(len, both)))
 
 
 def _changes_parents(effect: Effect) -> bool:
@@ -165,7 +174,7 @@ def _new_blobs(command: Command[Any]) -> tuple[str, ...]:
     )
 
 
-def _statements(decision: Decision, seen: Mapping[str, Seen]) -> Iterator[Statement]:
+def _statements(decision: Decision, seen: Mapping[str, ObservedInode]) -> Iterator[Statement]:
     """Yield the statements for a decision."""
     effects = decision.effects
     if any(isinstance(effect, ChangeInode) for effect in effects):
@@ -177,8 +186,8 @@ def _statements(decision: Decision, seen: Mapping[str, Seen]) -> Iterator[Statem
         if type(effect) in EFFECTS:
             yield from EFFECTS[type(effect)](effect)
     # Update directories last, so that commands in the same directory hold its row lock only during their COMMIT.
-    of_directories = (TouchDirectory, CountForeign, ChangeInode, DetachTree)
-    changes = [effect for effect in effects if isinstance(effect, of_directories)]
+    directory_effects = (TouchDirectory, SetForeignCount, ChangeInode, DetachTree)
+    changes = [effect for effect in effects if isinstance(effect, directory_effects)]
     yield from DirectoryChanges(seen, changes).statements()
 
 
@@ -197,30 +206,30 @@ def _drop_garbage(connection: Connection, command: DropGarbage) -> Purged:
 
 
 def _condemn(connection: Connection, command: Condemn) -> Condemned:
-    named = queries.named_blobs(connection, command.blob_ids)
-    doomed = tuple(blob_id for blob_id in dict.fromkeys(command.blob_ids) if blob_id not in named)
-    carry_out(
-        connection, [Statement(adapted(sql.ADD_CONDEMNED), (blob_id, command.at)) for blob_id in sorted(doomed)]
+    referenced = queries.named_blobs(connection, command.blob_ids)
+    orphaned = tuple(blob_id for blob_id in dict.fromkeys(command.blob_ids) if blob_id not in referenced)
+    execute_statements(
+        connection, [Statement(adapt_sql(sql.ADD_CONDEMNED), (blob_id, command.at)) for blob_id in sorted(orphaned)]
     )
-    return Condemned(doomed)
+    return Condemned(orphaned)
 
 
 def _forget_condemned(connection: Connection, command: ForgetCondemned) -> Purged:
-    return Purged(connection.execute(adapted(sql.FORGET_CONDEMNED), (command.before_at,)).rowcount)
+    return Purged(connection.execute(adapt_sql(sql.FORGET_CONDEMNED), (command.before_at,)).rowcount)
 
 
 def _postpone(connection: Connection, command: PostponeReplication) -> Purged:
     return Purged(connection.execute(POSTPONE, (command.due_at, command.by, command.blob_id)).rowcount)
 
 
-_SWEEPS: Mapping[type[Command[Any]], Callable[[Connection, Any], Any]] = MappingProxyType(
+_MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[Connection, Any], Any]] = MappingProxyType(
     {
         PurgeLinks: _purge_links,
         DropGarbage: _drop_garbage,
         Condemn: _condemn,
         ForgetCondemned: _forget_condemned,
         PostponeReplication: _postpone,
-        TakeApart: take_apart,
+        TakeApart: purge_removed,
         ClearImport: clear_import,
     }
 )

@@ -12,16 +12,16 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from callfs import paths
-from callfs.metadata.postgres.lookup import BLOB, COLUMNS, DOWN, DOWN_FROM, Connection, names_of
+from callfs.metadata.postgres.lookup import BLOB, COLUMNS, DOWN, DOWN_FROM, Connection, path_segments
 from callfs.metadata.sql.rows import inode_from_row
-from callfs.metadata.sql.walk import Entry, owed_beside, walk
+from callfs.metadata.sql.walk import Entry, pending_siblings, walk
 from callfs.model import ROOT_INODE_ID, Inode
 
 # ruff: noqa: S608 -- statements are built only from constants
 
-_FOLDERS_AT_ONCE = 64
-_ROWS_AHEAD = 16
-_MOST_KEPT = 256
+_PREFETCH_DIRECTORIES = 64
+_PREFETCH_ROWS = 16
+_MAX_CACHED_DIRECTORIES = 256
 
 OF_CHILDREN = f"""FROM callfs_inodes i {BLOB}
     WHERE i.parent_id = %s AND i.name > %s ORDER BY i.parent_id, i.name LIMIT %s"""
@@ -31,14 +31,14 @@ FIRST_CHILDREN = f"""SELECT {COLUMNS} FROM unnest(%s::uuid[]) w (id) CROSS JOIN 
     {BLOB}"""
 # The names for each depth form one array element, so that no name is compared with directories at another depth. A
 # subquery with a limit runs once per name. With a plain join, stale statistics can make the planner scan all names.
-BESIDE = f"""{DOWN_FROM} SELECT {COLUMNS} FROM way
+RESUME_SIBLINGS = f"""{DOWN_FROM} SELECT {COLUMNS} FROM way
     CROSS JOIN LATERAL unnest(string_to_array((%s::text[])[way.depth + 1], '/')) w (name)
     CROSS JOIN LATERAL (
     SELECT * FROM callfs_inodes c WHERE c.parent_id = way.id AND c.name = w.name LIMIT 1) i {BLOB}"""
 ID_BY_PATH = f"{DOWN} SELECT id FROM way WHERE depth = %s"
 
 
-def walked(
+def walk_path(
     connection: Connection, directory: str, after_path: str = "", deepest: int | None = None
 ) -> Iterator[Inode]:
     """
@@ -47,12 +47,12 @@ def walked(
     :param after_path: start after this path.
     :param deepest: the maximum depth of the paths to include.
     """
-    names = names_of(directory)
+    names = path_segments(directory)
     row = connection.execute(ID_BY_PATH, (names, len(names))).fetchone()
-    return iter(()) if row is None else walked_from(connection, (directory, row[0]), after_path, deepest)
+    return iter(()) if row is None else walk_from(connection, (directory, row[0]), after_path, deepest)
 
 
-def walked_from(
+def walk_from(
     connection: Connection, top: tuple[str, str], after_path: str = "", deepest: int | None = None
 ) -> Iterator[Inode]:
     """
@@ -60,12 +60,12 @@ def walked_from(
 
     :param top: the directory's path and ID. If the path is ``paths.CUT``, the directory may be anywhere.
     """
-    folders = _Folders(connection, top[1] if top[0] == paths.ELLIPSIS else ROOT_INODE_ID, after_path)
-    for path, entry in walk(folders.children, folders.named, top, after_path, deepest, folders.read_ahead):
+    reader = _DirectoryReader(connection, top[1] if top[0] == paths.ELLIPSIS else ROOT_INODE_ID, after_path)
+    for path, entry in walk(reader.children, reader.named, top, after_path, deepest, reader.read_ahead):
         yield inode_from_row(entry.row, path)
 
 
-class _Folders:
+class _DirectoryReader:
     """
     A source of directory entries for a walk, with a read-ahead cache of bounded size.
 
@@ -75,52 +75,52 @@ class _Folders:
     def __init__(self, connection: Connection, start_id: str, after_path: str) -> None:
         self._connection = connection
         self._start_id = start_id
-        self._ahead: dict[str, list[Entry]] = {}
+        self._prefetched: dict[str, list[Entry]] = {}
         self._after_path = after_path
-        self._beside: dict[str, list[Entry]] | None = None
+        self._resume_siblings: dict[str, list[Entry]] | None = None
 
-    def children(self, folder_id: str, after_name: str, limit: int) -> Sequence[Entry]:
+    def children(self, directory_id: str, after_name: str, limit: int) -> Sequence[Entry]:
         """Return up to ``limit`` entries of a directory that sort after ``after_name``, in name order."""
-        entries = self._ahead.pop(folder_id, None) if after_name == "" else None
+        entries = self._prefetched.pop(directory_id, None) if after_name == "" else None
         if entries is None:
-            return self._read(folder_id, after_name, limit)
-        if len(entries) == _ROWS_AHEAD < limit:
-            entries += self._read(folder_id, entries[-1].name, limit - _ROWS_AHEAD)
+            return self._read(directory_id, after_name, limit)
+        if len(entries) == _PREFETCH_ROWS < limit:
+            entries += self._read(directory_id, entries[-1].name, limit - _PREFETCH_ROWS)
         return entries
 
-    def _read(self, folder_id: str, after_name: str, limit: int) -> list[Entry]:
-        rows = self._connection.execute(CHILDREN, (folder_id, after_name, limit)).fetchall()
+    def _read(self, directory_id: str, after_name: str, limit: int) -> list[Entry]:
+        rows = self._connection.execute(CHILDREN, (directory_id, after_name, limit)).fetchall()
         return [Entry(row[2], row[0], row[3], row) for row in rows]
 
-    def read_ahead(self, folder_ids: Iterator[str]) -> None:
+    def read_ahead(self, directory_ids: Iterator[str]) -> None:
         """Prefetch the first entries of several directories, unless the next directory is already cached."""
-        first = next(folder_ids)
-        if first in self._ahead:
+        first = next(directory_ids)
+        if first in self._prefetched:
             return
-        others = (folder_id for folder_id in folder_ids if folder_id not in self._ahead)
+        others = (directory_id for directory_id in directory_ids if directory_id not in self._prefetched)
         found: dict[str, list[Entry]] = {first: []}
-        found |= {folder_id: [] for folder_id in islice(others, _FOLDERS_AT_ONCE - 1)}
-        for row in self._connection.execute(FIRST_CHILDREN, (list(found), _ROWS_AHEAD)).fetchall():
+        found |= {directory_id: [] for directory_id in islice(others, _PREFETCH_DIRECTORIES - 1)}
+        for row in self._connection.execute(FIRST_CHILDREN, (list(found), _PREFETCH_ROWS)).fetchall():
             found[row[1]].append(Entry(row[2], row[0], row[3], row))
         for entries in found.values():
             entries.sort(key=lambda entry: entry.name)
         # Evict older entries first, because the walk reaches them later.
-        self._ahead = dict(islice((found | self._ahead).items(), _MOST_KEPT))
+        self._prefetched = dict(islice((found | self._prefetched).items(), _MAX_CACHED_DIRECTORIES))
 
-    def named(self, folder_id: str, names: Sequence[str]) -> Sequence[Entry]:
+    def named(self, directory_id: str, names: Sequence[str]) -> Sequence[Entry]:
         """Return the entries with the given names from a directory that is an ancestor of the resume position."""
-        if self._beside is None:
-            self._beside = self._read_beside()
-        return [entry for entry in self._beside[folder_id] if entry.name in names]
+        if self._resume_siblings is None:
+            self._resume_siblings = self._read_resume_siblings()
+        return [entry for entry in self._resume_siblings[directory_id] if entry.name in names]
 
-    def _read_beside(self) -> dict[str, list[Entry]]:
+    def _read_resume_siblings(self) -> dict[str, list[Entry]]:
         """
         Return, by directory, the entries that the walk will look up by name in ancestors of its resume position.
         """
-        way = names_of(self._after_path)
-        wanted = ["/".join((*owed_beside(name), name)) for name in way]
+        segments = path_segments(self._after_path)
+        wanted = ["/".join((*pending_siblings(name), name)) for name in segments]
         found: dict[str, list[Entry]] = defaultdict(list)
-        for row in self._connection.execute(BESIDE, (self._start_id, way, wanted)).fetchall():
+        for row in self._connection.execute(RESUME_SIBLINGS, (self._start_id, segments, wanted)).fetchall():
             found[row[1]].append(Entry(row[2], row[0], row[3], row))
         return found
 
@@ -130,4 +130,4 @@ def page(
 ) -> Sequence[Inode]:
     """Return a page of a directory's descendants. Must be called inside a transaction."""
     deepest = None if max_depth is None else paths.depth(directory) + 1 + max_depth
-    return list(islice(walked(connection, directory, after_path, deepest), limit))
+    return list(islice(walk_path(connection, directory, after_path, deepest), limit))

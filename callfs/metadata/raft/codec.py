@@ -59,12 +59,12 @@ VERSIONS: Mapping[type[Command[Any]], int] = MappingProxyType(
 """The minimum version of each command type that was added after version 1."""
 
 
-def _is_newer(blob: BlobRef) -> bool:
+def _needs_version_2(blob: BlobRef) -> bool:
     return not isinstance(blob.placement, (LocalPlacement, S3Placement))
 
 
 def _version_of_write(command: CreateFile | PutFile) -> int:
-    return 4 if command.mode is not None else 1 + (command.headers is not None or _is_newer(command.blob))
+    return 4 if command.mode is not None else 1 + (command.headers is not None or _needs_version_2(command.blob))
 
 
 NEWER_FIELDS: Mapping[type[Command[Any]], Callable[[Any], int]] = MappingProxyType(
@@ -72,7 +72,7 @@ NEWER_FIELDS: Mapping[type[Command[Any]], Callable[[Any], int]] = MappingProxyTy
         CreateFile: _version_of_write,
         PutFile: _version_of_write,
         Move: lambda command: 3 if command.overwrite_tree else 1 + (command.attributes.headers is not None),
-        Relocate: lambda command: 1 + _is_newer(command.blob),
+        Relocate: lambda command: 1 + _needs_version_2(command.blob),
         IssueLink: lambda command: 1 if command.more is msgspec.UNSET else 3,
         ImportRecords: lambda command: max(map(_version_of_record, command.records), default=1),
     }
@@ -90,33 +90,33 @@ def _version_of_record(record: Record) -> int:
     if DRAINING in (record.inode.headers or {}):
         return 5
     blob = record.inode.blob
-    return 1 + (record.inode.headers is not None or (blob is not None and _is_newer(blob)))
+    return 1 + (record.inode.headers is not None or (blob is not None and _needs_version_2(blob)))
 
 
 class UnknownCommand(Exception):
     """Raised for a command that is not replicated or is unknown to this version."""
 
 
-class _Refusal(msgspec.Struct, frozen=True, array_like=True):
+class _EncodedError(msgspec.Struct, frozen=True, array_like=True):
     code: str
     message: str
     retry_after_seconds: float | None
     details: dict[str, Any]
 
 
-class _Answer(msgspec.Struct, frozen=True, array_like=True):
+class _Outcome(msgspec.Struct, frozen=True, array_like=True):
     """The encoded outcome of a command: an error or a result."""
 
-    refusal: _Refusal | None
+    refusal: _EncodedError | None
     result: Any
 
 
-class _RawAnswer(msgspec.Struct, frozen=True, array_like=True):
-    refusal: _Refusal | None
+class _RawOutcome(msgspec.Struct, frozen=True, array_like=True):
+    refusal: _EncodedError | None
     result: msgspec.Raw
 
 
-def _kinds() -> tuple[type[Command[Any]], ...]:
+def _command_types() -> tuple[type[Command[Any]], ...]:
     """Return all command classes."""
     found = {
         value
@@ -127,25 +127,25 @@ def _kinds() -> tuple[type[Command[Any]], ...]:
     return tuple(sorted(found, key=lambda kind: kind.__name__))
 
 
-def _family(base: type[CallFSError]) -> Iterator[type[CallFSError]]:
+def _class_hierarchy(base: type[CallFSError]) -> Iterator[type[CallFSError]]:
     yield base
     for derived in base.__subclasses__():
-        yield from _family(derived)
+        yield from _class_hierarchy(derived)
 
 
-KINDS = _kinds()
-_COMMANDS: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(typing.Union[KINDS])  # noqa: UP007 - built at run time
-_ANSWERS = msgspec.msgpack.Decoder(_RawAnswer)
-_RESULTS: Mapping[type[Command[Any]], msgspec.msgpack.Decoder[Any]] = MappingProxyType(
+COMMAND_TYPES = _command_types()
+_COMMAND_DECODER: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(typing.Union[COMMAND_TYPES])  # noqa: UP007 - built at run time
+_OUTCOME_DECODER = msgspec.msgpack.Decoder(_RawOutcome)
+_RESULT_DECODERS: Mapping[type[Command[Any]], msgspec.msgpack.Decoder[Any]] = MappingProxyType(
     {
         kind: msgspec.msgpack.Decoder(typing.get_args(typing.cast("Any", kind).__orig_bases__[0])[0])
-        for kind in KINDS
+        for kind in COMMAND_TYPES
     }
 )
 _ERRORS: Mapping[str, type[CallFSError]] = MappingProxyType(
     {
         kind.code: kind
-        for kind in _family(CallFSError)
+        for kind in _class_hierarchy(CallFSError)
         if kind.__module__ == errors.__name__
         and "code" in vars(kind)
         # Errors with other constructors carry extra data and are never used to reject a command.
@@ -173,7 +173,7 @@ def encode_command(command: Command[Any]) -> bytes:
 
     :raises UnknownCommand: the command cannot be replicated. In the log, it would halt every node.
     """
-    if type(command) not in _RESULTS:
+    if type(command) not in _RESULT_DECODERS:
         raise UnknownCommand(f"{type(command).__name__} isn't replicated")
     return _encode(command)
 
@@ -185,7 +185,7 @@ def decode_command(data: bytes) -> Command[Any]:
     :raises UnknownCommand: the data is not a known command.
     """
     try:
-        command: Command[Any] = _COMMANDS.decode(data)
+        command: Command[Any] = _COMMAND_DECODER.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise UnknownCommand(str(error)) from None
     return command
@@ -193,33 +193,33 @@ def decode_command(data: bytes) -> Command[Any]:
 
 def encode_result(result: Any) -> bytes:
     """Encode the result of a command."""
-    return _encode(_Answer(None, result))
+    return _encode(_Outcome(None, result))
 
 
-def encode_refusal(error: CallFSError) -> bytes:
+def encode_error(error: CallFSError) -> bytes:
     """Encode the error that rejected a command."""
     retry = error.retry_after_seconds if isinstance(error, RetryableError) else None
     try:
-        return _encode(_Answer(_Refusal(error.code, error.message, retry, error.details), None))
+        return _encode(_Outcome(_EncodedError(error.code, error.message, retry, error.details), None))
     except (TypeError, ValueError, OverflowError):
         # The details are only informational, so a failure to encode them must not halt the state machine.
-        return _encode(_Answer(_Refusal(error.code, error.message, retry, {}), None))
+        return _encode(_Outcome(_EncodedError(error.code, error.message, retry, {}), None))
 
 
-def decode_answer(command: Command[Any], data: bytes) -> Any:
+def decode_outcome(command: Command[Any], data: bytes) -> Any:
     """
     Decode the outcome of ``command``.
 
     :return: the command's result.
     :raises callfs.errors.CallFSError: the error that rejected the command.
     """
-    answer = _ANSWERS.decode(data)
-    if answer.refusal is None:
-        return _RESULTS[type(command)].decode(answer.result)
-    raise _error(answer.refusal)
+    outcome = _OUTCOME_DECODER.decode(data)
+    if outcome.refusal is None:
+        return _RESULT_DECODERS[type(command)].decode(outcome.result)
+    raise _decode_error(outcome.refusal)
 
 
-def _error(refusal: _Refusal) -> CallFSError:
+def _decode_error(refusal: _EncodedError) -> CallFSError:
     kind = _ERRORS.get(refusal.code, InternalError)
     if issubclass(kind, RetryableError):
         return kind(refusal.message, refusal.retry_after_seconds or 1.0, **refusal.details)

@@ -15,7 +15,7 @@ from callfs.metadata.raft.codec import (
     COMMAND_VERSION,
     UnknownCommand,
     decode_command,
-    encode_refusal,
+    encode_error,
     encode_result,
     rules_of,
 )
@@ -26,7 +26,7 @@ from callfs.metadata.sqlite.transaction import Transaction
 METADATA = b"m"
 """The first byte of a metadata command. Each other part of the state has its own prefix byte."""
 
-_FOLLOWS_FROM_STATE = frozenset(
+_DETERMINISTIC_CODES = frozenset(
     [
         sqlite3.SQLITE_CONSTRAINT,
         sqlite3.SQLITE_ERROR,
@@ -51,9 +51,9 @@ class StatePart(Protocol):
     """
 
     schema: str
-    unknown: type[Exception]
+    unknown_command_error: type[Exception]
 
-    def begun(self) -> None:
+    def transaction_started(self) -> None:
         """
         Discard changes that were applied but not reported as committed. Called on a thread as a transaction begins.
         """
@@ -91,20 +91,20 @@ class Execution:
         self,
         connection: sqlite3.Connection,
         parts: Mapping[bytes, StatePart],
-        failed: Callable[[], None],
-        one_by_one: bool,
+        on_failure: Callable[[], None],
+        use_savepoints: bool,
     ) -> None:
         self._connection = connection
         self._parts = parts
-        self._failed = failed
-        self._one_by_one = one_by_one
+        self._on_failure = on_failure
+        self._use_savepoints = use_savepoints
         self._rules = rules_of(COMMAND_VERSION)
         self._transaction = Transaction(connection, self._rules)
         self._decoded: dict[bytes, Command[Any]] = {}
 
-    def expect(self, steps: Sequence[Step]) -> None:
+    def prefetch(self, steps: Sequence[Step]) -> None:
         """Load the data that the upcoming steps will need, in batches."""
-        if self._one_by_one or len(steps) == 1:
+        if self._use_savepoints or len(steps) == 1:
             return
         requests = [step.request for step in steps if step.request is not None and step.request.version]
         for request in requests:
@@ -114,10 +114,10 @@ class Execution:
                 with suppress(UnknownCommand):
                     self._decoded[data] = decode_command(data[1:])
         if self._decoded:
-            self._follow(requests[0].version)
-            self._transaction.expect(self._decoded.values())
+            self._use_version(requests[0].version)
+            self._transaction.prefetch(self._decoded.values())
 
-    def outcome(self, sessions: Sessions, step: Step) -> Outcome:
+    def execute_step(self, sessions: Sessions, step: Step) -> Outcome:
         """
         Execute the next step.
 
@@ -134,10 +134,10 @@ class Execution:
                 f"{COMMAND_VERSION}; install the version that the other nodes run"
             )
         if request.version != UNVERSIONED:
-            self._follow(request.version)
-        return sessions.once(step.index, request, self._executed)
+            self._use_version(request.version)
+        return sessions.execute_once(step.index, request, self._execute_command)
 
-    def _follow(self, version: int) -> None:
+    def _use_version(self, version: int) -> None:
         """Switch to the rules of a command version. Few transactions contain more than one version."""
         rules = rules_of(version)
         if rules != self._rules:
@@ -148,9 +148,11 @@ class Execution:
         """Execute the deferred writes. Call this before committing the transaction."""
         self._transaction.flush()
 
-    def _executed(self, index: int, data: bytes) -> bytes:
+    def _execute_command(self, index: int, data: bytes) -> bytes:
         try:
-            return self._with_savepoint(index, data) if self._one_by_one else self._without_savepoint(index, data)
+            return (
+                self._with_savepoint(index, data) if self._use_savepoints else self._without_savepoint(index, data)
+            )
         except UnknownCommand as error:
             raise Halted(
                 f"log entry {index} has a command that this CallFS doesn't know ({error}); install the version "
@@ -160,12 +162,12 @@ class Execution:
     def _without_savepoint(self, index: int, data: bytes) -> bytes:
         """Execute a command. A rejection writes nothing and is returned as the result."""
         if data[:1] != METADATA:
-            return self._by_part(index, data)
+            return self._apply_to_part(index, data)
         command = self._decoded.get(data) or decode_command(data[1:])
         try:
             result = self._transaction.apply(command)
-        except CallFSError as refusal:
-            return encode_refusal(refusal)
+        except CallFSError as rejection:
+            return encode_error(rejection)
         return encode_result(result)
 
     def _with_savepoint(self, index: int, data: bytes) -> bytes:
@@ -177,14 +179,14 @@ class Execution:
                 result = encode_result(transaction.apply(decode_command(data[1:])))
                 transaction.flush()
             else:
-                result = self._by_part(index, data)
-        except CallFSError as refusal:
-            result = encode_refusal(refusal)
+                result = self._apply_to_part(index, data)
+        except CallFSError as rejection:
+            result = encode_error(rejection)
         except Exception as error:
-            if isinstance(error, UnknownCommand) or not follows_from_state(error):
+            if isinstance(error, UnknownCommand) or not is_deterministic(error):
                 raise
-            self._failed()
-            result = encode_refusal(
+            self._on_failure()
+            result = encode_error(
                 InternalError("the metadata store couldn't apply this change; nothing was changed")
             )
         else:
@@ -194,18 +196,18 @@ class Execution:
         self._connection.execute("RELEASE command")
         return result
 
-    def _by_part(self, index: int, data: bytes) -> bytes:
+    def _apply_to_part(self, index: int, data: bytes) -> bytes:
         part = self._parts.get(data[:1])
         if part is None:
             raise UnknownCommand(f"kind {data[:1]!r}")
         try:
             return part.apply(self._connection, index, data[1:])
-        except part.unknown as error:
+        except part.unknown_command_error as error:
             raise UnknownCommand(str(error)) from None
 
 
-def follows_from_state(error: Exception) -> bool:
+def is_deterministic(error: Exception) -> bool:
     """Return whether every node gets the same error, making it the command's result. Otherwise this node halts."""
     if isinstance(error, sqlite3.Error):
-        return primary_code(error) in _FOLLOWS_FROM_STATE
+        return primary_code(error) in _DETERMINISTIC_CODES
     return not isinstance(error, (MemoryError, OSError, RecursionError, Halted))

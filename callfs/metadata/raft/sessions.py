@@ -19,7 +19,7 @@ NEW_CLIENT = 0
 REGISTERED = b""
 """The result of a request that registers a client."""
 
-_PURGED_AT_ONCE = 100
+_PURGE_BATCH_SIZE = 100
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(dict[int, bytes]).decode
@@ -34,10 +34,10 @@ class _Session:
     :ivar results: the results from this batch, by sequence number.
     """
 
-    __slots__ = ("heard_at", "highest", "lowest", "results")
+    __slots__ = ("highest", "last_seen_at", "lowest", "results")
 
-    def __init__(self, heard_at: int, lowest: int, highest: int) -> None:
-        self.heard_at = heard_at
+    def __init__(self, last_seen_at: int, lowest: int, highest: int) -> None:
+        self.last_seen_at = last_seen_at
         self.lowest = lowest
         self.highest = highest
         self.results: dict[int, bytes] = {}
@@ -56,7 +56,9 @@ class Sessions:
         self.log_at = log_at
         self._sessions: dict[int, _Session] = {}
 
-    def once(self, index: int, request: Request, execute: Callable[[int, bytes], bytes]) -> bytes | SessionExpired:
+    def execute_once(
+        self, index: int, request: Request, execute: Callable[[int, bytes], bytes]
+    ) -> bytes | SessionExpired:
         """
         Execute a command, or return its stored result if it was already executed.
 
@@ -69,10 +71,10 @@ class Sessions:
         if request.client == NEW_CLIENT:
             self._sessions[index] = _Session(self.log_at, 0, 0)
             return REGISTERED
-        session = self._known(request.client)
+        session = self._active_session(request.client)
         if session is None:
             return SessionExpired()
-        session.heard_at = self.log_at
+        session.last_seen_at = self.log_at
         if request.lowest > session.lowest:
             session.lowest = request.lowest
         sequence = request.sequence
@@ -80,12 +82,12 @@ class Sessions:
             return SessionExpired()
         result = session.results.get(sequence)
         if result is None and sequence <= session.highest:
-            result = self._kept(request.client, sequence)
+            result = self._stored_result(request.client, sequence)
         if result is None:
             result = session.results[sequence] = execute(index, request.command)
         return result
 
-    def _kept(self, client: int, sequence: int) -> bytes | None:
+    def _stored_result(self, client: int, sequence: int) -> bytes | None:
         """Return the result from an earlier batch. Batch ranges can overlap if requests arrived out of order."""
         packs = self._connection.execute(
             "SELECT results FROM raft_results WHERE client = ?1 AND highest >= ?2 AND lowest <= ?2",
@@ -97,17 +99,17 @@ class Sessions:
                 return result
         return None
 
-    def _known(self, client: int) -> _Session | None:
-        session = self._sessions.get(client) or self._stored(client)
+    def _active_session(self, client: int) -> _Session | None:
+        session = self._sessions.get(client) or self._load_session(client)
         if session is None:
             return None
-        if session.heard_at < self.log_at - SESSION_TIMEOUT_MICROSECONDS:
-            self._forget(client)
+        if session.last_seen_at < self.log_at - SESSION_TIMEOUT_MICROSECONDS:
+            self._delete_session(client)
             return None
         self._sessions[client] = session
         return session
 
-    def _stored(self, client: int) -> _Session | None:
+    def _load_session(self, client: int) -> _Session | None:
         rows = self._connection.execute(
             """SELECT heard_at, lowest, coalesce((SELECT max(highest) FROM raft_results WHERE client = ?1), 0)
                 FROM raft_clients WHERE client = ?1""",
@@ -115,7 +117,7 @@ class Sessions:
         ).fetchall()
         return _Session(*rows[0]) if rows else None
 
-    def _forget(self, client: int) -> None:
+    def _delete_session(self, client: int) -> None:
         self._sessions.pop(client, None)
         self._connection.execute("DELETE FROM raft_results WHERE client = ?", (client,))
         self._connection.execute("DELETE FROM raft_clients WHERE client = ?", (client,))
@@ -126,20 +128,20 @@ class Sessions:
             self._connection.execute(
                 """INSERT INTO raft_clients (client, heard_at, lowest) VALUES (?, ?, ?)
                     ON CONFLICT DO UPDATE SET heard_at = excluded.heard_at, lowest = excluded.lowest""",
-                (client, session.heard_at, session.lowest),
+                (client, session.last_seen_at, session.lowest),
             )
             self._connection.execute(
                 "DELETE FROM raft_results WHERE client = ? AND highest < ?", (client, session.lowest)
             )
-            kept = {number: result for number, result in session.results.items() if number >= session.lowest}
-            if kept:
+            retained = {number: result for number, result in session.results.items() if number >= session.lowest}
+            if retained:
                 self._connection.execute(
                     "INSERT INTO raft_results (client, highest, lowest, results) VALUES (?, ?, ?, ?)",
-                    (client, max(kept), min(kept), _pack(kept)),
+                    (client, max(retained), min(retained), _pack(retained)),
                 )
-        silent = self._connection.execute(
+        expired = self._connection.execute(
             "SELECT client FROM raft_clients WHERE heard_at < ? LIMIT ?",
-            (self.log_at - SESSION_TIMEOUT_MICROSECONDS, _PURGED_AT_ONCE),
+            (self.log_at - SESSION_TIMEOUT_MICROSECONDS, _PURGE_BATCH_SIZE),
         ).fetchall()
-        for (client,) in silent:
-            self._forget(client)
+        for (client,) in expired:
+            self._delete_session(client)

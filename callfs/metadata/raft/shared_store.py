@@ -22,10 +22,10 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.cluster.interfaces import Applied, IReplicator
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable
-from callfs.metadata.raft.codec import COMMAND_VERSION, encode_refusal
+from callfs.metadata.raft.codec import COMMAND_VERSION, encode_error
 from callfs.metadata.raft.store import ReplicatedStore, store_id
 from callfs.metadata.sqlite.database_file import DatabaseFile
-from callfs.metadata.sqlite.errors import translated
+from callfs.metadata.sqlite.errors import to_client_error
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.raft.membership import OLDEST_VERSION
@@ -41,18 +41,18 @@ _PROPOSAL = struct.Struct("<I?")
 _RESULT = struct.Struct("<QI")
 """The prefix of a result: its log index (0 if the proposal failed), and the cluster's command version."""
 
-_HOWEVER_OLD = b"1"
+_ALLOW_STALE = b"1"
 """The request body that asks for this node's current state without a read barrier."""
-_LOOK_SECONDS = 30.0
+_REPLACEMENT_POLL_SECONDS = 30.0
 """How often a worker checks whether the state it has open was replaced."""
-_PATIENCE_SECONDS = 0.05
+_BARRIER_BATCH_SECONDS = 0.05
 """How long a barrier request waits for the previous one to complete, so that it can cover more reads."""
 _BUSY_SECONDS = 10.0
-_UPGRADE_SECONDS = 1.0
+_VERSION_POLL_SECONDS = 1.0
 """How often a worker polls for the end of a rolling upgrade. Under an older version, it drops file headers."""
 
 
-class _Bearings(msgspec.Struct, frozen=True, array_like=True):
+class _ReadBarrierReply(msgspec.Struct, frozen=True, array_like=True):
     """
     The location of a state that includes every change acknowledged before the request.
 
@@ -62,12 +62,12 @@ class _Bearings(msgspec.Struct, frozen=True, array_like=True):
 
     state: str
     version: int
-    refusal: str = ""
+    error: str = ""
     retry_after_seconds: float = 1.0
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(_Bearings).decode
+_decode = msgspec.msgpack.Decoder(_ReadBarrierReply).decode
 
 
 class SharedMembership:
@@ -83,47 +83,47 @@ class SharedMembership:
     def __init__(self, replicator: IReplicator, state: MetadataState) -> None:
         self._replicator = replicator
         self._state = state
-        self.answers: Answers = {
+        self.handlers: Answers = {
             "propose": self._propose,
-            "bearings": self._bearings,
+            "bearings": self._read_barrier,
         }
 
     def _propose(self, data: bytes) -> Deferred[bytes]:
-        version, needs_room = _PROPOSAL.unpack_from(data)
-        proposed = self._replicator.propose(data[_PROPOSAL.size :], version, needs_space=needs_room)
-        return proposed.addCallbacks(self._applied, self._refused)
+        version, needs_space = _PROPOSAL.unpack_from(data)
+        proposed = self._replicator.propose(data[_PROPOSAL.size :], version, needs_space=needs_space)
+        return proposed.addCallbacks(self._applied, self._proposal_failed)
 
     def _applied(self, applied: Applied) -> bytes:
         return _RESULT.pack(applied.index, self._replicator.version()) + applied.result
 
-    def _refused(self, failure: Failure) -> bytes:
+    def _proposal_failed(self, failure: Failure) -> bytes:
         error = failure.value
         if not isinstance(error, CallFSError):
             self._log.failure("a command from a worker process failed", failure)
             error = InternalError("the metadata cluster couldn't apply this change")
-        return _RESULT.pack(0, self._replicator.version()) + encode_refusal(error)
+        return _RESULT.pack(0, self._replicator.version()) + encode_error(error)
 
-    def _bearings(self, however_old: bytes) -> Deferred[bytes]:
-        barrier = succeed(0) if however_old else self._replicator.read_barrier()
-        found: Deferred[bytes] = barrier.addCallback(self._found)
-        return found.addErrback(self._not_found)
+    def _read_barrier(self, allow_stale: bytes) -> Deferred[bytes]:
+        barrier = succeed(0) if allow_stale else self._replicator.read_barrier()
+        reply: Deferred[bytes] = barrier.addCallback(self._barrier_passed)
+        return reply.addErrback(self._barrier_failed)
 
-    def _found(self, _index: int) -> Any:
+    def _barrier_passed(self, _index: int) -> Any:
         if self._state.readers is None:
             # A snapshot is being installed. The new state includes everything in the old one.
-            return self._state.reading().addCallback(lambda _: self._named())
-        return self._named()
+            return self._state.wait_for_readers().addCallback(lambda _: self._encode_reply())
+        return self._encode_reply()
 
-    def _named(self) -> bytes:
-        return _encode(_Bearings(self._state.file_name, self._replicator.version()))
+    def _encode_reply(self) -> bytes:
+        return _encode(_ReadBarrierReply(self._state.file_name, self._replicator.version()))
 
-    def _not_found(self, failure: Failure) -> bytes:
+    def _barrier_failed(self, failure: Failure) -> bytes:
         failure.trap(MetadataUnavailable)
         error = cast("MetadataUnavailable", failure.value)
-        return _encode(_Bearings("", self._replicator.version(), error.message, error.retry_after_seconds))
+        return _encode(_ReadBarrierReply("", self._replicator.version(), error.message, error.retry_after_seconds))
 
 
-class _Replaced(MetadataUnavailable):
+class _StateReplaced(MetadataUnavailable):
     """Raised when the database file of a state no longer exists."""
 
 
@@ -143,25 +143,25 @@ class SharedState:
 
     def __init__(
         self,
-        ask: Ask,
-        folder: Path,
+        send_request: Ask,
+        directory: Path,
         *,
         reactor: Any,
         pool: ThreadPool,
         op_timeout_seconds: float,
         observer: Metrics,
     ) -> None:
-        self._ask = ask
-        self._folder = folder
+        self._send_request = send_request
+        self._directory = directory
         self.reactor = reactor
         self._pool = pool
         self._op_timeout_seconds = op_timeout_seconds
         self._observer = observer
         self._version = OLDEST_VERSION
         self._waiting: list[Deferred[int]] = []
-        self._next_question: IDelayedCall | None = None
-        self._unanswered = 0
-        self._next_look: IDelayedCall | None = None
+        self._next_barrier_request: IDelayedCall | None = None
+        self._requests_in_flight = 0
+        self._next_version_poll: IDelayedCall | None = None
         self.file_name = ""
         self.readers: Readers | None = None
 
@@ -169,17 +169,17 @@ class SharedState:
         """See :meth:`callfs.cluster.interfaces.IReplicator.version`."""
         return self._version
 
-    def follow_upgrade(self) -> None:
+    def poll_version(self) -> None:
         """
         Poll the cluster's command version until it is the latest, so that an idle worker also learns of upgrades.
         """
-        self._next_look = None
+        self._next_version_poll = None
         if self._version < COMMAND_VERSION:
-            self._ask("bearings", _HOWEVER_OLD).addCallbacks(self._learn_version, lambda _: None)
-            self._next_look = self.reactor.callLater(_UPGRADE_SECONDS, self.follow_upgrade)
+            self._send_request("bearings", _ALLOW_STALE).addCallbacks(self._update_version, lambda _: None)
+            self._next_version_poll = self.reactor.callLater(_VERSION_POLL_SECONDS, self.poll_version)
 
-    def _learn_version(self, answer: bytes) -> None:
-        self._version = max(_decode(answer).version, self._version)
+    def _update_version(self, response: bytes) -> None:
+        self._version = max(_decode(response).version, self._version)
 
     def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
         """
@@ -187,71 +187,73 @@ class SharedState:
 
         Unlike that method, this one returns a failure as the command's result, encoded as a rejection.
         """
-        return self._ask("propose", _PROPOSAL.pack(version, needs_space) + command).addCallback(self._applied)
+        return self._send_request("propose", _PROPOSAL.pack(version, needs_space) + command).addCallback(
+            self._applied
+        )
 
-    def _applied(self, answer: bytes) -> Applied:
-        index, version = _RESULT.unpack_from(answer)
+    def _applied(self, response: bytes) -> Applied:
+        index, version = _RESULT.unpack_from(response)
         self._version = max(version, self._version)
-        return Applied(index, answer[_RESULT.size :])
+        return Applied(index, response[_RESULT.size :])
 
     def read_barrier(self) -> Deferred[int]:
         """Fire when :attr:`readers` can see everything that was acknowledged before the call."""
-        if self._next_question is None:
+        if self._next_barrier_request is None:
             # A zero delay costs nothing, because requests are sent at the end of the reactor iteration anyway.
-            delay_seconds = _PATIENCE_SECONDS if self._unanswered else 0.0
-            self._next_question = self.reactor.callLater(delay_seconds, self._question)
+            delay_seconds = _BARRIER_BATCH_SECONDS if self._requests_in_flight else 0.0
+            self._next_barrier_request = self.reactor.callLater(delay_seconds, self._request_barrier)
         read: Deferred[int] = Deferred()
         self._waiting.append(read)
         return read
 
-    def _question(self) -> None:
-        self._next_question = None
+    def _request_barrier(self) -> None:
+        self._next_barrier_request = None
         waiting, self._waiting = self._waiting, []
-        self._unanswered += 1
-        self._find_state().addBoth(self._answer, waiting)
+        self._requests_in_flight += 1
+        self._find_state().addBoth(self._complete_reads, waiting)
 
-    def _answer(self, outcome: Failure | None, waiting: list[Deferred[int]]) -> None:
-        self._unanswered -= 1
+    def _complete_reads(self, outcome: Failure | None, waiting: list[Deferred[int]]) -> None:
+        self._requests_in_flight -= 1
         for read in waiting:
             if read.called:
                 continue
             if outcome is None:
                 read.callback(0)
             else:
-                read.errback(_copied(outcome))
-        if self._next_question is not None:
-            self._next_question.reset(0)
+                read.errback(_copy_error(outcome))
+        if self._next_barrier_request is not None:
+            self._next_barrier_request.reset(0)
 
-    def find_any_state(self) -> Deferred[None]:
+    def open_local_state(self) -> Deferred[None]:
         """Open this node's copy without a read barrier, which needs no other node."""
-        return self._ask("bearings", _HOWEVER_OLD).addCallback(self._go_to, "")
+        return self._send_request("bearings", _ALLOW_STALE).addCallback(self._switch_state, "")
 
     def _find_state(self, missing: str = "") -> Deferred[None]:
-        return self._ask("bearings", b"").addCallback(self._go_to, missing)
+        return self._send_request("bearings", b"").addCallback(self._switch_state, missing)
 
-    def _go_to(self, answer: bytes, missing: str) -> Deferred[None] | None:
-        bearings = _decode(answer)
-        self._version = max(bearings.version, self._version)
-        if not bearings.state:
-            raise MetadataUnavailable(bearings.refusal, bearings.retry_after_seconds)
-        if bearings.state != self.file_name or self.readers is None:
-            self.forget()
+    def _switch_state(self, response: bytes, missing: str) -> Deferred[None] | None:
+        reply = _decode(response)
+        self._version = max(reply.version, self._version)
+        if not reply.state:
+            raise MetadataUnavailable(reply.error, reply.retry_after_seconds)
+        if reply.state != self.file_name or self.readers is None:
+            self.close_readers()
             try:
-                self._open(bearings.state)
-            except _Replaced:
-                if bearings.state == missing:
+                self._open(reply.state)
+            except _StateReplaced:
+                if reply.state == missing:
                     raise MetadataUnavailable("this node's copy of the metadata is missing") from None
-                return self._find_state(missing=bearings.state)
+                return self._find_state(missing=reply.state)
             except sqlite3.Error as error:
                 report_fault(self._log, self._observer, error)
-                raise translated(error) from error
+                raise to_client_error(error) from error
         return None
 
-    def reading(self) -> Deferred[Readers]:
+    def wait_for_readers(self) -> Deferred[Readers]:
         """Fire with :attr:`readers` for the current state."""
-        return self.read_barrier().addCallback(lambda _: self.readers or self.reading())
+        return self.read_barrier().addCallback(lambda _: self.readers or self.wait_for_readers())
 
-    def forget(self) -> None:
+    def close_readers(self) -> None:
         """Close the open state. Reads in flight fail and are retried on the next state."""
         readers, self.readers = self.readers, None
         if readers is not None:
@@ -259,13 +261,13 @@ class SharedState:
 
     def close(self) -> None:
         """Stop polling and close the state."""
-        if self._next_look is not None:
-            self._next_look.cancel()
-            self._next_look = None
-        self.forget()
+        if self._next_version_poll is not None:
+            self._next_version_poll.cancel()
+            self._next_version_poll = None
+        self.close_readers()
 
     def _open(self, name: str) -> None:
-        path = self._folder / name
+        path = self._directory / name
         file = DatabaseFile(path, read_only=False, busy_seconds=_BUSY_SECONDS)
 
         def connect(may_wait: bool) -> Any:
@@ -283,8 +285,8 @@ class SharedState:
                 if not path.exists():
                     if connection is not None:
                         connection.close()
-                    self.reactor.callFromThread(self._is_gone, name)
-                    raise _Replaced("the metadata state was replaced")
+                    self.reactor.callFromThread(self._on_state_removed, name)
+                    raise _StateReplaced("the metadata state was replaced")
             return connection
 
         self.readers = Readers(
@@ -297,17 +299,17 @@ class SharedState:
         )
         self.file_name = name
 
-    def forget_if_removed(self) -> None:
+    def close_if_removed(self) -> None:
         """Close a replaced state even if no reads arrive, because it occupies disk space while it is open."""
-        if self.readers is not None and not (self._folder / self.file_name).exists():
-            self.forget()
+        if self.readers is not None and not (self._directory / self.file_name).exists():
+            self.close_readers()
 
-    def _is_gone(self, name: str) -> None:
+    def _on_state_removed(self, name: str) -> None:
         if name == self.file_name:
-            self.forget()
+            self.close_readers()
 
 
-def _copied(failure: Failure) -> Exception:
+def _copy_error(failure: Failure) -> Exception:
     """Return a new exception for one waiter, so that waiters do not share an instance."""
     error = failure.value
     if isinstance(error, MetadataUnavailable):
@@ -325,24 +327,24 @@ class SharedReplicatedStore(ReplicatedStore):
     def __init__(self, state: SharedState) -> None:
         super().__init__(state, state)
         self._shared = state
-        self._looking = LoopingCall(state.forget_if_removed)
-        self._looking.clock = state.reactor
+        self._removal_check = LoopingCall(state.close_if_removed)
+        self._removal_check.clock = state.reactor
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """Start. The main process has already opened and validated the store."""
-        await self._shared.find_any_state()
-        readers = self._shared.readers or await self._shared.reading()
+        await self._shared.open_local_state()
+        readers = self._shared.readers or await self._shared.wait_for_readers()
         self.store_id = await readers.inline(store_id)
         if not self._open:
             self._open = True
-            self._looking.start(_LOOK_SECONDS, now=False)
-            self._shared.follow_upgrade()
+            self._removal_check.start(_REPLACEMENT_POLL_SECONDS, now=False)
+            self._shared.poll_version()
 
     def close(self) -> Deferred[None]:
         """Reject further calls."""
         if self._open:
             self._open = False
-            self._looking.stop()
+            self._removal_check.stop()
         self._shared.close()
         return succeed(None)

@@ -23,7 +23,7 @@ InThread = Callable[[Callable[[], bytes]], Deferred[bytes]]
 """A function that runs a blocking callable in a thread."""
 
 _UNFINISHED = ".part"
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 
 
 @implementer(ISnapshot)
@@ -37,7 +37,7 @@ class SnapshotFile:
     def __init__(self, path: Path, meta: SnapshotMeta, in_thread: InThread) -> None:
         self.meta = meta
         self._in_thread = in_thread
-        self._reading = 0
+        self._reads_in_flight = 0
         self._closed = False
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -49,18 +49,18 @@ class SnapshotFile:
 
     def _digest(self) -> bytes:
         digest = hashlib.sha256()
-        for offset in range(0, self.size, _PIECE_BYTES):
-            digest.update(os.pread(self._descriptor, _PIECE_BYTES, offset))
+        for offset in range(0, self.size, _CHUNK_BYTES):
+            digest.update(os.pread(self._descriptor, _CHUNK_BYTES, offset))
         return digest.digest()
 
     def read(self, offset: int, size: int) -> Deferred[bytes]:
         if self._closed:
             return fail(ValueError("the snapshot is closed"))
-        self._reading += 1
-        return self._in_thread(lambda: os.pread(self._descriptor, size, offset)).addBoth(self._has_read)
+        self._reads_in_flight += 1
+        return self._in_thread(lambda: os.pread(self._descriptor, size, offset)).addBoth(self._on_read_done)
 
-    def _has_read(self, result: bytes | Failure) -> bytes | Failure:
-        self._reading -= 1
+    def _on_read_done(self, result: bytes | Failure) -> bytes | Failure:
+        self._reads_in_flight -= 1
         self._close_if_idle()
         return result
 
@@ -75,41 +75,41 @@ class SnapshotFile:
         """
         Close the file unless a thread is reading it, because the descriptor number could be reused immediately.
         """
-        if self._closed and not self._reading:
+        if self._closed and not self._reads_in_flight:
             os.close(self._descriptor)
 
 
-class SnapshotFolder:
+class SnapshotDirectory:
     """
     The snapshot directory, which retains only the newest snapshots.
 
     :param retained: the number of snapshots to retain.
     """
 
-    def __init__(self, folder: Path, token_bytes: TokenBytes, retained: int) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, token_bytes: TokenBytes, retained: int) -> None:
+        self._directory = directory
         self._token_bytes = token_bytes
         self._retained = retained
 
     def clean(self) -> None:
         """Remove unfinished snapshots. Must not run while a snapshot is being created."""
-        for path in self._folder.glob(f"*{_UNFINISHED}*"):
+        for path in self._directory.glob(f"*{_UNFINISHED}*"):
             path.unlink(missing_ok=True)
 
-    def make(self, file: DatabaseFile, in_thread: InThread) -> ISnapshot:
+    def create(self, file: DatabaseFile, in_thread: InThread) -> ISnapshot:
         """
         Create a point-in-time copy of the database. This method blocks.
 
         :raises sqlite3.Error: the database could not be read, or the copy could not be written.
         :raises OSError: likewise.
         """
-        make_folders(self._folder)
-        unfinished = self._folder / f"{self._token_bytes(8).hex()}{_UNFINISHED}"
+        make_folders(self._directory)
+        unfinished = self._directory / f"{self._token_bytes(8).hex()}{_UNFINISHED}"
         try:
-            meta = self._copied(file, unfinished)
-            path = self._folder / f"{meta.index:020}-{meta.term}.sqlite3"
+            meta = self._copy_database(file, unfinished)
+            path = self._directory / f"{meta.index:020}-{meta.term}.sqlite3"
             os.replace(unfinished, path)
-            sync_path(self._folder)
+            sync_path(self._directory)
             snapshot = SnapshotFile(path, meta, in_thread)
         except BaseException:
             self.clean()
@@ -117,7 +117,7 @@ class SnapshotFolder:
         self._remove_old()
         return snapshot
 
-    def _copied(self, file: DatabaseFile, unfinished: Path) -> SnapshotMeta:
+    def _copy_database(self, file: DatabaseFile, unfinished: Path) -> SnapshotMeta:
         """Copy the database in a single backup API step, so that concurrent commits cannot restart the copy."""
         source: Any = file.reader(may_wait=True)
         target = sqlite3.connect(unfinished, isolation_level=None)
@@ -136,6 +136,6 @@ class SnapshotFolder:
         return meta
 
     def _remove_old(self) -> None:
-        copies = sorted(self._folder.glob("*.sqlite3"))
-        for path in copies[: max(0, len(copies) - self._retained)]:
+        snapshots = sorted(self._directory.glob("*.sqlite3"))
+        for path in snapshots[: max(0, len(snapshots) - self._retained)]:
             path.unlink(missing_ok=True)

@@ -25,7 +25,7 @@ from callfs.raft.membership import NO_MEMBERSHIP, Membership
 from callfs.runtime.durable_files import make_folders, sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 
-STATE_FOLDER = "state"
+STATE_DIRECTORY = "state"
 _POINTER = "current"
 _STATE = "SELECT applied_index, applied_term, membership FROM raft_state"
 _FIRST_ROW = "INSERT INTO raft_state (one, applied_index, applied_term, membership, log_at) VALUES (1, 0, 0, ?, 0)"
@@ -71,9 +71,9 @@ def current_state(data_dir: Path) -> Path | None:
 
     A running daemon may replace the state at any time.
     """
-    folder = data_dir / STATE_FOLDER
+    directory = data_dir / STATE_DIRECTORY
     try:
-        return folder / (folder / _POINTER).read_text("ascii").strip()
+        return directory / (directory / _POINTER).read_text("ascii").strip()
     except FileNotFoundError:
         return None
 
@@ -82,7 +82,7 @@ class SwitchFailed(StateUnusable):
     """Raised when it is unknown whether the old or the new state will be current after a restart."""
 
 
-class StateFolder:
+class StateDirectory:
     """
     The state directory.
 
@@ -96,19 +96,19 @@ class StateFolder:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         token_bytes: TokenBytes,
         busy_seconds: float,
         schemas: tuple[str, ...] = (),
         failpoint: Failpoint = no_failpoint,
     ) -> None:
-        self.folder = folder
+        self.directory = directory
         self._token_bytes = token_bytes
         self._busy_seconds = busy_seconds
         self._schemas = schemas
         self._failpoint = failpoint
-        self._new_pointer = folder / f"{_POINTER}.new"
-        self._lock = FileLock(folder / "state")
+        self._new_pointer = directory / f"{_POINTER}.new"
+        self._lock = FileLock(directory / "state")
 
     def open(self) -> DatabaseFile:
         """
@@ -117,16 +117,16 @@ class StateFolder:
         :raises StateUnusable: the existing state cannot be used.
         :raises OSError: the disk failed or is full.
         """
-        make_folders(self.folder)
+        make_folders(self.directory)
         try:
             self._lock.acquire()
             name = self._current()
             if name is None:
                 name = self._new_name()
-                self._prepare_database(self.folder / name)
+                self._prepare_database(self.directory / name)
                 self._prepare_pointer(name)
                 self._switch_pointer()
-            file = self._prepare_database(self.folder / name)
+            file = self._prepare_database(self.directory / name)
         except StoreUnusable as error:
             self.close()
             raise StateUnusable(str(error)) from error
@@ -140,7 +140,7 @@ class StateFolder:
         """Unlock the directory."""
         self._lock.release()
 
-    def replace(self, arrived: Path, meta: SnapshotMeta) -> DatabaseFile:
+    def replace(self, received: Path, meta: SnapshotMeta) -> DatabaseFile:
         """
         Durably make a received database the current state. The old files stay until :meth:`discard` is called.
 
@@ -150,11 +150,11 @@ class StateFolder:
         :raises OSError: likewise.
         """
         name = self._new_name()
-        path = self.folder / name
+        path = self.directory / name
         try:
-            os.replace(arrived, path)
+            os.replace(received, path)
             self._failpoint("arrived")
-            file = self._recognised(path, meta)
+            file = self._validate(path, meta)
             sync_path(path)
             self._failpoint("recognised")
             self._prepare_pointer(name)
@@ -171,7 +171,7 @@ class StateFolder:
         self._failpoint("switched")
         return file
 
-    def _recognised(self, path: Path, meta: SnapshotMeta) -> DatabaseFile:
+    def _validate(self, path: Path, meta: SnapshotMeta) -> DatabaseFile:
         try:
             file = self._prepare_database(path)
             connection = file.reader(may_wait=True)
@@ -190,7 +190,7 @@ class StateFolder:
             )
         return file
 
-    def forget(self, file: DatabaseFile) -> None:
+    def discard(self, file: DatabaseFile) -> None:
         """Remove the files of a previous state, which must have no open connections."""
         _remove(file.path)
         self._failpoint("forgotten")
@@ -216,12 +216,12 @@ class StateFolder:
 
     def _current(self) -> str | None:
         try:
-            name = (self.folder / _POINTER).read_text("ascii").strip()
+            name = (self.directory / _POINTER).read_text("ascii").strip()
         except FileNotFoundError:
             return None
-        if not (self.folder / name).is_file():
+        if not (self.directory / name).is_file():
             raise StateUnusable(
-                f"the state {self.folder / name} is missing although {self.folder / _POINTER} points to it; "
+                f"the state {self.directory / name} is missing although {self.directory / _POINTER} points to it; "
                 "restore it, or remove this node from the cluster, empty its raft.data_dir, and join it again"
             )
         return name
@@ -231,15 +231,15 @@ class StateFolder:
         sync_path(self._new_pointer)
 
     def _switch_pointer(self) -> None:
-        os.replace(self._new_pointer, self.folder / _POINTER)
-        sync_path(self.folder)
+        os.replace(self._new_pointer, self.directory / _POINTER)
+        sync_path(self.directory)
 
     def _new_name(self) -> str:
         return f"state-{self._token_bytes(8).hex()}.sqlite3"
 
     def _remove_others(self, name: str) -> None:
         """Remove the files left by a crash during a replacement."""
-        for path in self.folder.glob("state-*.sqlite3*"):
+        for path in self.directory.glob("state-*.sqlite3*"):
             if not path.name.startswith(name):
                 path.unlink(missing_ok=True)
 

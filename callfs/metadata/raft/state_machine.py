@@ -34,8 +34,8 @@ from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.raft.codec import COMMAND_VERSION
 from callfs.metadata.raft.execute import Halted, StatePart
-from callfs.metadata.raft.snapshots import SnapshotFolder
-from callfs.metadata.raft.state_files import STATE_FOLDER, StateFolder, SwitchFailed
+from callfs.metadata.raft.snapshots import SnapshotDirectory
+from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, SwitchFailed
 from callfs.metadata.raft.writer import StateWriter, are_metadata
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import is_damaged
@@ -49,7 +49,7 @@ from callfs.telemetry.metrics import Metrics
 
 T = TypeVar("T")
 
-_NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
+_NO_SPACE_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
 
 _BUSY_SECONDS = 10.0
 
@@ -78,7 +78,7 @@ class MetadataState:
 
     def __init__(
         self,
-        folder: Path,
+        data_dir: Path,
         *,
         reactor: IReactorFromThreads,
         pool: ThreadPool,
@@ -91,7 +91,7 @@ class MetadataState:
         clock: IReactorTime | None = None,
         failpoint: Failpoint = no_failpoint,
     ) -> None:
-        self._data_dir = folder
+        self._data_dir = data_dir
         self._reactor = reactor
         self._clock = IReactorTime(reactor) if clock is None else clock
         self._pool = pool
@@ -102,11 +102,13 @@ class MetadataState:
         schemas = tuple(part.schema for part in self._parts.values())
         self._failpoint = failpoint
         self._thread = WorkerThread("callfs-raft-state", reactor)
-        self._folder = StateFolder(folder / STATE_FOLDER, token_bytes, _BUSY_SECONDS, schemas, failpoint)
-        self._snapshots = SnapshotFolder(folder / "snapshots", token_bytes, retained_snapshots)
+        self._state_directory = StateDirectory(
+            data_dir / STATE_DIRECTORY, token_bytes, _BUSY_SECONDS, schemas, failpoint
+        )
+        self._snapshots = SnapshotDirectory(data_dir / "snapshots", token_bytes, retained_snapshots)
         self._file: DatabaseFile | None = None
         self._writer: StateWriter | None = None
-        self._broken = "the state isn't open"
+        self._halt_reason = "the state isn't open"
         self._replacing = False
         self._waiting_for_readers: list[Deferred[Readers]] = []
         self.readers: Readers | None = None
@@ -117,13 +119,13 @@ class MetadataState:
             meta = await self._threaded(self._open)
         except BaseException:
             # Release the lock so that it does not block a later attempt to open the state.
-            self._folder.close()
+            self._state_directory.close()
             raise
         self._begin_reading()
         return meta
 
     def _open(self) -> SnapshotMeta:
-        self._file = self._folder.open()
+        self._file = self._state_directory.open()
         self._snapshots.clean()
         return self._begin_writing()
 
@@ -133,10 +135,10 @@ class MetadataState:
         try:
             self._writer = StateWriter(
                 connection,
-                folder=self._file.path.parent,
+                directory=self._file.path.parent,
                 busy_seconds=_BUSY_SECONDS,
                 parts=self._parts,
-                failed=self._report,
+                on_failure=self._report,
                 failpoint=self._failpoint,
             )
         except BaseException:
@@ -154,9 +156,9 @@ class MetadataState:
             op_timeout_seconds=self._op_timeout_seconds,
             observer=self._observer,
         )
-        self._tell_parts()
+        self._notify_parts()
 
-    def _tell_parts(self) -> None:
+    def _notify_parts(self) -> None:
         for part in self._parts.values():
             try:
                 part.committed()
@@ -169,34 +171,34 @@ class MetadataState:
         """The file name, within the state directory, of the database that :attr:`readers` read."""
         return "" if self._file is None else self._file.path.name
 
-    def reading(self) -> Deferred[Readers]:
+    def wait_for_readers(self) -> Deferred[Readers]:
         """
         Fire with :attr:`readers` once any snapshot installation in progress has finished.
 
         :raises callfs.errors.MetadataUnavailable: the state is not open or has failed.
         """
-        wanted: Deferred[Readers] = Deferred()
-        self._waiting_for_readers.append(wanted)
-        self._give_readers()
-        return wanted
+        waiter: Deferred[Readers] = Deferred()
+        self._waiting_for_readers.append(waiter)
+        self._resolve_reader_waiters()
+        return waiter
 
-    def _give_readers(self) -> None:
+    def _resolve_reader_waiters(self) -> None:
         if self.readers is None and self._replacing:
             return
-        wanting, self._waiting_for_readers = self._waiting_for_readers, []
-        for wanted in wanting:
-            if wanted.called:
+        waiters, self._waiting_for_readers = self._waiting_for_readers, []
+        for waiter in waiters:
+            if waiter.called:
                 continue
             if self.readers is None:
-                wanted.errback(MetadataUnavailable("this node's copy of the metadata isn't open"))
+                waiter.errback(MetadataUnavailable("this node's copy of the metadata isn't open"))
             else:
-                wanted.callback(self.readers)
+                waiter.callback(self.readers)
 
     def apply(self, steps: Sequence[Step]) -> Deferred[Sequence[Outcome]]:
-        return self._threaded(self._apply, steps).addCallback(self._applied_to_parts)
+        return self._threaded(self._apply, steps).addCallback(self._on_applied)
 
     def _apply(self, steps: Sequence[Step]) -> Sequence[Outcome]:
-        writer = self._opened()
+        writer = self._require_writer()
         try:
             return writer.apply(steps)
         except sqlite3.Error as error:
@@ -205,14 +207,14 @@ class MetadataState:
         # The cause of the write failure, such as an exceeded quota, has cleared. Retry once.
         return writer.apply(steps)
 
-    def _applied_to_parts(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
-        self._tell_parts()
+    def _on_applied(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+        self._notify_parts()
         return outcomes
 
     def execute_speculatively(self, steps: Sequence[Step]) -> Callable[[], Deferred[Sequence[Outcome] | None]]:
-        return self._thread.begin(self._prepare, steps).result
+        return self._thread.begin(self._speculate, steps).result
 
-    def _prepare(self, steps: Sequence[Step]) -> Sequence[Outcome] | None:
+    def _speculate(self, steps: Sequence[Step]) -> Sequence[Outcome] | None:
         writer = self._writer
         return None if writer is None else writer.execute_speculatively(steps)
 
@@ -223,22 +225,22 @@ class MetadataState:
         self._reactor.callFromThread(self._log.failure, "a replicated command failed", Failure())
 
     def checkpoint(self) -> Deferred[int]:
-        return self._threaded(lambda: self._opened().checkpoint())
+        return self._threaded(lambda: self._require_writer().checkpoint())
 
     def snapshot(self) -> Deferred[ISnapshot]:
-        return self._threaded(self._copy)
+        return self._threaded(self._create_snapshot)
 
-    def _copy(self) -> ISnapshot:
+    def _create_snapshot(self) -> ISnapshot:
         assert self._file is not None
-        return self._snapshots.make(self._file, lambda work: deferToThreadPool(self._reactor, self._pool, work))
+        return self._snapshots.create(self._file, lambda work: deferToThreadPool(self._reactor, self._pool, work))
 
     @returns_deferred
     async def install(self, file: Path, meta: SnapshotMeta) -> None:
         assert self._file is not None
         try:
-            replacement = await self._threaded(self._folder.replace, file, meta)
+            replacement = await self._threaded(self._state_directory.replace, file, meta)
         except SwitchFailed as error:
-            await self._break(str(error))
+            await self._halt(str(error))
             raise
         except InsufficientStorage as error:
             raise StateUnusable(
@@ -248,19 +250,19 @@ class MetadataState:
         self._replacing = True
         try:
             await self._stop()
-            await self._threaded(self._folder.forget, old)
+            await self._threaded(self._state_directory.discard, old)
             await self._threaded(self._begin_writing)
             self._begin_reading()
         except Exception as error:
-            await self._break(f"the snapshot couldn't be installed: {error}")
+            await self._halt(f"the snapshot couldn't be installed: {error}")
             raise
         finally:
             self._replacing = False
-            self._give_readers()
+            self._resolve_reader_waiters()
 
-    async def _break(self, reason: str) -> None:
+    async def _halt(self, reason: str) -> None:
         """Close the state permanently, because it is unknown which database is current."""
-        self._broken = reason
+        self._halt_reason = reason
         await self._stop()
 
     @returns_deferred
@@ -269,7 +271,7 @@ class MetadataState:
             await self._stop()
         finally:
             self._thread.end()
-            self._folder.close()
+            self._state_directory.close()
 
     async def _stop(self) -> None:
         readers, self.readers = self.readers, None
@@ -279,16 +281,16 @@ class MetadataState:
         if writer is not None:
             await self._threaded(writer.close)
 
-    def _opened(self) -> StateWriter:
+    def _require_writer(self) -> StateWriter:
         if self._writer is None:
-            raise Halted(self._broken)
+            raise Halted(self._halt_reason)
         return self._writer
 
     def _threaded(self, work: Callable[..., T], *args: Any) -> Deferred[T]:
         """Run a function on the state's thread, and translate its errors to those of :class:`IStateMachine`."""
-        return self._thread.run(self._attempt, work, *args).addErrback(self._explained)
+        return self._thread.run(self._run_checked, work, *args).addErrback(self._translate_failure)
 
-    def _attempt(self, work: Callable[..., T], *args: Any) -> T:
+    def _run_checked(self, work: Callable[..., T], *args: Any) -> T:
         """
         Run ``work`` on the state's thread, and diagnose failures caused by a full or read-only disk.
 
@@ -297,28 +299,28 @@ class MetadataState:
         try:
             return work(*args)
         except sqlite3.Error as error:
-            obstacle = sqlite_obstacle(error, self._data_dir)
-            if obstacle is None:
+            reason = sqlite_obstacle(error, self._data_dir)
+            if reason is None:
                 raise
-            raise InsufficientStorage(obstacle) from error
+            raise InsufficientStorage(reason) from error
         except OSError as error:
-            if error.errno not in _NO_ROOM:
+            if error.errno not in _NO_SPACE_ERRNOS:
                 raise
             raise InsufficientStorage(write_obstacle(self._data_dir) or full_disk(self._data_dir)) from error
 
-    def _explained(self, failure: Failure) -> Failure:
+    def _translate_failure(self, failure: Failure) -> Failure:
         error = failure.value
         if isinstance(error, Halted):
             raise StateUnusable(str(error)) from error
         if isinstance(error, sqlite3.Error):
             report_fault(self._log, self._observer, error)
-            raise _translated(error) from error
+            raise _to_state_error(error) from error
         if isinstance(error, OSError):
             raise StateUnusable(f"the disk of the replicated metadata failed: {error.strerror or error}") from error
         return failure
 
 
-def _translated(error: sqlite3.Error) -> Exception:
+def _to_state_error(error: sqlite3.Error) -> Exception:
     if is_damaged(error):
         return StateUnusable(
             f"the replicated metadata of this node is damaged ({error}): remove the node from the cluster, empty "

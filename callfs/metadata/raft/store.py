@@ -22,7 +22,7 @@ from callfs.metadata.interfaces import (
     UnfinishedImport,
     WrongStore,
 )
-from callfs.metadata.raft.codec import decode_answer, encode_command, rules_of, version_of
+from callfs.metadata.raft.codec import decode_outcome, encode_command, rules_of, version_of
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.sql.statements import ANY_CHILD
@@ -34,7 +34,7 @@ from callfs.runtime.deferreds import returns_deferred
 
 R = TypeVar("R")
 
-_ADDING = (CreateFile, PutFile, CreateDirectory, IssueLink, BeginImport, ImportRecords)
+_SPACE_CONSUMING_COMMANDS = (CreateFile, PutFile, CreateDirectory, IssueLink, BeginImport, ImportRecords)
 """
 The commands that add data. All others are accepted on a full disk, because they free space or help to free it.
 """
@@ -53,14 +53,14 @@ class Replicator(Protocol):
         """Return the latest command version that all members support."""
 
 
-class StateCopy(Protocol):
+class LocalState(Protocol):
     """This node's copy of the state; see :class:`callfs.metadata.raft.state_machine.MetadataState`."""
 
     @property
     def readers(self) -> Readers | None:
         """The readers for the current state, or ``None`` while a snapshot is being installed."""
 
-    def reading(self) -> Deferred[Readers]:
+    def wait_for_readers(self) -> Deferred[Readers]:
         """Fire with :attr:`readers` once they are available."""
 
 
@@ -79,7 +79,7 @@ class ReplicatedStore(StoreReads):
 
     queries = queries
 
-    def __init__(self, replicator: Replicator, state: StateCopy) -> None:
+    def __init__(self, replicator: Replicator, state: LocalState) -> None:
         self.store_id = ""
         self.was_empty = False
         self._replicator = replicator
@@ -97,37 +97,37 @@ class ReplicatedStore(StoreReads):
         return self.rules > 1
 
     @property
-    def keeps_headers(self) -> bool:
+    def supports_headers(self) -> bool:
         """Whether files can have additional stored headers."""
         return self.rules > 1
 
     @property
-    def keeps_contents(self) -> bool:
+    def supports_inline_content(self) -> bool:
         """Whether the store can hold the content of small files."""
         return self.rules > 1
 
     @property
-    def keeps_shards(self) -> bool:
+    def supports_shards(self) -> bool:
         """Whether files can be erasure-coded."""
         return self.rules > 1
 
     @property
-    def queues_repairs(self) -> bool:
+    def supports_repair_queue(self) -> bool:
         """Whether repairs of lost shards can be queued."""
         return self.rules > 1
 
     @property
-    def keeps_link_terms(self) -> bool:
+    def supports_link_terms(self) -> bool:
         """Whether links can have terms."""
         return self._replicator.version() > 2
 
     @property
-    def knows_copies(self) -> bool:
+    def supports_copy_tracking(self) -> bool:
         """Whether in-progress copies can be recorded and new files can be given a mode."""
         return self._replicator.version() > 3
 
     @property
-    def marks_draining(self) -> bool:
+    def supports_draining(self) -> bool:
         """Whether nodes can be marked as draining."""
         return self._replicator.version() > 4
 
@@ -144,7 +144,7 @@ class ReplicatedStore(StoreReads):
         :raises callfs.errors.MetadataUnavailable: this node has not joined a cluster yet, or the cluster has no
             leader.
         """
-        readers = await self._up_to_date()
+        readers = await self._synced_readers()
         self.store_id = await readers.inline(store_id)
         self.was_empty = await readers.threaded(queries.is_empty)
         if not importing and await readers.inline(queries.unfinished_import) is not None:
@@ -166,7 +166,7 @@ class ReplicatedStore(StoreReads):
 
         :raises callfs.errors.MetadataUnavailable: no quorum is available.
         """
-        await self._up_to_date()
+        await self._synced_readers()
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """
@@ -177,37 +177,39 @@ class ReplicatedStore(StoreReads):
         if isinstance(command, TakeApart):
             # Every node submits this periodically, usually with nothing to purge. Avoid replicating those no-ops.
             return self._inline(_has_removed_trees).addCallback(
-                lambda has_some: self._propose(command) if has_some else Purged(0)
+                lambda has_removed: self._propose(command) if has_removed else Purged(0)
             )
         return self._propose(command)
 
     def _propose(self, command: Command[R]) -> Deferred[R]:
         proposed = self._replicator.propose(
-            METADATA + encode_command(command), version_of(command), needs_space=isinstance(command, _ADDING)
+            METADATA + encode_command(command),
+            version_of(command),
+            needs_space=isinstance(command, _SPACE_CONSUMING_COMMANDS),
         )
 
-        def answer(applied: Applied) -> R:
-            result: R = decode_answer(command, applied.result)
+        def decode(applied: Applied) -> R:
+            result: R = decode_outcome(command, applied.result)
             return result
 
-        return proposed.addCallback(answer)
+        return proposed.addCallback(decode)
 
     def get(self, path: str, seen_by: Principal | None = None) -> Deferred[Inode | None]:
         """Return the inode at a canonical path if it is visible."""
-        return self._under_rules(super().get, path, seen_by)
+        return self._read_with_current_rules(super().get, path, seen_by)
 
     def get_with_content(self, path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
         """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
-        return self._under_rules(super().get_with_content, path, seen_by)
+        return self._read_with_current_rules(super().get_with_content, path, seen_by)
 
-    def _under_rules(
-        self, ask: Callable[[str, Principal | None], Deferred[R]], path: str, seen_by: Principal | None
+    def _read_with_current_rules(
+        self, read: Callable[[str, Principal | None], Deferred[R]], path: str, seen_by: Principal | None
     ) -> Deferred[R]:
         """Repeat a read if mode enforcement began during it, because another node may have restricted the path."""
-        found = ask(path, seen_by)
+        found = read(path, seen_by)
         if seen_by is None or self.enforces_mode:
             return found
-        return found.addCallback(lambda answer: ask(path, seen_by) if self.enforces_mode else answer)
+        return found.addCallback(lambda answer: read(path, seen_by) if self.enforces_mode else answer)
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
@@ -220,15 +222,15 @@ class ReplicatedStore(StoreReads):
         """Pass all records from one consistent view to ``consume``, on a pool thread."""
         return self._export(consume)
 
-    async def _up_to_date(self) -> Readers:
+    async def _synced_readers(self) -> Readers:
         """Return the readers once this node's copy contains everything that was acknowledged before the call."""
         await self._replicator.read_barrier()
-        return self._state.readers or await self._state.reading()
+        return self._state.readers or await self._state.wait_for_readers()
 
     @returns_deferred
     async def _export(self, consume: Callable[[Sequence[Record]], None]) -> None:
         self._check_open()
-        readers = await self._up_to_date()
+        readers = await self._synced_readers()
         await readers.threaded(queries.export, consume, limited=False)
 
     def _check_open(self) -> None:
@@ -238,16 +240,16 @@ class ReplicatedStore(StoreReads):
     def _inline(self, query: Callable[..., R], *args: Any) -> Deferred[R]:
         if not self._open:
             return fail(_not_open())
-        return self._replicator.read_barrier().addCallback(self._answer, query, args)
+        return self._replicator.read_barrier().addCallback(self._run_inline, query, args)
 
-    def _answer(self, _index: int, query: Callable[..., R], args: tuple[Any, ...]) -> R | Deferred[R]:
+    def _run_inline(self, _index: int, query: Callable[..., R], args: tuple[Any, ...]) -> R | Deferred[R]:
         """Run a short query. This hot path avoids a coroutine, which would cost as much as the query."""
         readers = self._state.readers
         if readers is not None:
             # The error may be transient. If it is not, the retry below translates it.
             with suppress(sqlite3.Error, MetadataUnavailable):
-                return readers.at_once(query, *args)
-        return self._asked(lambda readers: readers.inline(query, *args))
+                return readers.run_sync(query, *args)
+        return self._read_with_retry(lambda readers: readers.inline(query, *args))
 
     def _threaded(self, query: Callable[..., R], *args: Any, limited: bool = True) -> Deferred[R]:
         return self._read(lambda readers: readers.threaded(query, *args, limited=limited))
@@ -255,22 +257,22 @@ class ReplicatedStore(StoreReads):
     def _page(self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
         return self._read(lambda readers: readers.page(limit, query, *args))
 
-    def _read(self, ask: Callable[[Readers], Deferred[R]]) -> Deferred[R]:
+    def _read(self, read: Callable[[Readers], Deferred[R]]) -> Deferred[R]:
         if not self._open:
             return fail(_not_open())
-        return self._replicator.read_barrier().addCallback(lambda _: self._asked(ask))
+        return self._replicator.read_barrier().addCallback(lambda _: self._read_with_retry(read))
 
     @returns_deferred
-    async def _asked(self, ask: Callable[[Readers], Deferred[R]]) -> R:
+    async def _read_with_retry(self, read: Callable[[Readers], Deferred[R]]) -> R:
         """Query this node's copy, and retry if a snapshot replaces it in the meantime."""
-        readers = self._state.readers or await self._state.reading()
+        readers = self._state.readers or await self._state.wait_for_readers()
         while True:
             try:
-                return await ask(readers)
+                return await read(readers)
             except MetadataUnavailable:
                 if readers is self._state.readers:
                     raise
-            readers = await self._state.reading()
+            readers = await self._state.wait_for_readers()
 
 
 def _not_open() -> MetadataUnavailable:

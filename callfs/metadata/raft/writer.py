@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from callfs.cluster.interfaces import Outcome, SnapshotMeta, Step
-from callfs.metadata.raft.execute import METADATA, Execution, Halted, StatePart, follows_from_state
+from callfs.metadata.raft.execute import METADATA, Execution, Halted, StatePart, is_deterministic
 from callfs.metadata.raft.sessions import NEW_CLIENT, Sessions
 from callfs.metadata.raft.state_files import read_meta, store_id_of, write_meta
 from callfs.metadata.sqlite.errors import is_full
@@ -62,18 +62,18 @@ class StateWriter:
         self,
         connection: sqlite3.Connection,
         *,
-        folder: Path,
+        directory: Path,
         busy_seconds: float,
         parts: Mapping[bytes, StatePart],
-        failed: Callable[[], None],
+        on_failure: Callable[[], None],
         failpoint: Failpoint,
     ) -> None:
         connection.execute("PRAGMA synchronous = NORMAL")
         self._connection = connection
-        self._folder = folder
+        self._directory = directory
         self._busy_seconds = busy_seconds
         self._parts = parts
-        self._failed = failed
+        self._on_failure = on_failure
         self._failpoint = failpoint
         self._speculation: _Speculation | None = None
         self._uncheckpointed = 0
@@ -102,7 +102,7 @@ class StateWriter:
                 or self._uncheckpointed >= _CHECKPOINT_AFTER_PAGES
             ):
                 return None
-            self._speculation = self._execute(steps, one_by_one=False)
+            self._speculation = self._execute(steps, use_savepoints=False)
         except Exception:
             # These steps may never be applied. If they are, the error recurs and is reported then.
             return None
@@ -131,35 +131,35 @@ class StateWriter:
             self.rollback_speculation()
             if self._uncheckpointed >= _CHECKPOINT_AFTER_PAGES:
                 self.checkpoint_wal()
-            outcomes = self._applied(steps)
+            outcomes = self._execute_and_commit(steps)
         self._uncheckpointed += len(steps) + _PAGES_PER_COMMIT
         if self._uncheckpointed >= _CHECKPOINT_AFTER_PAGES:
             self.checkpoint_wal()
         return outcomes
 
-    def _applied(self, steps: Sequence[Step]) -> list[Outcome]:
+    def _execute_and_commit(self, steps: Sequence[Step]) -> list[Outcome]:
         try:
-            executed = self._execute(steps, one_by_one=False)
+            executed = self._execute(steps, use_savepoints=False)
         except Exception as error:
-            if not follows_from_state(error):
+            if not is_deterministic(error):
                 raise
             # One command failed. Rerun each under a savepoint so that the others still take effect.
-            executed = self._execute(steps, one_by_one=True)
+            executed = self._execute(steps, use_savepoints=True)
         self._commit(executed)
         return executed.outcomes
 
-    def _execute(self, steps: Sequence[Step], one_by_one: bool) -> _Speculation:
+    def _execute(self, steps: Sequence[Step], use_savepoints: bool) -> _Speculation:
         """Execute steps and leave the transaction open. On an exception, the transaction is rolled back."""
         connection = self._connection
         for part in self._parts.values():
-            part.begun()
+            part.transaction_started()
         connection.execute("BEGIN IMMEDIATE")
         sessions = Sessions(connection, self._log_at)
-        execution = Execution(connection, self._parts, self._failed, one_by_one)
+        execution = Execution(connection, self._parts, self._on_failure, use_savepoints)
         try:
-            meta = self._advanced(steps)
-            execution.expect(steps)
-            outcomes = [execution.outcome(sessions, step) for step in steps]
+            meta = self._advance_meta(steps)
+            execution.prefetch(steps)
+            outcomes = [execution.execute_step(sessions, step) for step in steps]
             execution.flush()
             sessions.store()
             write_meta(connection, meta, sessions.log_at)
@@ -186,7 +186,7 @@ class StateWriter:
             # The write-ahead log may be what fills the disk, so checkpoint it first when space becomes available.
             self._uncheckpointed = _CHECKPOINT_AFTER_PAGES
 
-    def _advanced(self, steps: Sequence[Step]) -> SnapshotMeta:
+    def _advance_meta(self, steps: Sequence[Step]) -> SnapshotMeta:
         """Return the log position and membership of the state after these steps."""
         membership = self.meta.membership
         for expected, step in enumerate(steps, self.meta.index + 1):
@@ -220,10 +220,10 @@ class StateWriter:
         """Checkpoint the write-ahead log to limit its growth."""
         connection = self._connection
         self._uncheckpointed = 0
-        if checkpoint_if_possible(connection, self._folder) > _RESTART_AFTER_FRAMES:
+        if checkpoint_if_possible(connection, self._directory) > _RESTART_AFTER_FRAMES:
             # Truncation waits for long reads and blocks applying, so use a short timeout.
             connection.execute(f"PRAGMA busy_timeout = {_RESTART_BUSY_MILLISECONDS}")
-            checkpoint_if_possible(connection, self._folder, "TRUNCATE")
+            checkpoint_if_possible(connection, self._directory, "TRUNCATE")
             connection.execute(f"PRAGMA busy_timeout = {int(self._busy_seconds * 1000)}")
 
 

@@ -45,21 +45,21 @@ from callfs.ids import TokenBytes
 from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.table import DECISIONS
-from callfs.metadata.redis.effects import Words, encode_effects, sweep_result, sweep_words
-from callfs.metadata.redis.facts import MissingFact, PrefetchedFacts, Question, first_questions
+from callfs.metadata.redis.effects import ScriptArgs, encode_effects, encode_maintenance, maintenance_result
+from callfs.metadata.redis.facts import FactQuery, MissingFact, PrefetchedFacts, initial_queries
 from callfs.metadata.redis.lua import APPLY, END_TURN, FACTS, OUTCOME
 from callfs.metadata.redis.records import decode_reply
 from callfs.redis.errors import RedisFault, Unanswered
 from callfs.redis.pool import RedisPool
 
-Meaning = Callable[[RedisFault], CallFSError]
+FaultReporter = Callable[[RedisFault], CallFSError]
 
-_PATIENT_ATTEMPTS = 3
+_OPTIMISTIC_ATTEMPTS = 3
 _TURN_MILLISECONDS = 1000
-_BETWEEN_TURNS_SECONDS = 0.005
-_REMEMBERED_MICROSECONDS = 1_800_000_000
+_TURN_RETRY_SECONDS = 0.005
+_MAX_OUTCOME_AGE_MICROSECONDS = 1_800_000_000
 """The maximum age of a command whose missing reply is trusted: half the time that the server retains replies."""
-_MOST_ACKNOWLEDGED = 500
+_MAX_ACKS_PER_COMMAND = 500
 
 
 class _View:
@@ -70,11 +70,11 @@ class _View:
     :ivar seen_at: the time in seconds on this process's clock, no earlier than the view was taken.
     """
 
-    def __init__(self, questions: tuple[Question, ...], reply: list[bytes], seen_at: float) -> None:
+    def __init__(self, queries: tuple[FactQuery, ...], reply: list[bytes], seen_at: float) -> None:
         self.server_time = int(reply[0])
         self.seen_at = seen_at
-        self.marks: Mapping[Question, bytes] = dict(zip(questions, reply[1::2], strict=True))
-        self.answers: Mapping[Question, bytes] = dict(zip(questions, reply[2::2], strict=True))
+        self.fingerprints: Mapping[FactQuery, bytes] = dict(zip(queries, reply[1::2], strict=True))
+        self.facts_by_query: Mapping[FactQuery, bytes] = dict(zip(queries, reply[2::2], strict=True))
 
     def server_deadline(self, deadline: float) -> int:
         """Convert ``deadline`` to the server's clock. The result may be slightly early, but never late."""
@@ -92,13 +92,15 @@ class CommandExecutor:
 
     _log = Logger()
 
-    def __init__(self, pool: RedisPool, key: str, store_id: str, token_bytes: TokenBytes, meaning: Meaning) -> None:
+    def __init__(
+        self, pool: RedisPool, key: str, store_id: str, token_bytes: TokenBytes, report_fault: FaultReporter
+    ) -> None:
         self._pool = pool
         self._keys = (key,)
         self._store_id = store_id
         self._token_bytes = token_bytes
-        self._meaning = meaning
-        self._acknowledged: deque[str] = deque(maxlen=10 * _MOST_ACKNOWLEDGED)
+        self._report_fault = report_fault
+        self._acknowledged: deque[str] = deque(maxlen=10 * _MAX_ACKS_PER_COMMAND)
 
     async def apply(self, command: Command[Any], deadline: float) -> Any:
         """
@@ -110,25 +112,25 @@ class CommandExecutor:
         """
         attempts, token = 0, ""
         while True:
-            self._check_time(deadline)
+            self._check_deadline(deadline)
             outcome = await self._attempt(command, token, deadline)
             if outcome is not None:
                 return outcome[0]
             attempts += 1
-            if attempts > _PATIENT_ATTEMPTS:
-                await self._pool.pause(_BETWEEN_TURNS_SECONDS)
-            elif attempts == _PATIENT_ATTEMPTS:
+            if attempts > _OPTIMISTIC_ATTEMPTS:
+                await self._pool.pause(_TURN_RETRY_SECONDS)
+            elif attempts == _OPTIMISTIC_ATTEMPTS:
                 # Reuse this token from now on, so that a failed attempt keeps its turn instead of being blocked by
                 # it.
                 token = self._token_bytes(16).hex()
 
     async def _attempt(self, command: Command[Any], token: str, deadline: float) -> tuple[Any] | None:
         """Decide and apply the command once. Return the result in a 1-tuple, or ``None`` after a conflict."""
-        sweep = sweep_words(command)
-        if sweep is not None:
+        maintenance = encode_maintenance(command)
+        if maintenance is not None:
             view = await self._view((), token, deadline)
-            results = None if view is None else await self._carry_out(view, (), (sweep,), token, deadline)
-            return None if results is None else (sweep_result(command, results),)
+            results = None if view is None else await self._apply_effects(view, (), (maintenance,), token, deadline)
+            return None if results is None else (maintenance_result(command, results),)
         decided = await self._decide(command, token, deadline)
         if decided is None:
             return None
@@ -137,39 +139,39 @@ class CommandExecutor:
             await self._end_turn(token, deadline)
             return (decision.result,)
         effects = encode_effects(decision.effects)
-        results = await self._carry_out(view, used, effects, token, deadline)
+        results = await self._apply_effects(view, used, effects, token, deadline)
         return None if results is None else (decision.result,)
 
     async def _decide(
         self, command: Command[Any], token: str, deadline: float
-    ) -> tuple[Decision, tuple[Question, ...], _View] | None:
+    ) -> tuple[Decision, tuple[FactQuery, ...], _View] | None:
         """Fetch facts until the decision has all that it needs. Each round fetches all of them in one view."""
-        questions = first_questions(command)
+        queries = initial_queries(command)
         while True:
-            view = await self._view(questions, token, deadline)
+            view = await self._view(queries, token, deadline)
             if view is None:
                 return None
-            facts = PrefetchedFacts(view.answers)
+            facts = PrefetchedFacts(view.facts_by_query)
             try:
                 decision = DECISIONS[type(command)](command, facts)
-            except MissingFact as unasked:
-                questions = (*questions, unasked.question)
+            except MissingFact as missing:
+                queries = (*queries, missing.query)
                 continue
             except CallFSError:
                 await self._end_turn(token, deadline)
                 raise
             return decision, tuple(facts.used), view
 
-    async def _view(self, questions: tuple[Question, ...], token: str, deadline: float) -> _View | None:
-        words = (word for question in questions for word in question)
+    async def _view(self, queries: tuple[FactQuery, ...], token: str, deadline: float) -> _View | None:
+        args = (arg for query in queries for arg in query)
         try:
             reply = await self._pool.run_again(
-                FACTS, self._keys, self._store_id, token, _TURN_MILLISECONDS, *words, deadline=deadline
+                FACTS, self._keys, self._store_id, token, _TURN_MILLISECONDS, *args, deadline=deadline
             )
         except RedisFault as fault:
-            raise self._meaning(fault) from fault
+            raise self._report_fault(fault) from fault
         parts = decode_reply(reply)
-        return None if parts == [b"wait"] else _View(questions, parts, self._pool.clock.seconds())
+        return None if parts == [b"wait"] else _View(queries, parts, self._pool.clock.seconds())
 
     async def _end_turn(self, token: str, deadline: float) -> None:
         """End an exclusive turn that changes nothing, so that other commands need not wait for it to expire."""
@@ -177,8 +179,8 @@ class CommandExecutor:
             with suppress(RedisFault):
                 await self._pool.run_again(END_TURN, self._keys, self._store_id, token, deadline=deadline)
 
-    async def _carry_out(
-        self, view: _View, used: tuple[Question, ...], effects: tuple[Words, ...], token: str, deadline: float
+    async def _apply_effects(
+        self, view: _View, used: tuple[FactQuery, ...], effects: tuple[ScriptArgs, ...], token: str, deadline: float
     ) -> list[bytes] | None:
         """
         Apply the effects if all facts that the decision used are unchanged.
@@ -186,25 +188,27 @@ class CommandExecutor:
         :return: the effects' replies, or ``None`` if nothing was written and the command must be decided again.
         """
         command_id, server_deadline = self._token_bytes(16).hex(), view.server_deadline(deadline)
-        guards = [word for question in used for word in (*question, view.marks[question])]
-        orders = [word for words in effects for word in words]
-        forgotten = [self._acknowledged.popleft() for _ in range(min(_MOST_ACKNOWLEDGED, len(self._acknowledged)))]
+        guards = [arg for query in used for arg in (*query, view.fingerprints[query])]
+        effect_args = [arg for args in effects for arg in args]
+        acks = [self._acknowledged.popleft() for _ in range(min(_MAX_ACKS_PER_COMMAND, len(self._acknowledged)))]
         request = (self._store_id, command_id, server_deadline, token)
-        counted = (len(used), *guards, len(effects), *orders, len(forgotten), *forgotten)
+        counted = (len(used), *guards, len(effects), *effect_args, len(acks), *acks)
         try:
             reply = await self._pool.run(APPLY, self._keys, *request, *counted, deadline=deadline)
         except Unanswered:
-            reply = await self._look_up(command_id, view.server_time + _REMEMBERED_MICROSECONDS, deadline)
+            reply = await self._look_up_outcome(
+                command_id, view.server_time + _MAX_OUTCOME_AGE_MICROSECONDS, deadline
+            )
         except RedisFault as fault:
-            raise self._meaning(fault) from fault
+            raise self._report_fault(fault) from fault
         status, *results = decode_reply(reply)
         if status == b"done":
             self._acknowledged.append(command_id)
             return results
-        self._acknowledged.extend(forgotten)
+        self._acknowledged.extend(acks)
         return None
 
-    async def _look_up(self, command_id: str, remembered_until: int, deadline: float) -> bytes:
+    async def _look_up_outcome(self, command_id: str, reliable_until: int, deadline: float) -> bytes:
         """
         Look up the outcome of a command whose reply was lost. If it has not been applied, it never will be.
 
@@ -212,19 +216,19 @@ class CommandExecutor:
         """
         try:
             reply: bytes = await self._pool.run_again(
-                OUTCOME, self._keys, self._store_id, command_id, remembered_until, deadline=deadline
+                OUTCOME, self._keys, self._store_id, command_id, reliable_until, deadline=deadline
             )
         except RedisFault as fault:
-            raise self._unknown("did not report") from fault
+            raise self._outcome_unknown("did not report") from fault
         if decode_reply(reply) == [b"forgotten"]:
-            raise self._unknown("no longer has a record of")
+            raise self._outcome_unknown("no longer has a record of")
         return reply
 
-    def _unknown(self, why: str) -> OutcomeUnknown:
+    def _outcome_unknown(self, why: str) -> OutcomeUnknown:
         self._log.error("the outcome of a metadata command is unknown", event="metadata_outcome_unknown")
         return OutcomeUnknown(f"the Redis server {why} whether this change was applied; check before retrying")
 
-    def _check_time(self, deadline: float) -> None:
+    def _check_deadline(self, deadline: float) -> None:
         if self._pool.clock.seconds() >= deadline:
             raise MetadataUnavailable(
                 "the metadata store timed out before applying this change; nothing was changed"

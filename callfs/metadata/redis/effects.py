@@ -27,19 +27,19 @@ from callfs.metadata.decisions.effects import (
     DetachTree,
     DropContent,
     Effect,
-    ForgetNode,
     MarkImport,
     MoveTree,
     PutInstance,
     QueueReplication,
     RemoveInode,
+    RemoveInstance,
     RemoveLink,
     ReplaceBlob,
     ReplaceCopies,
     ReplaceReplication,
     ReplaceRoot,
     Retention,
-    TakeIdentity,
+    SetStoreId,
     TouchDirectory,
     UseLink,
 )
@@ -47,29 +47,29 @@ from callfs.metadata.decisions.imports import ClearImport
 from callfs.metadata.redis.records import (
     blob_record,
     decode_reply,
+    encode_placement,
     garbage_number,
     inode_head,
     inode_record,
     instance_record,
     link_record,
     packed_id,
-    packed_instant,
-    packed_instants,
-    place_text,
+    packed_timestamp,
+    packed_timestamps,
     replication_record,
 )
 from callfs.model import LocalPlacement
 
-Words = tuple[str | bytes | int, ...]
+ScriptArgs = tuple[str | bytes | int, ...]
 
 
-def encode_effects(effects: Sequence[Effect]) -> tuple[Words, ...]:
+def encode_effects(effects: Sequence[Effect]) -> tuple[ScriptArgs, ...]:
     """Encode each effect as its name and arguments. ``MoveTree`` is skipped: a tree moves with its top inode."""
-    return tuple(words for effect in effects if not isinstance(effect, MoveTree) for words in _encoded(effect))
+    return tuple(args for effect in effects if not isinstance(effect, MoveTree) for args in _encode_effect(effect))
 
 
-def _encoded(effect: Effect) -> Iterator[Words]:
-    yield _WORDS[type(effect)](effect)
+def _encode_effect(effect: Effect) -> Iterator[ScriptArgs]:
+    yield _ENCODERS[type(effect)](effect)
     if isinstance(effect, AddInode | ReplaceBlob):
         blob = effect.inode.blob if isinstance(effect, AddInode) else effect.blob
         if blob is not None and blob.metadata_bytes is not None:
@@ -78,80 +78,80 @@ def _encoded(effect: Effect) -> Iterator[Words]:
         yield "content", effect.blob.id, effect.content
 
 
-def _retained(retention: Retention) -> tuple[int, int]:
-    return retention.local_at, retention.elsewhere_at
+def _retention_args(retention: Retention) -> tuple[int, int]:
+    return retention.local_at, retention.remote_at
 
 
-def _add_inode(effect: AddInode) -> Words:
+def _add_inode(effect: AddInode) -> ScriptArgs:
     return "add", packed_id(effect.inode.id), inode_record(effect.inode)
 
 
-def _change_inode(effect: ChangeInode | ReplaceRoot) -> Words:
+def _change_inode(effect: ChangeInode | ReplaceRoot) -> ScriptArgs:
     return "change", packed_id(effect.inode.id), inode_head(effect.inode)
 
 
-def _touch_directory(effect: TouchDirectory) -> Words:
-    return "touch", packed_id(effect.directory_id), packed_instants(effect.at, effect.at)
+def _touch_directory(effect: TouchDirectory) -> ScriptArgs:
+    return "touch", packed_id(effect.directory_id), packed_timestamps(effect.at, effect.at)
 
 
-def _replace_blob(effect: ReplaceBlob) -> Words:
-    return "replace", packed_id(effect.inode_id), blob_record(effect.blob), *_retained(effect.retention)
+def _replace_blob(effect: ReplaceBlob) -> ScriptArgs:
+    return "replace", packed_id(effect.inode_id), blob_record(effect.blob), *_retention_args(effect.retention)
 
 
-def _replace_copies(effect: ReplaceCopies) -> Words:
+def _replace_copies(effect: ReplaceCopies) -> ScriptArgs:
     return "copies", packed_id(effect.inode_id), blob_record(effect.blob)
 
 
-def _queue_replication(effect: QueueReplication) -> Words:
+def _queue_replication(effect: QueueReplication) -> ScriptArgs:
     entry = effect.replication
     return "queue", entry.blob_id, entry.due_at, replication_record(entry)
 
 
-def _replace_replication(effect: ReplaceReplication) -> Words:
+def _replace_replication(effect: ReplaceReplication) -> ScriptArgs:
     entry = effect.replication
     return "requeue", entry.blob_id, entry.due_at, replication_record(entry)
 
 
-def _remove_inode(effect: RemoveInode) -> Words:
-    return "remove", packed_id(effect.inode.id), *_retained(effect.retention)
+def _remove_inode(effect: RemoveInode) -> ScriptArgs:
+    return "remove", packed_id(effect.inode.id), *_retention_args(effect.retention)
 
 
-def _detach_tree(effect: DetachTree) -> Words:
+def _detach_tree(effect: DetachTree) -> ScriptArgs:
     return "detach", packed_id(effect.inode.id)
 
 
-def _add_link(effect: AddLink) -> Words:
+def _add_link(effect: AddLink) -> ScriptArgs:
     link = effect.link
     return "add_link", link.token_hash, link.inode_id, link_record(link), link.expires_at
 
 
-def _use_link(effect: UseLink) -> Words:
-    return "use_link", effect.token_hash, effect.at, packed_instant(effect.at)
+def _use_link(effect: UseLink) -> ScriptArgs:
+    return "use_link", effect.token_hash, effect.at, packed_timestamp(effect.at)
 
 
-def _change_link(effect: ChangeLink) -> Words:
+def _change_link(effect: ChangeLink) -> ScriptArgs:
     link = effect.link
     return "change_link", link.token_hash, link_record(link), "" if link.used_at is None else link.used_at
 
 
-def _put_instance(effect: PutInstance) -> Words:
+def _put_instance(effect: PutInstance) -> ScriptArgs:
     return "instance", effect.instance.id, instance_record(effect.instance)
 
 
-def _forget_node(effect: ForgetNode) -> Words:
-    return "forget_node", effect.instance_id, place_text(LocalPlacement(effect.instance_id))
+def _forget_node(effect: RemoveInstance) -> ScriptArgs:
+    return "forget_node", effect.instance_id, encode_placement(LocalPlacement(effect.instance_id))
 
 
-def _add_garbage(effect: AddGarbage) -> Words:
+def _add_garbage(effect: AddGarbage) -> ScriptArgs:
     blob = effect.blob
-    return "add_garbage", blob.id, place_text(blob.placement), effect.not_before_at, blob.size, blob.sha256
+    return "add_garbage", blob.id, encode_placement(blob.placement), effect.not_before_at, blob.size, blob.sha256
 
 
-def _add_condemned(effect: AddCondemned) -> Words:
+def _add_condemned(effect: AddCondemned) -> ScriptArgs:
     return "add_condemned", effect.blob_id, effect.condemned_at
 
 
-_WORDS: Mapping[type[Effect], Callable[[Any], Words]] = MappingProxyType(
+_ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = MappingProxyType(
     {
         AddInode: _add_inode,
         ChangeInode: _change_inode,
@@ -167,18 +167,18 @@ _WORDS: Mapping[type[Effect], Callable[[Any], Words]] = MappingProxyType(
         ChangeLink: _change_link,
         RemoveLink: lambda effect: ("remove_link", effect.token_hash),
         PutInstance: _put_instance,
-        ForgetNode: _forget_node,
+        RemoveInstance: _forget_node,
         ReplaceRoot: _change_inode,
         AddGarbage: _add_garbage,
         DropContent: lambda effect: ("drop_content", effect.blob_id),
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: ("mark_import", effect.import_id),
-        TakeIdentity: lambda effect: ("take_identity", effect.store_id),
+        SetStoreId: lambda effect: ("take_identity", effect.store_id),
     }
 )
 
 
-def sweep_words(command: Command[Any]) -> Words | None:
+def encode_maintenance(command: Command[Any]) -> ScriptArgs | None:
     """Encode a command that only maintains a queue as a single effect. Return ``None`` for other commands."""
     match command:
         case TakeApart():
@@ -193,13 +193,13 @@ def sweep_words(command: Command[Any]) -> Words | None:
         case ForgetCondemned():
             return "forget_condemned", command.before_at
         case PostponeReplication():
-            return "postpone", command.blob_id, command.due_at, packed_instant(command.due_at), command.by or ""
+            return "postpone", command.blob_id, command.due_at, packed_timestamp(command.due_at), command.by or ""
         case ClearImport():
             return "clear_import", command.import_id, command.limit
     return None
 
 
-def sweep_result(command: Command[Any], results: Sequence[bytes]) -> Purged | Condemned:
+def maintenance_result(command: Command[Any], results: Sequence[bytes]) -> Purged | Condemned:
     """Build the result of a maintenance command from its effect's reply."""
     if isinstance(command, Condemn):
         return Condemned(tuple(blob_id.decode() for blob_id in decode_reply(results[0])))

@@ -13,8 +13,8 @@ from callfs.metadata.export_format import (
     LinkRecord,
     Record,
     ReplicationRecord,
-    kept_blob_ids,
-    portions,
+    batch_records,
+    inline_data_blob_ids,
     with_contents,
 )
 from callfs.metadata.redis.records import (
@@ -27,13 +27,13 @@ from callfs.metadata.redis.records import (
     replication_from,
 )
 
-Ask = Callable[..., Awaitable[bytes]]
+RunScript = Callable[..., Awaitable[bytes]]
 """A call to ``export.lua`` with the record type, start position, page size and any further arguments."""
 
-_PAGE = 500
+_PAGE_SIZE = 500
 
 
-async def export(ask: Ask, consume: Callable[[Sequence[Record]], None]) -> None:
+async def export(run_script: RunScript, consume: Callable[[Sequence[Record]], None]) -> None:
     """
     Pass all records to ``consume``.
 
@@ -41,9 +41,9 @@ async def export(ask: Ask, consume: Callable[[Sequence[Record]], None]) -> None:
     """
     changes_before: bytes | None = None
 
-    async def page(*words: str | bytes | int) -> list[bytes]:
+    async def page(*args: str | bytes | int) -> list[bytes]:
         nonlocal changes_before
-        changes, *rest = decode_reply(await ask(*words))
+        changes, *rest = decode_reply(await run_script(*args))
         if changes != (changes_before or changes):
             raise MetadataUnavailable(
                 "the metadata changed during the export, and Redis cannot read from a snapshot: stop all daemons "
@@ -52,15 +52,15 @@ async def export(ask: Ask, consume: Callable[[Sequence[Record]], None]) -> None:
         changes_before = changes
         return rest
 
-    for what, record in _RECORDS:
-        at, part, waiting = b"", b"", [b""]
-        while at or waiting:
-            part = part if at else waiting.pop()
-            at, deeper, *parts = await page(what, at, _PAGE, part)
-            waiting += packed_ids(deeper)
-            for records in portions(record(key, value) for key, value in _pairs(parts)):
-                small = kept_blob_ids(records)
-                _, _, *found = await page("contents", b"", 0, *small) if small else (b"", b"")
+    for record_type, record in _RECORDS:
+        at, part, pending = b"", b"", [b""]
+        while at or pending:
+            part = part if at else pending.pop()
+            at, deeper, *parts = await page(record_type, at, _PAGE_SIZE, part)
+            pending += packed_ids(deeper)
+            for records in batch_records(record(key, value) for key, value in _pairs(parts)):
+                blob_ids = inline_data_blob_ids(records)
+                _, _, *found = await page("contents", b"", 0, *blob_ids) if blob_ids else (b"", b"")
                 contents = {blob_id.decode(): data for blob_id, data in _pairs(found)}
                 consume(with_contents(records, contents))
 

@@ -22,24 +22,24 @@ from callfs.metadata.decisions.relocate import new_blob_ids
 from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.redis.records import (
     decode_reply,
+    encode_placement,
     inode_from,
     instance_from,
     link_from,
     packed_id,
-    place_text,
     replication_from,
 )
 from callfs.model import Inode, Instance, Link, LocalPlacement, Replication
 
-Question = tuple[str | bytes, ...]
+FactQuery = tuple[str | bytes, ...]
 
 
 class MissingFact(Exception):
     """The decision needs a fact that was not fetched. It is restarted with that query added."""
 
-    def __init__(self, question: Question) -> None:
-        super().__init__(question)
-        self.question = question
+    def __init__(self, query: FactQuery) -> None:
+        super().__init__(query)
+        self.query = query
 
 
 class PrefetchedFacts:
@@ -55,30 +55,30 @@ class PrefetchedFacts:
     # The scripts maintain the counts. A decision that did so would conflict with every write to the same directory.
     counts_foreign = False
 
-    def __init__(self, answers: Mapping[Question, bytes]) -> None:
-        self._answers = answers
+    def __init__(self, results: Mapping[FactQuery, bytes]) -> None:
+        self._results = results
         self._directories: dict[str, tuple[bool, int]] = {}
-        self.used: dict[Question, None] = {}
+        self.used: dict[FactQuery, None] = {}
 
-    def _answer(self, *question: str | bytes) -> bytes:
-        if question not in self._answers:
-            raise MissingFact(question)
-        self.used[question] = None
-        return self._answers[question]
+    def _result(self, *query: str | bytes) -> bytes:
+        if query not in self._results:
+            raise MissingFact(query)
+        self.used[query] = None
+        return self._results[query]
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
         stored_id = packed_id(inode_id)
-        parts = decode_reply(self._answer("inode", stored_id))
+        parts = decode_reply(self._result("inode", stored_id))
         return inode_from(stored_id, parts[0].decode(), parts[1]) if parts else None
 
     def chain(self, path: str) -> Sequence[Inode]:
         """Return the inodes that exist for ``path`` and its ancestors."""
-        parts = decode_reply(self._answer("chain", path))
-        chain = chain_from(path, parts)
+        parts = decode_reply(self._result("chain", path))
+        chain = decode_chain(path, parts)
         if len(parts) > 2 * len(chain):
-            filled, foreign = map(int, parts[-1].split())
-            self._directories[chain[-1].id] = filled > 0, foreign
+            children, foreign = map(int, parts[-1].split())
+            self._directories[chain[-1].id] = children > 0, foreign
         return chain
 
     def has_children(self, directory_id: str) -> bool:
@@ -103,48 +103,48 @@ class PrefetchedFacts:
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
         """Return whether any of the blobs is condemned."""
-        return self._answer(*condemned_question(blob_ids)) == b"1"
+        return self._result(*condemned_query(blob_ids)) == b"1"
 
     def replication(self, blob_id: str) -> Replication | None:
         """Return the blob's entry in the replication queue."""
-        record = self._answer("replication", blob_id)
+        record = self._result("replication", blob_id)
         return replication_from(blob_id.encode(), record) if record else None
 
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
-        record = self._answer("link", token_hash)
+        record = self._result("link", token_hash)
         return link_from(token_hash, record) if record else None
 
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""
-        record = self._answer("instance", instance_id)
+        record = self._result("instance", instance_id)
         return instance_from(instance_id, record) if record else None
 
-    def holdings(self, instance_id: str) -> InstanceUsage:
+    def instance_usage(self, instance_id: str) -> InstanceUsage:
         """Return what is stored on or queued for the node."""
-        copies, waiting, garbage = map(int, self._answer(*holdings_question(instance_id)).split())
+        copies, waiting, garbage = map(int, self._result(*usage_query(instance_id)).split())
         return InstanceUsage(copies > 0, waiting > 0, garbage)
 
     def unfinished_import(self) -> str | None:
         """Return the ID of the unfinished import, if any."""
-        return self._answer("import").decode() or None
+        return self._result("import").decode() or None
 
     def is_empty(self) -> bool:
         """Return whether the store contains only the root."""
-        return self._answer("empty") == b"1"
+        return self._result("empty") == b"1"
 
 
-def first_questions(command: Command[object]) -> tuple[Question, ...]:
+def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
     """Return the queries that this command's decision always needs, so that one round trip usually suffices."""
     match command:
         case CreateFile() | PutFile():
-            return ("chain", command.path), condemned_question([each.id for each in command.blob.stored_blobs()])
+            return ("chain", command.path), condemned_query([each.id for each in command.blob.stored_blobs()])
         case Relocate():
-            return ("inode", packed_id(command.inode_id)), condemned_question(new_blob_ids(command))
+            return ("inode", packed_id(command.inode_id)), condemned_query(new_blob_ids(command))
         case QueueRepair():
             return ("inode", packed_id(command.inode_id)), ("replication", command.blob_id)
         case ForgetInstance():
-            return (holdings_question(command.instance_id),)
+            return (usage_query(command.instance_id),)
         case Move() if command.source != command.destination:
             return ("chain", command.source), ("chain", command.destination)
         case ConsumeLink() | ClaimLink() | SettleClaim() | RevokeLink():
@@ -161,20 +161,20 @@ def first_questions(command: Command[object]) -> tuple[Question, ...]:
     return () if path is None else (("chain", path),)
 
 
-def condemned_question(blob_ids: Sequence[str]) -> Question:
+def condemned_query(blob_ids: Sequence[str]) -> FactQuery:
     """Return the query for whether any of the blobs is condemned."""
     return ("condemned", str(len(blob_ids)), *blob_ids)
 
 
-def holdings_question(instance_id: str) -> Question:
+def usage_query(instance_id: str) -> FactQuery:
     """Return the query for what is stored on or queued for a node."""
-    return "holdings", instance_id, place_text(LocalPlacement(instance_id))
+    return "holdings", instance_id, encode_placement(LocalPlacement(instance_id))
 
 
-def chain_from(path: str, parts: Sequence[bytes]) -> Sequence[Inode]:
+def decode_chain(path: str, parts: Sequence[bytes]) -> Sequence[Inode]:
     """Decode the result of a ``chain`` query: alternating IDs and records, then an optional directory summary."""
-    every = (*paths.ancestors(path), path)
+    chain_paths = (*paths.ancestors(path), path)
     return [
         inode_from(inode_id, at, record)
-        for at, inode_id, record in zip(every, parts[::2], parts[1::2], strict=False)
+        for at, inode_id, record in zip(chain_paths, parts[::2], parts[1::2], strict=False)
     ]

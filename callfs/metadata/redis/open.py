@@ -7,14 +7,14 @@ from callfs.ids import TokenBytes, new_store_id
 from callfs.metadata.interfaces import StoreUnusable, UnfinishedImport, WrongStore
 from callfs.metadata.redis.lua import OPEN
 from callfs.metadata.redis.records import decode_reply, inode_record
-from callfs.metadata.redis.server_settings import LOST_DATA, check_server
-from callfs.metadata.redis.upgrade import FORMAT, NEWER, upgrade
+from callfs.metadata.redis.server_settings import LOST_DATA_ADVICE, check_server
+from callfs.metadata.redis.upgrade import FORMAT, UPGRADED_MARKER, upgrade
 from callfs.model import ROOT_INODE
 from callfs.redis.errors import RedisFault, Refused
 from callfs.redis.pool import RedisPool
 
-_PLACE = "metadata_store.redis_addr, redis_db and redis_key_prefix"
-_CREDENTIALS = frozenset(["NOAUTH", "WRONGPASS", "NOPERM"])
+_LOCATION_SETTINGS = "metadata_store.redis_addr, redis_db and redis_key_prefix"
+_AUTH_ERROR_CODES = frozenset(["NOAUTH", "WRONGPASS", "NOPERM"])
 
 
 async def open_store(
@@ -39,31 +39,37 @@ async def open_store(
     new_id = "" if read_only or expected_id is not None else new_store_id(token_bytes)
     try:
         await check_server(pool, deadline)
-        words = (new_id, FORMAT, NEWER, inode_record(ROOT_INODE))
-        found = decode_reply(await pool.run_again(OPEN, (key,), *words, deadline=deadline))
+        args = (new_id, FORMAT, UPGRADED_MARKER, inode_record(ROOT_INODE))
+        found = decode_reply(await pool.run_again(OPEN, (key,), *args, deadline=deadline))
         if not found:
             if expected_id is not None:
-                raise WrongStore(expected_id, None, f"{LOST_DATA} If it hasn't, correct {_PLACE}")
-            raise StoreUnusable(f"there is no metadata store in Redis: correct {_PLACE}, or start the daemon once")
-        store_id, form, is_empty, import_id, upgrading = found
+                raise WrongStore(
+                    expected_id, None, f"{LOST_DATA_ADVICE} If it hasn't, correct {_LOCATION_SETTINGS}"
+                )
+            raise StoreUnusable(
+                f"there is no metadata store in Redis: correct {_LOCATION_SETTINGS}, or start the daemon once"
+            )
+        store_id, stored_format, is_empty, import_id, upgrading = found
         if import_id and not importing:
             raise UnfinishedImport
         if expected_id is not None and store_id.decode() != expected_id:
-            raise WrongStore(expected_id, store_id.decode(), f"Correct {_PLACE}, or restore Redis from a backup")
-        _check_format(form, read_only and upgrading == b"converting")
+            raise WrongStore(
+                expected_id, store_id.decode(), f"Correct {_LOCATION_SETTINGS}, or restore Redis from a backup"
+            )
+        _check_format(stored_format, read_only and upgrading == b"converting")
         if upgrading and not read_only:
             await upgrade(pool, key, store_id.decode())
-    except Refused as refusal:
-        raise _unusable(refusal) from refusal
+    except Refused as error:
+        raise _open_error(error) from error
     except RedisFault as fault:
         raise MetadataUnavailable("the Redis server of the metadata store is not responding") from fault
     return store_id.decode(), is_empty == b"1"
 
 
-def _check_format(form: bytes, needs_upgrade: bool) -> None:
-    if not form.isdigit() or int(form) > FORMAT:
+def _check_format(stored_format: bytes, needs_upgrade: bool) -> None:
+    if not stored_format.isdigit() or int(stored_format) > FORMAT:
         raise StoreUnusable(
-            f"the metadata in Redis has format {form.decode()!r}, but this version supports up to {FORMAT}: use "
+            f"the metadata in Redis has format {stored_format.decode()!r}, but this version supports up to {FORMAT}: use "
             "the version of CallFS that wrote it"
         )
     if needs_upgrade:
@@ -72,24 +78,24 @@ def _check_format(form: bytes, needs_upgrade: bool) -> None:
         )
 
 
-def _unusable(refusal: Refused) -> Exception:
+def _open_error(error: Refused) -> Exception:
     """Return the exception for an error reply that was received while opening the store."""
-    if refusal.code in _CREDENTIALS or "AUTH" in refusal.text or "invalid password" in refusal.text:
+    if error.code in _AUTH_ERROR_CODES or "AUTH" in error.text or "invalid password" in error.text:
         return StoreUnusable(
             "the Redis server rejected the credentials: check metadata_store.redis_username and redis_password, "
-            f"and that the user may run scripts and access all keys with the prefix ({refusal.code})"
+            f"and that the user may run scripts and access all keys with the prefix ({error.code})"
         )
-    if refusal.code == "DAMAGED":
+    if error.code == "DAMAGED":
         return StoreUnusable("the metadata in Redis is damaged: the store's identity is missing; restore a backup")
-    if "DB index" in refusal.text:
+    if "DB index" in error.text:
         return StoreUnusable("the Redis server has no database with this number: check metadata_store.redis_db")
-    if refusal.code == "OOM":
+    if error.code == "OOM":
         return MetadataUnavailable(
             "the memory of the Redis server is full, and an upgrade temporarily needs twice the size of the "
             "metadata: raise the limit with redis-cli CONFIG SET maxmemory"
         )
-    if refusal.is_known:
+    if error.is_known:
         return MetadataUnavailable(
-            f"the Redis server of the metadata store is temporarily rejecting requests ({refusal.code})"
+            f"the Redis server of the metadata store is temporarily rejecting requests ({error.code})"
         )
-    return StoreUnusable(f"the Redis server can't be used for metadata: {refusal.text}")
+    return StoreUnusable(f"the Redis server can't be used for metadata: {error.text}")

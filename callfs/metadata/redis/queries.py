@@ -10,23 +10,23 @@ from callfs.errors import CallFSError
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
 from callfs.metadata.redis.export import export
-from callfs.metadata.redis.facts import chain_from
+from callfs.metadata.redis.facts import decode_chain
 from callfs.metadata.redis.lua import EXPORT, PAGES, POINT, VERIFY
 from callfs.metadata.redis.records import (
-    ERASURE_PLACE,
+    ERASURE_LOCATION,
     blob_from,
     decode_reply,
+    decode_sortable_timestamp,
+    encode_placement,
     garbage_from,
+    garbage_queue_name,
     inode_from,
     inodes_from_members,
     instance_from,
     link_from,
     packed_id,
     packed_ids,
-    place_of,
-    place_text,
     replication_from,
-    unsorted,
 )
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal, Replication
 from callfs.permissions import visible
@@ -34,9 +34,9 @@ from callfs.redis.connection import Argument
 from callfs.redis.errors import RedisFault
 from callfs.redis.pool import RedisPool, Script
 
-_VERIFIED_AT_ONCE = 500
-_VERIFIED = ("tree", "removed", "inodes", "replications", "links")
-_MOST_NAMED_AT_ONCE = 1000
+_VERIFY_BATCH_SIZE = 500
+_VERIFY_SECTIONS = ("tree", "removed", "inodes", "replications", "links")
+_BLOB_LOOKUP_BATCH_SIZE = 1000
 
 
 class RedisQueries:
@@ -48,74 +48,74 @@ class RedisQueries:
     """
 
     def __init__(
-        self, pool: RedisPool, key: str, store_id: str, meaning: Callable[[RedisFault], CallFSError]
+        self, pool: RedisPool, key: str, store_id: str, report_fault: Callable[[RedisFault], CallFSError]
     ) -> None:
         self._pool = pool
         self._keys = (key,)
         self._store_id = store_id
-        self._meaning = meaning
+        self._report_fault = report_fault
 
-    async def _ask(self, script: Script, *words: Argument) -> bytes:
+    async def _run_script(self, script: Script, *args: Argument) -> bytes:
         try:
             reply: bytes = await self._pool.run_again(
-                script, self._keys, self._store_id, *words, deadline=self._pool.deadline()
+                script, self._keys, self._store_id, *args, deadline=self._pool.deadline()
             )
         except RedisFault as fault:
-            raise self._meaning(fault) from fault
+            raise self._report_fault(fault) from fault
         return reply
 
     async def check(self) -> None:
         """Check that the server responds and holds this store."""
-        await self._ask(POINT, "check")
+        await self._run_script(POINT, "check")
 
     async def get(self, path: str) -> Inode | None:
         """Return the inode at ``path``."""
-        parts = decode_reply(await self._ask(POINT, "get", path))
+        parts = decode_reply(await self._run_script(POINT, "get", path))
         return inode_from(parts[0], path, parts[1]) if parts else None
 
     async def get_with_content(self, path: str, seen_by: Principal | None) -> StoredFile | None:
         """Return the inode at ``path`` and its inline content, if the inode is visible to the principal."""
-        content, *parts = decode_reply(await self._ask(POINT, "file", path))
-        chain = chain_from(path, parts)
+        content, *parts = decode_reply(await self._run_script(POINT, "file", path))
+        chain = decode_chain(path, parts)
         found = chain[-1] if seen_by is None else visible(seen_by, chain)[-1]
         return StoredFile(found, next(iter(decode_reply(content)), None)) if found.path == path else None
 
     async def get_content(self, blob_id: str) -> bytes | None:
         """Return the content of a blob that is stored in Redis."""
-        return next(iter(decode_reply(await self._ask(POINT, "content", blob_id))), None)
+        return next(iter(decode_reply(await self._run_script(POINT, "content", blob_id))), None)
 
     async def get_by_id(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
-        return _found(decode_reply(await self._ask(POINT, "by_id", packed_id(inode_id))))
+        return _decode_found_inode(decode_reply(await self._run_script(POINT, "by_id", packed_id(inode_id))))
 
     async def get_by_blob(self, blob_id: str) -> Inode | None:
         """Return the file that references this blob."""
-        return _found(decode_reply(await self._ask(POINT, "by_blob", blob_id)))
+        return _decode_found_inode(decode_reply(await self._run_script(POINT, "by_blob", blob_id)))
 
     async def get_chain(self, path: str) -> Sequence[Inode]:
         """Return the inodes that exist for ``path`` and its ancestors."""
-        return chain_from(path, decode_reply(await self._ask(PAGES, "chain", path)))
+        return decode_chain(path, decode_reply(await self._run_script(PAGES, "chain", path)))
 
     async def list_children(self, directory_id: str, after_name: str, limit: int) -> Sequence[Inode]:
         """Return a page of a directory's children."""
-        words = (packed_id(directory_id), after_name, limit)
-        directory, *parts = decode_reply(await self._ask(PAGES, "children", *words))
+        args = (packed_id(directory_id), after_name, limit)
+        directory, *parts = decode_reply(await self._run_script(PAGES, "children", *args))
         return list(inodes_from_members(parts, directory.decode()))
 
     async def walk(self, directory: str, after_path: str, max_depth: int | None, limit: int) -> Sequence[Inode]:
         """Return a page of a directory's descendants."""
         deepest = "" if max_depth is None else paths.depth(directory) + 1 + max_depth
-        reply = await self._ask(PAGES, "walk", directory, after_path, deepest, limit)
+        reply = await self._run_script(PAGES, "walk", directory, after_path, deepest, limit)
         return list(inodes_from_members(decode_reply(reply)))
 
     async def walk_below(self, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
         """Return a page of the descendants of the directory with this ID."""
-        reply = await self._ask(PAGES, "walk_below", packed_id(directory_id), after_path, limit)
+        reply = await self._run_script(PAGES, "walk_below", packed_id(directory_id), after_path, limit)
         return list(inodes_from_members(decode_reply(reply)))
 
     async def get_link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
-        (record,) = decode_reply(await self._ask(POINT, "link", token_hash))
+        (record,) = decode_reply(await self._run_script(POINT, "link", token_hash))
         return link_from(token_hash, record) if record else None
 
     async def list_links(self, created_by: str, after: tuple[int, bytes], limit: int) -> Sequence[Link]:
@@ -123,35 +123,39 @@ class RedisQueries:
         found: list[Link] = []
         position = b"0"
         while position and len(found) < limit:
-            position, *parts = decode_reply(await self._ask(POINT, "links_of", created_by, position))
+            position, *parts = decode_reply(await self._run_script(POINT, "links_of", created_by, position))
             links = (link_from(key, record) for key, record in zip(parts[::2], parts[1::2], strict=True))
             found += [link for link in links if (link.expires_at, link.token_hash) > after]
         return found[:limit]
 
     async def garbage(self, now: int, kind: str, instance_id: str | None, limit: int) -> Sequence[Garbage]:
         """Return a page of the garbage queue."""
-        parts = decode_reply(await self._ask(PAGES, "garbage", place_of(kind, instance_id), now, limit))
+        parts = decode_reply(
+            await self._run_script(PAGES, "garbage", garbage_queue_name(kind, instance_id), now, limit)
+        )
         return [garbage_from(number, record) for number, record in zip(parts[::2], parts[1::2], strict=True)]
 
     async def named_blobs(self, blob_ids: Sequence[str]) -> frozenset[str]:
         """Return the subset of ``blob_ids`` that an inode references or the garbage queue contains."""
-        named: set[str] = set()
-        for start in range(0, len(blob_ids), _MOST_NAMED_AT_ONCE):
-            some = blob_ids[start : start + _MOST_NAMED_AT_ONCE]
-            named.update(blob_id.decode() for blob_id in decode_reply(await self._ask(PAGES, "named", *some)))
-        return frozenset(named)
+        referenced: set[str] = set()
+        for start in range(0, len(blob_ids), _BLOB_LOOKUP_BATCH_SIZE):
+            batch = blob_ids[start : start + _BLOB_LOOKUP_BATCH_SIZE]
+            referenced.update(
+                blob_id.decode() for blob_id in decode_reply(await self._run_script(PAGES, "named", *batch))
+            )
+        return frozenset(referenced)
 
     async def condemned_blobs(self, before_at: int, after_id: str, limit: int) -> Sequence[str]:
         """Return a page of the condemned blobs."""
-        reply = await self._ask(PAGES, "condemned", before_at, after_id, limit)
+        reply = await self._run_script(PAGES, "condemned", before_at, after_id, limit)
         return [blob_id.decode() for blob_id in decode_reply(reply)]
 
     async def list_blobs(self, after_id: str, instance_id: str | None, limit: int) -> Sequence[tuple[BlobRef, str]]:
         """
         Return a page of referenced blobs, optionally of one node only. Each copy and shard is a separate entry.
         """
-        place = "" if instance_id is None else place_text(LocalPlacement(instance_id))
-        parts = decode_reply(await self._ask(PAGES, "blobs", after_id, limit, place))
+        location = "" if instance_id is None else encode_placement(LocalPlacement(instance_id))
+        parts = decode_reply(await self._run_script(PAGES, "blobs", after_id, limit, location))
         found = []
         for blob_id, path, record in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
             blob = blob_from(record)
@@ -161,20 +165,20 @@ class RedisQueries:
 
     async def replications(self, now: int, by: str, limit: int) -> Sequence[Replication]:
         """Return a page of the replication queue."""
-        parts = decode_reply(await self._ask(PAGES, "replications", by, now, limit))
+        parts = decode_reply(await self._run_script(PAGES, "replications", by, now, limit))
         return [replication_from(blob_id, record) for blob_id, record in zip(parts[::2], parts[1::2], strict=True)]
 
     async def replication_backlog(self) -> Sequence[ReplicationBacklog]:
         """Return the replication backlog of each node."""
-        parts = iter(decode_reply(await self._ask(PAGES, "backlog")))
+        parts = iter(decode_reply(await self._run_script(PAGES, "backlog")))
         return [
-            ReplicationBacklog(by.decode(), int(waiting), int(failing), unsorted(oldest))
+            ReplicationBacklog(by.decode(), int(waiting), int(failing), decode_sortable_timestamp(oldest))
             for by, waiting, failing, oldest in zip(parts, parts, parts, parts, strict=True)
         ]
 
     async def instances(self) -> Sequence[Instance]:
         """Return all nodes that have ever registered, sorted by ID."""
-        parts = decode_reply(await self._ask(POINT, "instances"))
+        parts = decode_reply(await self._run_script(POINT, "instances"))
         found = [instance_from(key.decode(), record) for key, record in zip(parts[::2], parts[1::2], strict=True)]
         return sorted(found, key=lambda node: node.id)
 
@@ -184,11 +188,11 @@ class RedisQueries:
         return StoreStatistics(files, directories, size, links, garbage, replications, repairs)
 
     async def _counts(self) -> list[int]:
-        return [int(count) for count in decode_reply(await self._ask(POINT, "statistics"))]
+        return [int(count) for count in decode_reply(await self._run_script(POINT, "statistics"))]
 
     async def export(self, consume: Callable[[Sequence[Record]], None]) -> None:
         """Pass all records to ``consume``."""
-        await export(partial(self._ask, EXPORT), consume)
+        await export(partial(self._run_script, EXPORT), consume)
 
     async def verify(self) -> Sequence[str]:
         """
@@ -198,15 +202,20 @@ class RedisQueries:
         compared only if they did not change during the check.
         """
         before = await self._counts()
-        places = decode_reply(await self._ask(POINT, "places"))
-        parts = [*((what, b"") for what in _VERIFIED), *(("blobs", place) for place in (*places, ERASURE_PLACE))]
+        locations = decode_reply(await self._run_script(POINT, "places"))
+        parts = [
+            *((section, b"") for section in _VERIFY_SECTIONS),
+            *(("blobs", location) for location in (*locations, ERASURE_LOCATION)),
+        ]
         seen, findings = [0, 0, 0], []
-        for what, place in parts:
-            at, waiting = b"", [place]
-            while at or waiting:
-                place = place if at else waiting.pop()
-                at, deeper, *rest = decode_reply(await self._ask(VERIFY, what, at, _VERIFIED_AT_ONCE, place))
-                waiting += packed_ids(deeper)
+        for section, location in parts:
+            at, pending = b"", [location]
+            while at or pending:
+                location = location if at else pending.pop()
+                at, deeper, *rest = decode_reply(
+                    await self._run_script(VERIFY, section, at, _VERIFY_BATCH_SIZE, location)
+                )
+                pending += packed_ids(deeper)
                 seen = [total + int(count) for total, count in zip(seen, rest[:3], strict=True)]
                 findings += [finding.decode("utf-8", "replace") for finding in rest[3:]]
         if before == await self._counts() and before[:3] != seen:
@@ -214,6 +223,6 @@ class RedisQueries:
         return findings
 
 
-def _found(parts: Sequence[bytes]) -> Inode | None:
+def _decode_found_inode(parts: Sequence[bytes]) -> Inode | None:
     """Decode a reply of path, record and ID into an inode. Return ``None`` for an empty reply."""
     return inode_from(parts[2], parts[0].decode(), parts[1]) if parts else None

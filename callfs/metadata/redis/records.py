@@ -43,13 +43,13 @@ _HEAD = struct.Struct(">qqqIB")
 _BLOB = struct.Struct(">q")
 _LAYOUT = struct.Struct(">qBBH")
 _LINK = struct.Struct(">qqq")
-_INSTANT = struct.Struct(">q")
-_INSTANTS = struct.Struct(">qq")
+_TIMESTAMP = struct.Struct(">q")
+_TIMESTAMPS = struct.Struct(">qq")
 _ID_BYTES = 16
 _REPLICATION = struct.Struct(">Iq16s")
 _LENGTH = struct.Struct(">H")
 _LONG = struct.Struct(">HI")
-_IS_LONG = 0xFFFF
+_LONG_MARKER = 0xFFFF
 """A marker in place of a two-byte length, meaning that the actual length follows in four bytes."""
 _ID_LENGTH = 32
 _NEVER = -(1 << 63)
@@ -59,7 +59,7 @@ _S3 = "s3"
 _INLINE = "inline"
 _SHARDS = "shards"
 """The prefix of a replication target that requests a shard repair. The IDs of the damaged shards follow."""
-ERASURE_PLACE = b"erasure"
+ERASURE_LOCATION = b"erasure"
 """The location of erasure-coded content as a whole. No data is stored there; the shards hold it."""
 
 
@@ -114,11 +114,11 @@ def _read_text(record: bytes, at: int) -> tuple[bytes, int]:
 
 
 def _long_text(value: bytes) -> bytes:
-    return _text(value) if len(value) < _IS_LONG else _LONG.pack(_IS_LONG, len(value)) + value
+    return _text(value) if len(value) < _LONG_MARKER else _LONG.pack(_LONG_MARKER, len(value)) + value
 
 
 def _read_long_text(record: bytes, at: int) -> tuple[bytes, int]:
-    if int.from_bytes(record[at : at + _LENGTH.size]) != _IS_LONG:
+    if int.from_bytes(record[at : at + _LENGTH.size]) != _LONG_MARKER:
         return _read_text(record, at)
     start = at + _LONG.size
     end = start + _LONG.unpack_from(record, at)[1]
@@ -141,7 +141,7 @@ def packed_content_id(text: str | None) -> bytes | str | None:
     return data if data.hex() == text else text
 
 
-def place_text(placement: Placement) -> str:
+def encode_placement(placement: Placement) -> str:
     """Encode a placement as a string, which is also the name of its garbage queue."""
     match placement:
         case LocalPlacement(instance_id):
@@ -151,17 +151,17 @@ def place_text(placement: Placement) -> str:
         case InlinePlacement():
             return _INLINE
         case ErasurePlacement():
-            return ERASURE_PLACE.decode()
+            return ERASURE_LOCATION.decode()
         case _:
             assert_never(placement)
 
 
-def place_of(kind: str, instance_id: str | None) -> str:
+def garbage_queue_name(kind: str, instance_id: str | None) -> str:
     """Return the name of the garbage queue for a placement kind and node."""
     return kind if instance_id is None else f"{kind}:{instance_id}"
 
 
-def placement_from(text: str) -> Placement:
+def decode_placement(text: str) -> Placement:
     """Decode a placement string. Erasure placements are not supported."""
     return INLINE if text == _INLINE else _blob_placement(text)
 
@@ -174,14 +174,14 @@ def _blob_placement(text: str) -> BlobPlacement:
     raise ValueError(f"unknown placement {text!r}")
 
 
-def packed_instants(mtime: int, ctime: int) -> bytes:
+def packed_timestamps(mtime: int, ctime: int) -> bytes:
     """Encode the two timestamps at the start of an inode record."""
-    return _INSTANTS.pack(mtime, ctime)
+    return _TIMESTAMPS.pack(mtime, ctime)
 
 
-def packed_instant(at: int) -> bytes:
+def packed_timestamp(at: int) -> bytes:
     """Encode a timestamp as it appears in a record."""
-    return _INSTANT.pack(at)
+    return _TIMESTAMP.pack(at)
 
 
 def inode_head(inode: Inode) -> bytes:
@@ -201,21 +201,21 @@ def inode_record(inode: Inode) -> bytes:
 def blob_record(blob: BlobRef) -> bytes:
     """Encode the blob part at the end of a file's record. See ``copies_of`` in ``lua/common.lua``."""
     copies = (blob, *blob.replicas)
-    places = b"".join(_place_and_id(copy) for copy in copies)
-    record = _BLOB.pack(blob.size) + short_text(blob.sha256) + bytes([len(copies)]) + places
+    locations = b"".join(_location_and_id(copy) for copy in copies)
+    record = _BLOB.pack(blob.size) + short_text(blob.sha256) + bytes([len(copies)]) + locations
     if not isinstance(blob.placement, ErasurePlacement):
         return record
     layout = blob.placement
-    cut = _LAYOUT.pack(layout.chunk_size, layout.data_shards, layout.parity_shards, len(blob.shards))
-    return record + cut + b"".join(map(_shard_record, blob.shards))
+    layout_header = _LAYOUT.pack(layout.chunk_size, layout.data_shards, layout.parity_shards, len(blob.shards))
+    return record + layout_header + b"".join(map(_shard_record, blob.shards))
 
 
-def _place_and_id(copy: BlobRef | Shard) -> bytes:
-    return _text(place_text(copy.placement).encode()) + short_text(copy.id.encode())
+def _location_and_id(copy: BlobRef | Shard) -> bytes:
+    return _text(encode_placement(copy.placement).encode()) + short_text(copy.id.encode())
 
 
 def _shard_record(shard: Shard) -> bytes:
-    return bytes([shard.index]) + _place_and_id(shard) + _BLOB.pack(shard.size) + short_text(shard.sha256)
+    return bytes([shard.index]) + _location_and_id(shard) + _BLOB.pack(shard.size) + short_text(shard.sha256)
 
 
 def inode_from(inode_id: bytes, path: str, record: bytes) -> Inode:
@@ -256,16 +256,16 @@ def blob_from(record: bytes) -> BlobRef:
     count = record[at]
     at += 1
     for _ in range(count):
-        place, at = _read_text(record, at)
+        location, at = _read_text(record, at)
         blob_id, at = _read_short_text(record, at)
-        if place == ERASURE_PLACE:
-            return _coded_blob(BlobRef(blob_id.decode(), size, sha256, INLINE), record, at)
-        copies.append(BlobRef(blob_id.decode(), size, sha256, placement_from(place.decode())))
+        if location == ERASURE_LOCATION:
+            return _erasure_blob_from(BlobRef(blob_id.decode(), size, sha256, INLINE), record, at)
+        copies.append(BlobRef(blob_id.decode(), size, sha256, decode_placement(location.decode())))
     first, *replicas = copies
     return msgspec.structs.replace(first, replicas=tuple(replicas)) if replicas else first
 
 
-def _coded_blob(blob: BlobRef, record: bytes, at: int) -> BlobRef:
+def _erasure_blob_from(blob: BlobRef, record: bytes, at: int) -> BlobRef:
     """
     Decode an erasure-coded blob.
 
@@ -277,11 +277,11 @@ def _coded_blob(blob: BlobRef, record: bytes, at: int) -> BlobRef:
     shards = []
     for _ in range(count):
         index = record[at]
-        place, at = _read_text(record, at + 1)
+        location, at = _read_text(record, at + 1)
         blob_id, at = _read_short_text(record, at)
         (size,) = _BLOB.unpack_from(record, at)
         sha256, at = _read_short_text(record, at + _BLOB.size)
-        shards.append(Shard(index, blob_id.decode(), size, sha256, _blob_placement(place.decode())))
+        shards.append(Shard(index, blob_id.decode(), size, sha256, _blob_placement(location.decode())))
     layout = ErasurePlacement(data_shards, parity_shards, chunk_size)
     return msgspec.structs.replace(blob, placement=layout, shards=tuple(shards))
 
@@ -301,8 +301,8 @@ def inodes_from_members(parts: Sequence[bytes], directory: str | None = None) ->
 def link_record(link: Link) -> bytes:
     """Encode a link. The record is stored under the token hash."""
     used_at = _NEVER if link.used_at is None else link.used_at
-    instants = _LINK.pack(link.created_at, link.expires_at, used_at)
-    record = instants + _text(link.inode_id.encode()) + _text(link.created_by.encode())
+    timestamps = _LINK.pack(link.created_at, link.expires_at, used_at)
+    record = timestamps + _text(link.inode_id.encode()) + _text(link.created_by.encode())
     return record if isinstance(link.more, msgspec.UnsetType) else record + msgspec.json.encode(link.more)
 
 
@@ -328,12 +328,12 @@ _read_terms = msgspec.json.Decoder(LinkTerms).decode
 def garbage_from(number: bytes, record: bytes) -> Garbage:
     """Decode a garbage queue record, which a script wrote."""
     at_text, at = _read_text(record, 0)
-    place, at = _read_text(record, at)
+    location, at = _read_text(record, at)
     blob_id, at = _read_text(record, at)
     (size,) = _BLOB.unpack_from(record, at)
     sha256, _ = _read_text(record, at + _BLOB.size)
     return Garbage(
-        int(number), BlobRef(blob_id.decode(), size, sha256, placement_from(place.decode())), int(at_text)
+        int(number), BlobRef(blob_id.decode(), size, sha256, decode_placement(location.decode())), int(at_text)
     )
 
 
@@ -342,19 +342,19 @@ def garbage_number(entry_id: int) -> str:
     return f"{entry_id:016d}"
 
 
-def _order_text(target: BlobPlacement | DamagedShards) -> str:
-    return " ".join((_SHARDS, *target.ids)) if isinstance(target, DamagedShards) else place_text(target)
+def _encode_replication_target(target: BlobPlacement | DamagedShards) -> str:
+    return " ".join((_SHARDS, *target.ids)) if isinstance(target, DamagedShards) else encode_placement(target)
 
 
-def _order_target(text: str) -> BlobPlacement | DamagedShards:
+def _decode_replication_target(text: str) -> BlobPlacement | DamagedShards:
     first, *ids = text.split(" ")
     return DamagedShards(tuple(ids)) if first == _SHARDS else _blob_placement(text)
 
 
 def replication_record(entry: Replication) -> bytes:
     """Encode a replication queue entry. The record is stored under the blob ID."""
-    texts = (entry.inode_id, entry.order.by, _order_text(entry.order.target))
-    head = _REPLICATION.pack(entry.attempts, entry.due_at, _sorting(entry.queued_at))
+    texts = (entry.inode_id, entry.order.by, _encode_replication_target(entry.order.target))
+    head = _REPLICATION.pack(entry.attempts, entry.due_at, _encode_sortable_timestamp(entry.queued_at))
     return head + b"".join(_text(text.encode()) for text in texts)
 
 
@@ -363,17 +363,19 @@ def replication_from(blob_id: bytes, record: bytes) -> Replication:
     attempts, due_at, queued = _REPLICATION.unpack_from(record)
     inode_id, at = _read_text(record, _REPLICATION.size)
     by, at = _read_text(record, at)
-    place, _ = _read_text(record, at)
-    order = ReplicationTask(_order_target(place.decode()), by.decode())
-    return Replication(blob_id.decode(), inode_id.decode(), order, unsorted(queued), due_at, attempts)
+    location, _ = _read_text(record, at)
+    order = ReplicationTask(_decode_replication_target(location.decode()), by.decode())
+    return Replication(
+        blob_id.decode(), inode_id.decode(), order, decode_sortable_timestamp(queued), due_at, attempts
+    )
 
 
-def _sorting(at: int) -> bytes:
+def _encode_sortable_timestamp(at: int) -> bytes:
     """Encode a timestamp as a string that sorts in the same order."""
     return b"%016x" % (at - _NEVER)
 
 
-def unsorted(text: bytes) -> int:
+def decode_sortable_timestamp(text: bytes) -> int:
     """Decode a timestamp that was encoded as a sortable string."""
     return int(text, 16) + _NEVER
 

@@ -10,7 +10,7 @@ from callfs.metadata.interfaces import StoreUnusable
 from callfs.redis.errors import RedisFault, Refused
 from callfs.redis.pool import RedisPool
 
-_OLDEST_SERVER = (5, 0)
+_MIN_SERVER_VERSION = (5, 0)
 
 _DURABLE = {"appendonly": "yes", "appendfsync": "always", "no-appendfsync-on-rewrite": "no"}
 """The required value of each setting, in the order in which the settings must be changed."""
@@ -19,12 +19,12 @@ _REWRITTEN = "aof_rewrite_scheduled:0 and aof_rewrite_in_progress:0"
 _UNKNOWN = "unknown"
 
 # With appendonly on, Redis ignores dump.rdb. It starts empty if there is no append-only file yet.
-_NEVER_BY_RESTART = (
+_RESTART_WARNING = (
     "Don't write 'appendonly yes' into redis.conf and restart: Redis would start without its data, and then "
     "overwrite dump.rdb"
 )
 
-LOST_DATA = (
+LOST_DATA_ADVICE = (
     "Has Redis lost its data? It starts empty if 'appendonly yes' was written into redis.conf. The data is still "
     "in dump.rdb, but the next normal shutdown overwrites that file. To recover: copy dump.rdb, set 'appendonly "
     "no' in redis.conf again, run redis-cli SHUTDOWN NOSAVE, and start Redis."
@@ -41,12 +41,12 @@ async def check_server(pool: RedisPool, deadline: float) -> None:
     :raises StoreUnusable: the server is unsuitable. The message gives the reason.
     :raises callfs.redis.errors.RedisFault: the server could not be queried.
     """
-    information = await _information(pool, deadline)
-    _check_version(information.get("redis_version", ""))
-    _check_eviction(information.get("maxmemory_policy", "noeviction"), information.get("maxmemory", "0"))
+    info = await _server_info(pool, deadline)
+    _check_version(info.get("redis_version", ""))
+    _check_eviction(info.get("maxmemory_policy", "noeviction"), info.get("maxmemory", "0"))
 
 
-async def _information(pool: RedisPool, deadline: float) -> Mapping[str, str]:
+async def _server_info(pool: RedisPool, deadline: float) -> Mapping[str, str]:
     """
     Return the fields of ``INFO``, which is available even where ``CONFIG`` is not, as on most managed servers.
     """
@@ -57,8 +57,10 @@ async def _information(pool: RedisPool, deadline: float) -> Mapping[str, str]:
 
 def _check_version(version: str) -> None:
     numbers = version.split(".")[:2]
-    if all(number.isdigit() for number in numbers) and tuple(map(int, numbers)) < _OLDEST_SERVER:
-        raise StoreUnusable(f"Redis {_OLDEST_SERVER[0]}.{_OLDEST_SERVER[1]} or newer is needed for metadata")
+    if all(number.isdigit() for number in numbers) and tuple(map(int, numbers)) < _MIN_SERVER_VERSION:
+        raise StoreUnusable(
+            f"Redis {_MIN_SERVER_VERSION[0]}.{_MIN_SERVER_VERSION[1]} or newer is needed for metadata"
+        )
 
 
 def _check_eviction(policy: str, limit: str) -> None:
@@ -85,7 +87,7 @@ async def warn_of_weak_persistence(pool: RedisPool) -> None:
     try:
         found = {name: await _setting(pool, name) for name in _DURABLE}
         if found["appendonly"] == _UNKNOWN:
-            enabled = (await _information(pool, pool.deadline())).get("aof_enabled")
+            enabled = (await _server_info(pool, pool.deadline())).get("aof_enabled")
             found["appendonly"] = {"0": "no", "1": "yes"}.get(enabled or "", _UNKNOWN)
     except RedisFault:
         found = dict.fromkeys(_DURABLE, _UNKNOWN)
@@ -97,7 +99,7 @@ async def warn_of_weak_persistence(pool: RedisPool) -> None:
             event="redis_persistence_weak",
             settings=", ".join(f"{name} {found[name]}" for name in weak),
             commands=_commands([name for name in _DURABLE if found[name] != _DURABLE[name]]),
-            never=_NEVER_BY_RESTART,
+            never=_RESTART_WARNING,
             appendonly=found["appendonly"],
             appendfsync=found["appendfsync"],
         )
@@ -107,7 +109,7 @@ async def warn_of_weak_persistence(pool: RedisPool) -> None:
             "allowed: make sure that the server has {settings}. {never}",
             event="redis_persistence_unknown",
             settings=", ".join(f"{name} {value}" for name, value in _DURABLE.items()),
-            never=_NEVER_BY_RESTART,
+            never=_RESTART_WARNING,
         )
 
 

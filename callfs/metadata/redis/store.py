@@ -25,7 +25,7 @@ from callfs.metadata.reads import StoreReads
 from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.open import open_store
 from callfs.metadata.redis.queries import RedisQueries
-from callfs.metadata.redis.server_settings import LOST_DATA, warn_of_weak_persistence
+from callfs.metadata.redis.server_settings import LOST_DATA_ADVICE, warn_of_weak_persistence
 from callfs.redis.access import RedisAccess, UnusableAuthorities
 from callfs.redis.errors import RedisFault, Refused, translated
 from callfs.redis.pool import RedisPool
@@ -56,13 +56,13 @@ class RedisStore(StoreReads):
     queries = RedisQueries
     rules = 2
     enforces_mode = True
-    keeps_headers = True
-    keeps_contents = True
-    keeps_shards = True
-    queues_repairs = True
-    keeps_link_terms = True
-    knows_copies = True
-    marks_draining = True
+    supports_headers = True
+    supports_inline_content = True
+    supports_shards = True
+    supports_repair_queue = True
+    supports_link_terms = True
+    supports_copy_tracking = True
+    supports_draining = True
     _log = Logger()
 
     def __init__(
@@ -101,8 +101,8 @@ class RedisStore(StoreReads):
         self._reader: RedisQueries | None = None
         self._commands: CommandExecutor | None = None
         self._scheduler = CommandScheduler()
-        self._under_way: set[Deferred[Any]] = set()
-        self._refusal = ""
+        self._in_flight: set[Deferred[Any]] = set()
+        self._last_fault_code = ""
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
@@ -130,8 +130,8 @@ class RedisStore(StoreReads):
             await pool.stop()
             raise
         self._pool = pool
-        self._reader = RedisQueries(pool, self._key, self.store_id, self._meaning)
-        self._commands = CommandExecutor(pool, self._key, self.store_id, self._token_bytes, self._meaning)
+        self._reader = RedisQueries(pool, self._key, self.store_id, self._report_fault)
+        self._commands = CommandExecutor(pool, self._key, self.store_id, self._token_bytes, self._report_fault)
 
     @property
     def opened(self) -> str:
@@ -142,8 +142,8 @@ class RedisStore(StoreReads):
     async def close(self) -> None:
         """Wait for in-flight commands, then disconnect."""
         self._commands = None
-        if self._under_way:
-            await DeferredList([_ended(each) for each in self._under_way])
+        if self._in_flight:
+            await DeferredList([_when_done(each) for each in self._in_flight])
         pool, self._pool, self._reader = self._pool, None, None
         if pool is not None:
             await pool.stop()
@@ -160,18 +160,18 @@ class RedisStore(StoreReads):
         if commands is None or pool is None:
             raise MetadataUnavailable("the metadata store isn't open")
         deadline = pool.deadline()
-        turn = self._scheduler.enter(lock_set(command))
-        over: Deferred[None] = Deferred()
-        self._under_way.add(over)
+        ticket = self._scheduler.enter(lock_set(command))
+        done: Deferred[None] = Deferred()
+        self._in_flight.add(done)
         try:
-            await turn.come
+            await ticket.granted
             result: R = await commands.apply(command, deadline)
-            self._refusal = ""
+            self._last_fault_code = ""
             return result
         finally:
-            self._scheduler.leave(turn)
-            self._under_way.discard(over)
-            over.callback(None)
+            self._scheduler.leave(ticket)
+            self._in_flight.discard(done)
+            done.callback(None)
 
     def check(self) -> Deferred[None]:
         """Check that the server responds and holds this store."""
@@ -189,30 +189,30 @@ class RedisStore(StoreReads):
         if self._reader is None:
             raise MetadataUnavailable("the metadata store isn't open")
         result = await query(self._reader, *args)
-        self._refusal = ""
+        self._last_fault_code = ""
         return result
 
-    def _meaning(self, fault: RedisFault) -> CallFSError:
+    def _report_fault(self, fault: RedisFault) -> CallFSError:
         """Report a fault that changed nothing, and return the error for the caller."""
-        meaning = translated(fault)
+        error = translated(fault)
         kind = fault.code if isinstance(fault, Refused) else "timeout"
         self._observer.error("metadata", kind)
-        if isinstance(meaning, InternalError):
+        if isinstance(error, InternalError):
             self._log.critical("a script of the metadata store FAILED: {text}", text=str(fault), code=kind)
-        elif kind == self._refusal:
-            return meaning  # already logged, and no request has succeeded since
+        elif kind == self._last_fault_code:
+            return error  # already logged, and no request has succeeded since
         elif kind == "FOREIGN":
             self._log.critical(
-                "the store's data are GONE from the Redis server. {advice}", advice=LOST_DATA, code=kind
+                "the store's data are GONE from the Redis server. {advice}", advice=LOST_DATA_ADVICE, code=kind
             )
         elif isinstance(fault, Refused):
             self._log.error("the Redis server is rejecting metadata operations: {text}", text=str(fault), code=kind)
-        self._refusal = kind
-        return meaning
+        self._last_fault_code = kind
+        return error
 
 
-def _ended(deferred: Deferred[Any]) -> Deferred[Any]:
+def _when_done(deferred: Deferred[Any]) -> Deferred[Any]:
     """Return a new Deferred that fires with the result of ``deferred``."""
-    ended: Deferred[Any] = Deferred()
-    deferred.addBoth(ended.callback)
-    return ended
+    done: Deferred[Any] = Deferred()
+    deferred.addBoth(done.callback)
+    return done

@@ -13,7 +13,7 @@ import msgspec
 
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.redis.lua import UPGRADE
-from callfs.metadata.redis.records import decode_reply, inode_record, packed_id, placement_from
+from callfs.metadata.redis.records import decode_placement, decode_reply, inode_record, packed_id
 from callfs.metadata.upgrade_progress import UpgradeProgress
 from callfs.model import ROOT_INODE_ID, BlobRef, Inode, InodeType
 from callfs.redis.connection import Argument
@@ -26,12 +26,12 @@ The version of the key and record format. A store with a higher number was writt
 Format 1 had no per-node list of blobs and no replication queue. Format 2 stored the path of each inode.
 """
 
-NEWER = "one that a newer version of CallFS has upgraded"
+UPGRADED_MARKER = "one that a newer version of CallFS has upgraded"
 """The text that replaces the store ID at its old location. Older versions show it in their error message."""
 
-_AT_ONCE = 500
+_BATCH_SIZE = 500
 
-Ask = Callable[..., Awaitable[list[bytes]]]
+RunStep = Callable[..., Awaitable[list[bytes]]]
 """A function that runs one upgrade step, given its name and arguments."""
 
 
@@ -46,25 +46,25 @@ async def upgrade(pool: RedisPool, key: str, store_id: str) -> None:
     :raises callfs.redis.errors.RedisFault: the server returned an error or did not respond.
     """
 
-    async def ask(step: str, *words: Argument) -> list[bytes]:
-        reply = await pool.run_again(UPGRADE, (key,), store_id, step, *words, deadline=pool.deadline())
+    async def run_step(step: str, *args: Argument) -> list[bytes]:
+        reply = await pool.run_again(UPGRADE, (key,), store_id, step, *args, deadline=pool.deadline())
         return decode_reply(reply)
 
-    while await ask("finish") != [b"finished"]:
-        await ask("begin", FORMAT, NEWER)
-        await _convert(ask, UpgradeProgress(pool.clock.seconds))
-    while await ask("clean", _AT_ONCE) == [b"more"]:
+    while await run_step("finish") != [b"finished"]:
+        await run_step("begin", FORMAT, UPGRADED_MARKER)
+        await _convert(run_step, UpgradeProgress(pool.clock.seconds))
+    while await run_step("clean", _BATCH_SIZE) == [b"more"]:
         pass
 
 
-async def _convert(ask: Ask, progress: UpgradeProgress) -> None:
+async def _convert(run_step: RunStep, progress: UpgradeProgress) -> None:
     """Create the new keys, page by page."""
     while True:
-        total, done, at, *parts = await ask("read", _AT_ONCE)
+        total, done, at, *parts = await run_step("read", _BATCH_SIZE)
         if not parts:
             return
         effects = [_effect(member, record) for member, record in zip(parts[::2], parts[1::2], strict=True)]
-        await ask("write", at, parts[-2], len(effects), *(word for words in effects for word in words))
+        await run_step("write", at, parts[-2], len(effects), *(arg for args in effects for arg in args))
         progress.report(int(done), int(total))
 
 
@@ -131,6 +131,8 @@ def _blob(record: bytes, at: int) -> BlobRef:
     size = int.from_bytes(record[at : at + 8])
     sha256, at = next(_texts(record, at + 8))
     texts = _texts(record, at + 1)
-    places = [(next(texts)[0].decode(), next(texts)[0].decode()) for _ in range(record[at])]
-    first, *replicas = (BlobRef(blob_id, size, sha256, placement_from(place)) for place, blob_id in places)
+    locations = [(next(texts)[0].decode(), next(texts)[0].decode()) for _ in range(record[at])]
+    first, *replicas = (
+        BlobRef(blob_id, size, sha256, decode_placement(location)) for location, blob_id in locations
+    )
     return msgspec.structs.replace(first, replicas=tuple(replicas))

@@ -14,7 +14,7 @@ from callfs.metadata.export_format import (
     ReplicationRecord,
 )
 from callfs.metadata.sql import statements as sql
-from callfs.metadata.sql.rows import instance_from_row, link_from_row, placement, replication_from_row, unpacked
+from callfs.metadata.sql.rows import instance_from_row, link_from_row, placement, replication_from_row, unpack_id
 from callfs.model import BlobRef
 
 PAGE_ROWS = 1000
@@ -35,13 +35,13 @@ Pages = Callable[[str], Iterator[Sequence[_Row]]]
 def queue_pages(pages: Pages) -> Generator[Sequence[Record], None, None]:
     """Yield pages of all records except inodes, in export order."""
     queries: tuple[tuple[str, Callable[[_Row], Record]], ...] = (
-        (_LINKS, lambda row: LinkRecord(link=link_from_row((row[0], unpacked(row[1]), *row[2:])))),
+        (_LINKS, lambda row: LinkRecord(link=link_from_row((row[0], unpack_id(row[1]), *row[2:])))),
         (_GARBAGE, _garbage),
         (_CONDEMNED, lambda row: CondemnedRecord(blob_id=row[0], condemned_at=row[1])),
         (sql.INSTANCES, lambda row: InstanceRecord(instance=instance_from_row(row))),
         (
             _REPLICATIONS,
-            lambda row: ReplicationRecord(replication=replication_from_row((row[0], unpacked(row[1]), *row[2:]))),
+            lambda row: ReplicationRecord(replication=replication_from_row((row[0], unpack_id(row[1]), *row[2:]))),
         ),
     )
     for query, record in queries:

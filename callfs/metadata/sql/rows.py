@@ -35,7 +35,7 @@ LOCAL_KIND = "localfs"
 S3_KIND = "s3"
 INLINE_KIND = "inline"
 ERASURE_KIND = "erasure"
-KEPT_KINDS = f"('{INLINE_KIND}', '{ERASURE_KIND}')"
+INLINE_DATA_KINDS = f"('{INLINE_KIND}', '{ERASURE_KIND}')"
 """An SQL list of the placement kinds that have inline data under the blob ID instead of data on a backend."""
 
 _FILE, _DIRECTORY = InodeType.FILE, InodeType.DIRECTORY
@@ -106,7 +106,7 @@ def headers_column(inode: Inode) -> str | None:
     return None if inode.headers is None else json.dumps(inode.headers, sort_keys=True)
 
 
-def unpacked(stored: bytes | str) -> str:
+def unpack_id(stored: bytes | str) -> str:
     """Return the text form of an ID that may be stored as 16 raw bytes."""
     return stored.hex() if isinstance(stored, bytes) else stored
 
@@ -122,9 +122,9 @@ def inode_from_row(row: Sequence[Any], path: str) -> Inode:
     """
     is_directory = row[3]
     return Inode(
-        id=unpacked(row[0]),
+        id=unpack_id(row[0]),
         path=path,
-        parent_id=unpacked(row[1]),
+        parent_id=unpack_id(row[1]),
         type=_DIRECTORY if is_directory else _FILE,
         mode=row[4],
         owner=row[5],
@@ -133,7 +133,7 @@ def inode_from_row(row: Sequence[Any], path: str) -> Inode:
         created_at=row[8],
         generation=row[9],
         content_type=row[10],
-        content_id=None if is_directory else unpacked(row[11]),
+        content_id=None if is_directory else unpack_id(row[11]),
         blob=None if row[12] is None else _blob(row),
         headers=headers_from(row[18]),
     )
@@ -164,14 +164,14 @@ def _shards(rows: str) -> tuple[Shard, ...]:
     )
 
 
-def inode_values(inode: Inode, stored: Callable[[str], Any] = str) -> tuple[Any, ...]:
+def inode_values(inode: Inode, encode_id: Callable[[str], Any] = str) -> tuple[Any, ...]:
     """
     Return an inode's columns without its blob, in the order of ``statements.ADD_INODE`` (ID last).
 
     :param encode_id: converts an ID to its stored form.
     """
     return (
-        stored(inode.parent_id),
+        encode_id(inode.parent_id),
         paths.name(inode.path),
         inode.is_directory,
         inode.mode,
@@ -181,9 +181,9 @@ def inode_values(inode: Inode, stored: Callable[[str], Any] = str) -> tuple[Any,
         inode.created_at,
         inode.generation,
         inode.content_type,
-        None if inode.content_id is None else stored(inode.content_id),
+        None if inode.content_id is None else encode_id(inode.content_id),
         headers_column(inode),
-        stored(inode.id),
+        encode_id(inode.id),
     )
 
 
@@ -208,7 +208,7 @@ def terms_column(link: Link) -> str | None:
     return None if isinstance(link.more, msgspec.UnsetType) else msgspec.json.encode(link.more).decode()
 
 
-def link_values(link: Link, stored: Callable[[str], Any] = str) -> tuple[Any, ...]:
+def link_values(link: Link, encode_id: Callable[[str], Any] = str) -> tuple[Any, ...]:
     """
     Return a link's columns in the order of ``statements.ADD_LINK``.
 
@@ -216,7 +216,7 @@ def link_values(link: Link, stored: Callable[[str], Any] = str) -> tuple[Any, ..
     """
     return (
         link.token_hash,
-        stored(link.inode_id),
+        encode_id(link.inode_id),
         link.created_by,
         link.created_at,
         link.expires_at,
@@ -239,27 +239,27 @@ _SHARDS = "shards"
 """The first word in the ``kind`` column of a shard repair task. The IDs of the damaged shards follow it."""
 
 
-def order_columns(target: BlobPlacement | DamagedShards) -> tuple[str, str | None]:
+def target_columns(target: BlobPlacement | DamagedShards) -> tuple[str, str | None]:
     """Return the ``kind`` and ``instance_id`` columns for a replication target."""
     if isinstance(target, DamagedShards):
         return " ".join((_SHARDS, *target.ids)), None
     return placement_columns(target)
 
 
-def _order_target(kind: str, instance_id: str | None) -> BlobPlacement | DamagedShards:
+def _replication_target(kind: str, instance_id: str | None) -> BlobPlacement | DamagedShards:
     first, *ids = kind.split(" ")
     return DamagedShards(tuple(ids)) if first == _SHARDS else _blob_placement(kind, instance_id)
 
 
 def replication_from_row(row: Sequence[Any]) -> Replication:
     """Decode a row of blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts."""
-    order = ReplicationTask(_order_target(row[2], row[3]), row[4])
-    return Replication(row[0], row[1], order, queued_at=row[5], due_at=row[6], attempts=row[7])
+    task = ReplicationTask(_replication_target(row[2], row[3]), row[4])
+    return Replication(row[0], row[1], task, queued_at=row[5], due_at=row[6], attempts=row[7])
 
 
 def replication_values(entry: Replication) -> tuple[Any, ...]:
     """Return the columns of a replication queue entry, as :func:`replication_from_row` decodes them."""
-    place = order_columns(entry.order.target)
+    place = target_columns(entry.order.target)
     return (
         entry.blob_id,
         entry.inode_id,

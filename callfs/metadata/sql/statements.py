@@ -56,7 +56,7 @@ FORGET_CONDEMNED = "DELETE FROM condemned WHERE condemned_at < ?"
 
 UNFINISHED_IMPORT = "SELECT import_id FROM store"
 MARK_IMPORT = "UPDATE store SET import_id = ?"
-TAKE_IDENTITY = "UPDATE store SET id = ?, import_id = NULL"
+SET_STORE_ID = "UPDATE store SET id = ?, import_id = NULL"
 ADD_GARBAGE = """INSERT INTO garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
     VALUES (?, ?, ?, ?, ?, ?)"""
 CLEAR_GARBAGE = "DELETE FROM garbage WHERE id IN (SELECT id FROM garbage ORDER BY id LIMIT ?)"
@@ -73,19 +73,19 @@ DROP_GARBAGE_ON = "DELETE FROM garbage WHERE kind = ? AND instance_id = ?"
 FORGET_INSTANCE = "DELETE FROM instances WHERE id = ?"
 
 
-def unname_blobs(whose: str) -> str:
+def delete_blobs(condition: str) -> str:
     """Return the statement that deletes the blob rows of the inodes matching ``condition`` on ``inode_id``."""
-    return f"DELETE FROM blobs WHERE {whose}"
+    return f"DELETE FROM blobs WHERE {condition}"
 
 
-def unqueue(whose: str) -> str:
+def delete_replications(condition: str) -> str:
     """Return the statement that deletes the replication queue entries matching ``condition`` on ``inode_id``."""
-    return f"DELETE FROM replications WHERE {whose}"
+    return f"DELETE FROM replications WHERE {condition}"
 
 
-def unlink(whose: str) -> str:
+def delete_links(condition: str) -> str:
     """Return the statement that deletes the links matching ``condition`` on ``inode_id``."""
-    return f"DELETE FROM links WHERE {whose}"
+    return f"DELETE FROM links WHERE {condition}"
 
 
 def removed_trees(removed: str) -> str:
@@ -100,7 +100,7 @@ def removed_trees(removed: str) -> str:
     WHERE removed.is_directory)"""
 
 
-def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, str], ...]:
+def invariants(removed: str, as_text: Callable[[str], str]) -> tuple[tuple[str, str], ...]:
     """
     Return a message template and a query for violations of each invariant that CallFS relies on.
 
@@ -110,35 +110,35 @@ def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, st
     return (
         (
             "the parent of the inode {} is missing",
-            f"SELECT {shown('i.id')} FROM inodes i LEFT JOIN inodes p ON p.id = i.parent_id WHERE p.id IS NULL",
+            f"SELECT {as_text('i.id')} FROM inodes i LEFT JOIN inodes p ON p.id = i.parent_id WHERE p.id IS NULL",
         ),
         (
             "the parent of the inode {} is a file",
-            f"SELECT {shown('i.id')} FROM inodes i JOIN inodes p ON p.id = i.parent_id WHERE NOT p.is_directory",
+            f"SELECT {as_text('i.id')} FROM inodes i JOIN inodes p ON p.id = i.parent_id WHERE NOT p.is_directory",
         ),
         (
             "the inode {} can't be reached from the root",
             f"""WITH RECURSIVE tree (id) AS (SELECT id FROM inodes WHERE parent_id = id
             UNION ALL SELECT i.id FROM tree JOIN inodes i ON i.parent_id = tree.id AND i.name > '')
-            SELECT {shown("i.id")} FROM inodes i LEFT JOIN tree ON tree.id = i.id WHERE tree.id IS NULL""",
+            SELECT {as_text("i.id")} FROM inodes i LEFT JOIN tree ON tree.id = i.id WHERE tree.id IS NULL""",
         ),
         (
             "the count of foreign entries in the directory {} is wrong",
             # Counts are computed only at the end of an import, and are not maintained while a tree is purged.
             f"""{removed_trees(removed)}
-            SELECT {shown("d.id")} FROM inodes d LEFT JOIN removed r ON r.id = d.id
+            SELECT {as_text("d.id")} FROM inodes d LEFT JOIN removed r ON r.id = d.id
             WHERE (SELECT import_id FROM store) IS NULL AND d.is_directory AND d.id <> {removed} AND r.id IS NULL
             AND d.others <> (SELECT count(*) FROM inodes c
             WHERE c.parent_id = d.id AND c.name > '' AND (c.owner <> d.owner OR c.others > 0))""",
         ),
         (
             "the file {} has no blob",
-            f"""SELECT {shown("i.id")} FROM inodes i LEFT JOIN blobs b ON b.inode_id = i.id AND b.role = 0
+            f"""SELECT {as_text("i.id")} FROM inodes i LEFT JOIN blobs b ON b.inode_id = i.id AND b.role = 0
             WHERE NOT i.is_directory AND b.blob_id IS NULL""",
         ),
         (
             "the directory {} has a blob",
-            f"SELECT {shown('i.id')} FROM blobs b JOIN inodes i ON i.id = b.inode_id WHERE i.is_directory",
+            f"SELECT {as_text('i.id')} FROM blobs b JOIN inodes i ON i.id = b.inode_id WHERE i.is_directory",
         ),
         (
             "the blob {} belongs to no file",
@@ -159,7 +159,7 @@ def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, st
         ),
         (
             "the link {} belongs to no file",
-            f"""SELECT {shown("l.token_hash")} FROM links l LEFT JOIN inodes i ON i.id = l.inode_id
+            f"""SELECT {as_text("l.token_hash")} FROM links l LEFT JOIN inodes i ON i.id = l.inode_id
             AND (l.terms IS NOT NULL OR NOT i.is_directory) WHERE i.id IS NULL""",
         ),
         (
@@ -173,7 +173,7 @@ def invariants(removed: str, shown: Callable[[str], str]) -> tuple[tuple[str, st
 
 
 def invariants_of_contents(
-    is_inline: str, is_coded: str, shown: Callable[[str], str]
+    is_inline: str, is_coded: str, as_text: Callable[[str], str]
 ) -> tuple[tuple[str, str], ...]:
     """
     Like :func:`invariants`, but for inline content and shard checksums.
@@ -185,12 +185,12 @@ def invariants_of_contents(
     return (
         (
             "the inline content of the file {} is missing from the metadata store",
-            f"""SELECT {shown("b.inode_id")} FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
+            f"""SELECT {as_text("b.inode_id")} FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
             WHERE {is_inline} AND (c.blob_id IS NULL OR length(c.data) <> b.size)""",
         ),
         (
             "the shard checksums of the file {} are missing from the metadata store",
-            f"""SELECT {shown("b.inode_id")} FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
+            f"""SELECT {as_text("b.inode_id")} FROM blobs b LEFT JOIN contents c ON c.blob_id = b.blob_id
             WHERE {is_coded} AND c.blob_id IS NULL""",
         ),
         (

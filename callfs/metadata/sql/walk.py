@@ -19,7 +19,7 @@ from callfs import paths
 from callfs.model import ROOT_INODE_ID, Inode
 
 _FIRST_ROWS = 64
-_MOST_ROWS = 1024
+_MAX_ROWS = 1024
 
 
 class Entry(NamedTuple):
@@ -36,53 +36,53 @@ class Entry(NamedTuple):
     row: Any
 
 
-Children = Callable[[Any, str, int], Sequence[Entry]]
+ListChildren = Callable[[Any, str, int], Sequence[Entry]]
 """A function that lists a directory in name order, given its ID, the name to start after, and a limit."""
-Named = Callable[[Any, Sequence[str]], Sequence[Entry]]
+LookUpChildren = Callable[[Any, Sequence[str]], Sequence[Entry]]
 """A function that returns a directory's entries with the given names, in any order."""
-Announce = Callable[[Iterator[Any]], None]
+Prefetch = Callable[[Iterator[Any]], None]
 """A callback that receives the IDs of the upcoming directories, nearest first, just before one is read."""
 
 
-class _Folder:
+class _DirectoryCursor:
     """A cursor over one directory, with the subdirectories whose contents are still pending."""
 
-    def __init__(self, path: str, folder_id: Any, children: Children, after_name: str = "") -> None:
+    def __init__(self, path: str, directory_id: Any, children: ListChildren, after_name: str = "") -> None:
         self.path = path
-        self.owed: list[Entry] = []
-        self._id = folder_id
+        self.pending: list[Entry] = []
+        self._id = directory_id
         self._children = children
         self._after_name = after_name
         self._rows: list[Entry] = []
-        self._asked = _FIRST_ROWS
+        self._page_size = _FIRST_ROWS
         self._complete = False
 
-    def upcoming(self) -> Entry | None:
+    def peek(self) -> Entry | None:
         """Return the next entry in name order without consuming it; see :meth:`advance`."""
         if not self._rows and not self._complete:
-            rows = self._children(self._id, self._after_name, self._asked)
-            self._complete = len(rows) < self._asked
-            self._asked = min(2 * self._asked, _MOST_ROWS)
+            rows = self._children(self._id, self._after_name, self._page_size)
+            self._complete = len(rows) < self._page_size
+            self._page_size = min(2 * self._page_size, _MAX_ROWS)
             self._rows = list(reversed(rows))
         return self._rows[-1] if self._rows else None
 
-    def take(self) -> None:
+    def advance(self) -> None:
         """Consume the next entry."""
         self._after_name = self._rows.pop().name
 
-    def folders(self) -> Iterator[Entry]:
+    def subdirectories(self) -> Iterator[Entry]:
         """Yield the known subdirectories that have not been read yet."""
-        yield from reversed(self.owed)
+        yield from reversed(self.pending)
         yield from (entry for entry in reversed(self._rows) if entry.is_directory)
 
 
 def walk(
-    children: Children,
-    named: Named,
+    children: ListChildren,
+    look_up_children: LookUpChildren,
     top: tuple[str, Any],
     after_path: str,
-    deepest: int | None,
-    announce: Announce | None = None,
+    max_depth: int | None,
+    prefetch: Prefetch | None = None,
 ) -> Iterator[tuple[str, Entry]]:
     """
     Yield the path and entry of each descendant of a directory, in path order.
@@ -93,57 +93,65 @@ def walk(
     :param max_depth: the maximum absolute depth of the yielded paths, or ``None`` for no limit.
     :param prefetch: lets a store read several upcoming directories with one query.
     """
-    stack = _resumed(children, named, top, after_path, deepest)
+    stack = _resume_stack(children, look_up_children, top, after_path, max_depth)
     while stack:
-        folder = stack[-1]
-        entry = folder.upcoming()
-        if folder.owed and (entry is None or entry.name > folder.owed[-1].name + "/"):
-            if announce is not None:
-                announce(_next_folders(stack, deepest))
-            owed = folder.owed.pop()
-            stack.append(_Folder(paths.join(folder.path, owed.name), owed.id, children))
+        directory = stack[-1]
+        entry = directory.peek()
+        if directory.pending and (entry is None or entry.name > directory.pending[-1].name + "/"):
+            if prefetch is not None:
+                prefetch(_upcoming_directories(stack, max_depth))
+            subdirectory = directory.pending.pop()
+            stack.append(_DirectoryCursor(paths.join(directory.path, subdirectory.name), subdirectory.id, children))
         elif entry is None:
             stack.pop()
         else:
-            folder.take()
-            path = paths.join(folder.path, entry.name)
-            is_entered = entry.is_directory and not paths.is_too_long(path)
-            if is_entered and (deepest is None or paths.depth(path) < deepest):
-                folder.owed.append(entry)
+            directory.advance()
+            path = paths.join(directory.path, entry.name)
+            descends = entry.is_directory and not paths.is_too_long(path)
+            if descends and (max_depth is None or paths.depth(path) < max_depth):
+                directory.pending.append(entry)
             yield path, entry
 
 
-def _next_folders(stack: Sequence[_Folder], deepest: int | None) -> Iterator[Any]:
+def _upcoming_directories(stack: Sequence[_DirectoryCursor], max_depth: int | None) -> Iterator[Any]:
     """Yield the IDs of the known upcoming directories, approximately in order."""
-    for folder in reversed(stack):
-        if deepest is None or paths.depth(folder.path) + 1 < deepest:
-            yield from (entry.id for entry in folder.folders())
+    for directory in reversed(stack):
+        if max_depth is None or paths.depth(directory.path) + 1 < max_depth:
+            yield from (entry.id for entry in directory.subdirectories())
 
 
-def _resumed(
-    children: Children, named: Named, top: tuple[str, Any], after_path: str, deepest: int | None
-) -> list[_Folder]:
+def _resume_stack(
+    children: ListChildren,
+    look_up_children: LookUpChildren,
+    top: tuple[str, Any],
+    after_path: str,
+    max_depth: int | None,
+) -> list[_DirectoryCursor]:
     """Rebuild the cursor stack as it was just after ``after_path`` was yielded."""
-    path, folder_id = top
+    path, directory_id = top
     start = paths.subtree_start(path)
     if not after_path.startswith(start) or after_path == start:
-        return [_Folder(path, folder_id, children)]
-    stack: list[_Folder] = []
+        return [_DirectoryCursor(path, directory_id, children)]
+    stack: list[_DirectoryCursor] = []
     names = after_path[len(start) :].split("/")
     for position, name in enumerate(names):
         is_last = position == len(names) - 1
         # For an ancestor, the walk was already inside it, so the siblings between ``name`` and ``name/`` are done.
-        folder = _Folder(path, folder_id, children, name if is_last else name + "/")
-        stack.append(folder)
-        if deepest is not None and paths.depth(path) + 1 >= deepest:
+        directory = _DirectoryCursor(path, directory_id, children, name if is_last else name + "/")
+        stack.append(directory)
+        if max_depth is not None and paths.depth(path) + 1 >= max_depth:
             break
-        found = {entry.name: entry for entry in named(folder_id, [*owed_beside(name), name]) if entry.is_directory}
+        found = {
+            entry.name: entry
+            for entry in look_up_children(directory_id, [*pending_siblings(name), name])
+            if entry.is_directory
+        }
         inside = found.get(name) if is_last else found.pop(name, None)
-        owed = [entry for entry in found.values() if not paths.is_too_long(paths.join(path, entry.name))]
-        folder.owed = sorted(owed, key=lambda entry: entry.name)
+        pending = [entry for entry in found.values() if not paths.is_too_long(paths.join(path, entry.name))]
+        directory.pending = sorted(pending, key=lambda entry: entry.name)
         if is_last or inside is None:
             break
-        path, folder_id = paths.join(path, name), inside.id
+        path, directory_id = paths.join(path, name), inside.id
     return stack
 
 
@@ -161,6 +169,6 @@ def walk_all(inodes_below: Callable[[str, str], Iterator[Inode]]) -> Iterator[In
             yield inode
 
 
-def owed_beside(name: str) -> list[str]:
+def pending_siblings(name: str) -> list[str]:
     """Return the possible sibling directories that sort before ``name`` but whose contents sort after it."""
     return [name[:end] for end in range(1, len(name)) if name[end] < "/"]

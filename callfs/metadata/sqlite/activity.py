@@ -6,7 +6,7 @@ import mmap
 import os
 from types import TracebackType
 
-_NUMBER_BYTES = 8
+_COUNTER_BYTES = 8
 
 
 class WriterActivity:
@@ -21,26 +21,26 @@ class WriterActivity:
     """
 
     def __init__(self, descriptor: int = -1) -> None:
-        self._number = memoryview(mmap.mmap(descriptor, _NUMBER_BYTES)).cast("Q")
+        self._counter = memoryview(mmap.mmap(descriptor, _COUNTER_BYTES)).cast("Q")
 
     def __enter__(self) -> None:
         """Mark the start of a commit. Called on the writer thread."""
-        self._number[0] += 1
+        self._counter[0] += 1
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Mark the end of a commit, whether or not it succeeded."""
-        self._number[0] += 1
+        self._counter[0] += 1
 
-    def at_rest(self) -> int | None:
+    def idle_sequence(self) -> int | None:
         """Return the counter, or ``None`` while a commit is in progress."""
-        number = self._number[0]
-        return None if number % 2 else number
+        counter = self._counter[0]
+        return None if counter % 2 else counter
 
 
 def shared_memory() -> int:
     """Create the shared memory for a multi-process node and return its close-on-exec file descriptor."""
     descriptor = os.memfd_create("callfs-activity", os.MFD_CLOEXEC)
-    os.ftruncate(descriptor, _NUMBER_BYTES)
+    os.ftruncate(descriptor, _COUNTER_BYTES)
     return descriptor

@@ -17,7 +17,7 @@ def _statement(table: str, name: str, kind: str) -> str:
     return f"ALTER TABLE {table} ADD COLUMN {name} {kind}"
 
 
-ADDITIONS = "".join(f"{_statement(*each)};\n" for each in _COLUMNS)
+ADD_COLUMNS_SQL = "".join(f"{_statement(*each)};\n" for each in _COLUMNS)
 """The statements to run after the schema in a new database."""
 
 

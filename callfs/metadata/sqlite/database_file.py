@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from callfs.ids import TokenBytes, new_store_id
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.sqlite.additions import ADDITIONS, add_columns, missing_columns
+from callfs.metadata.sqlite.additions import ADD_COLUMNS_SQL, add_columns, missing_columns
 from callfs.metadata.sqlite.errors import is_contended, is_damaged
 from callfs.metadata.sqlite.queries import unfinished_import
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
@@ -25,14 +25,14 @@ from callfs.runtime.sqlite_wal import commits_in_log, first_lost_frame
 APPLICATION_ID = 0x43414C46
 """The ASCII bytes ``CALF``, stored in the header of every CallFS database."""
 
-OLDEST_SQLITE = (3, 37, 0)
+MIN_SQLITE_VERSION = (3, 37, 0)
 """The first version with STRICT tables. JSON functions are built in from 3.38 and optional before that."""
 
 _MAGIC = b"SQLite format 3\0"
-_CHECKED_UP_TO_BYTES = 16 * 1024 * 1024
+_QUICK_CHECK_MAX_BYTES = 16 * 1024 * 1024
 _WRITER_CACHE_KIBIBYTES = 16 * 1024
 """IDs are random, so a transaction with many commands touches pages throughout the ID index."""
-_WAL_KEPT_BYTES = 64 * 1024 * 1024
+_WAL_SIZE_LIMIT_BYTES = 64 * 1024 * 1024
 
 
 SCHEMA_VERSION = 4
@@ -42,8 +42,8 @@ SCHEMA_VERSION = 4
 def schema() -> str:
     """Return the SQL that creates all tables in an empty database and marks it as a CallFS database."""
     tables = (resources.files("callfs.metadata.sqlite") / "schema/tables.sql").read_text("utf-8")
-    marks = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {SCHEMA_VERSION};\n"
-    return f"{tables}\n{ADDITIONS}{marks}"
+    pragmas = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {SCHEMA_VERSION};\n"
+    return f"{tables}\n{ADD_COLUMNS_SQL}{pragmas}"
 
 
 class FileLock:
@@ -88,7 +88,7 @@ class FileLock:
             self._descriptor = None
 
 
-class _Marks(NamedTuple):
+class _StateCounters(NamedTuple):
     """The schema version and commit counter that identify a state of the database."""
 
     schema: int
@@ -119,7 +119,7 @@ class DatabaseFile:
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA foreign_keys = ON")
         connection.execute(f"PRAGMA cache_size = -{_WRITER_CACHE_KIBIBYTES}")
-        connection.execute(f"PRAGMA journal_size_limit = {_WAL_KEPT_BYTES}")
+        connection.execute(f"PRAGMA journal_size_limit = {_WAL_SIZE_LIMIT_BYTES}")
         # Some builds zero every freed page, so deleting a small file would write its pages again.
         connection.execute("PRAGMA secure_delete = FAST").fetchall()
         return connection
@@ -170,22 +170,22 @@ class DatabaseFile:
         :raises StoreUnusable: the database cannot be used. The message gives the reason.
         """
         _check_sqlite()
-        self.check_place()
+        self.check_location()
         try:
             self._prepare(token_bytes, expected_id)
         except sqlite3.Error as error:
-            raise StoreUnusable(self._explained(error)) from error
+            raise StoreUnusable(self._describe_error(error)) from error
 
-    def check_place(self) -> None:
+    def check_location(self) -> None:
         """
         Check the directory and the database file, and create the file if it is missing.
 
         :raises StoreUnusable: a specific error where SQLite would only report "unable to open database file".
         """
-        folder = self.path.absolute().parent
-        if not folder.is_dir():
-            raise StoreUnusable(f"the database directory {folder} doesn't exist; create it")
-        if os.statvfs(folder).f_flag & os.ST_RDONLY:
+        directory = self.path.absolute().parent
+        if not directory.is_dir():
+            raise StoreUnusable(f"the database directory {directory} doesn't exist; create it")
+        if os.statvfs(directory).f_flag & os.ST_RDONLY:
             self.is_unwritable = self.read_only = True
         try:
             flags = (os.O_RDONLY if self.read_only else os.O_RDWR | os.O_CREAT) | os.O_CLOEXEC
@@ -200,8 +200,8 @@ class DatabaseFile:
             raise StoreUnusable(f"{self.path} isn't an SQLite database; check metadata_store.sqlite_path")
         if start == b"" and self.read_only:
             raise StoreUnusable(f"the database {self.path} is empty: start the daemon once")
-        if not self.read_only and not os.access(folder, os.W_OK):
-            raise StoreUnusable(f"the database directory {folder} isn't writable")
+        if not self.read_only and not os.access(directory, os.W_OK):
+            raise StoreUnusable(f"the database directory {directory} isn't writable")
 
     def check_write_ahead_log(self) -> None:
         """
@@ -240,30 +240,30 @@ class DatabaseFile:
         if not commits:
             return
         try:
-            alone = self._seen("immutable=1")
+            without_log = self._read_counters("immutable=1")
         except sqlite3.Error:
             # A crash interrupted a checkpoint, or the file is corrupt, which a later check detects.
             return
         try:
-            together = self._seen("")
+            with_log = self._read_counters("")
         except sqlite3.DatabaseError as error:
             if is_damaged(error):
-                raise self._foreign_log() from error
+                raise self._mismatched_log_error() from error
             return
-        is_one_of_its_states = together.settled - commits <= alone.settled <= together.settled
-        if alone.schema > together.schema or not is_one_of_its_states:
-            raise self._foreign_log()
+        is_in_log_range = with_log.settled - commits <= without_log.settled <= with_log.settled
+        if without_log.schema > with_log.schema or not is_in_log_range:
+            raise self._mismatched_log_error()
 
-    def _seen(self, option: str) -> _Marks:
+    def _read_counters(self, option: str) -> _StateCounters:
         """Read the counters that identify the database's state, without checkpointing the log."""
         connection = sqlite3.connect(f"file:{quote(str(self.path.absolute()))}?mode=ro&{option}", uri=True)
         try:
             (schema,) = connection.execute("PRAGMA schema_version").fetchall()[0]
-            return _Marks(schema, *connection.execute("SELECT settled FROM store").fetchall()[0])
+            return _StateCounters(schema, *connection.execute("SELECT settled FROM store").fetchall()[0])
         finally:
             connection.close()
 
-    def _foreign_log(self) -> StoreUnusable:
+    def _mismatched_log_error(self) -> StoreUnusable:
         log, index = (f"{self.path}{suffix}" for suffix in ("-wal", "-shm"))
         return StoreUnusable(
             f"the write-ahead log {log} doesn't belong to the database {self.path} and would corrupt it. This "
@@ -274,8 +274,8 @@ class DatabaseFile:
     def _prepare(self, token_bytes: TokenBytes, expected_id: str | None) -> None:
         connection = self.reader(may_wait=True) if self.read_only else self.writer(self._busy_seconds)
         try:
-            version = self._recognised(connection)
-            self._check_soundness(connection)
+            version = self._check_schema_version(connection)
+            self._check_integrity(connection)
             self._check_identity(connection, version, expected_id)
             if version == FORMAT_1:
                 self._empty_write_ahead_log(connection)
@@ -284,9 +284,9 @@ class DatabaseFile:
         if version == FORMAT_1:
             self._upgrade()
         if not self.read_only:
-            self._complete(token_bytes)
+            self._initialize(token_bytes)
 
-    def _recognised(self, connection: sqlite3.Connection) -> int:
+    def _check_schema_version(self, connection: sqlite3.Connection) -> int:
         """Validate and return the schema version, which is 0 for an empty file."""
         version = int(connection.execute("PRAGMA user_version").fetchall()[0][0])
         application = connection.execute("PRAGMA application_id").fetchall()[0][0]
@@ -313,21 +313,21 @@ class DatabaseFile:
         if expected_id is not None:
             found_id = connection.execute("SELECT id FROM store").fetchall()[0][0] if version else None
             # A store gets its final ID only when its import finishes.
-            is_whole = not version or unfinished_import(connection) is None
-            if found_id != expected_id and is_whole:
+            is_complete = not version or unfinished_import(connection) is None
+            if found_id != expected_id and is_complete:
                 raise self._wrong_store(expected_id, found_id)
 
     def _wrong_store(self, expected_id: str, found_id: str | None) -> WrongStore:
         advice = f"Correct metadata_store.sqlite_path ({self.path}), or restore the database from a backup"
         return WrongStore(expected_id, found_id, advice)
 
-    def _check_soundness(self, connection: sqlite3.Connection) -> None:
+    def _check_integrity(self, connection: sqlite3.Connection) -> None:
         """Run a quick integrity check on small databases. ``fsck`` runs the full check."""
-        if self.path.stat().st_size > _CHECKED_UP_TO_BYTES:
+        if self.path.stat().st_size > _QUICK_CHECK_MAX_BYTES:
             return
         finding = connection.execute("PRAGMA quick_check(1)").fetchall()[0][0]
         if finding != "ok":
-            raise StoreUnusable(self._damaged(finding))
+            raise StoreUnusable(self._corruption_message(finding))
 
     def _empty_write_ahead_log(self, connection: sqlite3.Connection) -> None:
         """Checkpoint and remove the write-ahead log, which SQLite would otherwise apply to the upgraded file."""
@@ -346,7 +346,7 @@ class DatabaseFile:
         except OSError as error:
             raise StoreUnusable(f"can't upgrade the database {self.path}: {error.strerror}") from error
 
-    def _complete(self, token_bytes: TokenBytes) -> None:
+    def _initialize(self, token_bytes: TokenBytes) -> None:
         """Enable the write-ahead log, and create the tables if they do not exist."""
         connection = self.writer(self._busy_seconds)
         try:
@@ -365,14 +365,14 @@ class DatabaseFile:
         finally:
             connection.close()
 
-    def _explained(self, error: sqlite3.Error) -> str:
+    def _describe_error(self, error: sqlite3.Error) -> str:
         if is_damaged(error):
-            return self._damaged(str(error))
+            return self._corruption_message(str(error))
         if is_contended(error):
             return f"the database {self.path} is locked by another process: stop what uses it and start again"
         return f"can't use the database {self.path}: {error}"
 
-    def _damaged(self, finding: str) -> str:
+    def _corruption_message(self, finding: str) -> str:
         return (
             f"the database {self.path} is damaged ({finding}). Keep a copy of it, then restore a backup, or try "
             "sqlite3's .recover"
@@ -387,9 +387,9 @@ def _size(path: Path) -> int:
 
 
 def _check_sqlite() -> None:
-    wanted = ".".join(map(str, OLDEST_SQLITE))
-    if sqlite3.sqlite_version_info < OLDEST_SQLITE:
-        raise StoreUnusable(f"SQLite {wanted} or newer is needed; this Python uses {sqlite3.sqlite_version}")
+    required = ".".join(map(str, MIN_SQLITE_VERSION))
+    if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
+        raise StoreUnusable(f"SQLite {required} or newer is needed; this Python uses {sqlite3.sqlite_version}")
     connection = sqlite3.connect(":memory:")
     try:
         connection.execute("SELECT json_array()").fetchall()

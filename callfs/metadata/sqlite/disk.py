@@ -6,11 +6,11 @@ import sqlite3
 from pathlib import Path
 
 from callfs.errors import CallFSError, InsufficientStorage
-from callfs.metadata.sqlite.errors import is_full, is_unexplained, translated
+from callfs.metadata.sqlite.errors import is_ambiguous, is_full, to_client_error
 from callfs.runtime.disk_space import DiskState, SpaceReserve, disk_state, free_bytes, free_space
 
-READ_ONLY = "the disk of the metadata store is read-only; nothing was changed"
-_ROOM_BYTES = 1 << 20
+READ_ONLY_MESSAGE = "the disk of the metadata store is read-only; nothing was changed"
+_MIN_FREE_BYTES = 1 << 20
 """The free space at which new files are accepted again, even if the reserve is not fully restored."""
 
 
@@ -21,7 +21,7 @@ def has_free_pages(connection: sqlite3.Connection) -> bool:
     This space does not show up as free on the disk, because the file never shrinks.
     """
     pages = connection.execute("PRAGMA freelist_count").fetchall()[0][0]
-    return bool(pages * connection.execute("PRAGMA page_size").fetchall()[0][0] > _ROOM_BYTES)
+    return bool(pages * connection.execute("PRAGMA page_size").fetchall()[0][0] > _MIN_FREE_BYTES)
 
 
 class DatabaseDisk:
@@ -34,54 +34,56 @@ class DatabaseDisk:
     """
 
     def __init__(self, database: Path) -> None:
-        self.folder = database.absolute().parent
+        self.directory = database.absolute().parent
         self.reserve = SpaceReserve(database.with_name(database.name + "-reserve"))
 
     def is_full(self, error: sqlite3.Error) -> bool:
         """Return whether an operation failed for lack of space. SQLite reports an exceeded quota as "I/O error"."""
-        return is_full(error) or (is_unexplained(error) and disk_state(self.folder) is DiskState.FULL)
+        return is_full(error) or (is_ambiguous(error) and disk_state(self.directory) is DiskState.FULL)
 
     def is_read_only(self, error: sqlite3.Error) -> bool:
         """Return whether an operation failed because the file system has become read-only."""
-        return is_unexplained(error) and disk_state(self.folder) is DiskState.READ_ONLY
+        return is_ambiguous(error) and disk_state(self.directory) is DiskState.READ_ONLY
 
-    def has_room(self) -> bool:
+    def has_free_space(self) -> bool:
         """Refill the reserve, and return whether new files can be accepted again."""
-        if self.reserve.hold(leave_bytes=_ROOM_BYTES):
+        if self.reserve.hold(leave_bytes=_MIN_FREE_BYTES):
             return True
-        return disk_state(self.folder) is DiskState.WRITABLE and free_bytes(self.folder) > _ROOM_BYTES
+        return disk_state(self.directory) is DiskState.WRITABLE and free_bytes(self.directory) > _MIN_FREE_BYTES
 
     def close(self, connection: sqlite3.Connection) -> None:
         """Close the last connection, and reserve the space freed by its write-ahead log for the next start."""
         try:
-            before = free_bytes(self.folder)
+            before = free_bytes(self.directory)
         except OSError:
             connection.close()
         else:
             connection.close()
             self.reserve.hold(leave_bytes=before)
 
-    def translated(self, error: sqlite3.Error) -> CallFSError:
+    def to_client_error(self, error: sqlite3.Error) -> CallFSError:
         """
         Return the client-facing error for a failure that is known to have changed nothing. It contains no paths.
         """
         if self.is_full(error):
-            return self.refusal()
+            return self.disk_full_error()
         if self.is_read_only(error):
-            return InsufficientStorage(READ_ONLY)
-        return translated(error)
+            return InsufficientStorage(READ_ONLY_MESSAGE)
+        return to_client_error(error)
 
-    def refusal(self) -> InsufficientStorage:
+    def disk_full_error(self) -> InsufficientStorage:
         """Return the client-facing error for a full disk."""
         return InsufficientStorage(
-            f"the disk of the metadata store is full ({free_space(self.folder)}); nothing was changed. "
+            f"the disk of the metadata store is full ({free_space(self.directory)}); nothing was changed. "
             "Files can still be deleted"
         )
 
-    def explained(self, error: sqlite3.Error) -> str | None:
+    def describe_problem(self, error: sqlite3.Error) -> str | None:
         """Describe the disk problem for the operator, or return ``None`` if the disk did not cause the error."""
         if self.is_full(error):
-            return f"the disk of {self.folder} is full ({free_space(self.folder)}): delete files, or enlarge it"
+            return (
+                f"the disk of {self.directory} is full ({free_space(self.directory)}): delete files, or enlarge it"
+            )
         if self.is_read_only(error):
-            return f"the file system of {self.folder} is mounted read-only"
+            return f"the file system of {self.directory} is mounted read-only"
         return None

@@ -8,8 +8,8 @@ from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable
 
 _CONTENDED = frozenset([sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED])
 _DAMAGED = frozenset([sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB])
-_UNEXPLAINED = frozenset([sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY])
-_FAILED = frozenset(
+_AMBIGUOUS = frozenset([sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY])
+_ENVIRONMENTAL = frozenset(
     [
         *_CONTENDED,
         *_DAMAGED,
@@ -46,19 +46,19 @@ def is_full(error: sqlite3.Error) -> bool:
     return primary_code(error) == sqlite3.SQLITE_FULL
 
 
-def is_unexplained(error: sqlite3.Error) -> bool:
+def is_ambiguous(error: sqlite3.Error) -> bool:
     """
     Return whether the cause is ambiguous: an exceeded quota or read-only file system looks like a failing disk.
     """
-    return primary_code(error) in _UNEXPLAINED
+    return primary_code(error) in _AMBIGUOUS
 
 
 def is_environmental(error: sqlite3.Error) -> bool:
     """Return whether the disk, a lock or memory caused the error, rather than an invalid statement."""
-    return primary_code(error) in _FAILED
+    return primary_code(error) in _ENVIRONMENTAL
 
 
-def stopped_short(error: sqlite3.Error) -> bool:
+def failed_before_commit_frame(error: sqlite3.Error) -> bool:
     """
     Return whether a COMMIT failed while writing to the write-ahead log, so that it cannot have taken effect.
 
@@ -68,7 +68,7 @@ def stopped_short(error: sqlite3.Error) -> bool:
     return is_full(error) or code == sqlite3.SQLITE_IOERR_WRITE
 
 
-def translated(error: sqlite3.Error) -> CallFSError:
+def to_client_error(error: sqlite3.Error) -> CallFSError:
     """
     Return the client-facing error for a failure that is known to have changed nothing.
 

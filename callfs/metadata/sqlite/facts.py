@@ -9,7 +9,7 @@ from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import LOCAL_KIND, instance_from_row, replication_from_row
 from callfs.metadata.sqlite import queries, statements
-from callfs.metadata.sqlite.rows import packed, with_inode_id
+from callfs.metadata.sqlite.rows import pack_id, with_inode_id
 from callfs.metadata.sqlite.transaction_cache import TransactionCache
 from callfs.model import Inode, Instance, Link, Replication
 
@@ -21,104 +21,108 @@ class SqliteFacts:
 
     counts_foreign = True
 
-    def __init__(self, view: TransactionCache, rules: int) -> None:
+    def __init__(self, cache: TransactionCache, rules: int) -> None:
         self.rules = rules
         self.enforces_mode = rules > 1
-        self._view = view
-        self._above: dict[str, tuple[str, ...]] = {}
+        self._cache = cache
+        self._ancestors_by_parent: dict[str, tuple[str, ...]] = {}
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
-        known = self._view.known
-        inode = known.by_id(inode_id)
+        inodes = self._cache.inodes
+        inode = inodes.by_id(inode_id)
         if inode is None:
-            inode = queries.inode_by_id(self._view.connection, inode_id)
+            inode = queries.inode_by_id(self._cache.connection, inode_id)
             if inode is not None:
-                known.learn(inode)
+                inodes.put(inode)
         return inode
 
     def chain(self, path: str) -> Sequence[Inode]:
         """Return the existing inodes along ``path``, root first."""
         wanted = (*self._ancestors(path), path)
-        known = self._view.known
+        inodes = self._cache.inodes
         try:
-            return known.chain(wanted)
+            return inodes.chain(wanted)
         except KeyError:
-            self._view.look_up(wanted)
-            return known.chain(wanted)
+            self._cache.look_up(wanted)
+            return inodes.chain(wanted)
 
     def _ancestors(self, path: str) -> tuple[str, ...]:
         """Return the paths of the ancestors, cached per parent directory."""
         if path == paths.ROOT:
             return ()
-        folder = paths.parent(path)
-        above = self._above.get(folder)
-        if above is None:
-            above = self._above[folder] = tuple(paths.ancestors(path))
-        return above
+        parent_path = paths.parent(path)
+        ancestors = self._ancestors_by_parent.get(parent_path)
+        if ancestors is None:
+            ancestors = self._ancestors_by_parent[parent_path] = tuple(paths.ancestors(path))
+        return ancestors
 
     def has_children(self, directory_id: str) -> bool:
         """Return whether the directory has any entries."""
-        return bool(self._view.connection.execute(sql.ANY_CHILD, (packed(directory_id),)).fetchall())
+        return bool(self._cache.connection.execute(sql.ANY_CHILD, (pack_id(directory_id),)).fetchall())
 
     def tree(self, directory: str, user: str) -> TreeFacts:
         """Count the descendants of ``directory``, and those that ``user`` does not own."""
-        rows = self._view.connection.execute(statements.OWNERS_IN_TREE, (self._top(directory), user)).fetchall()
+        rows = self._cache.connection.execute(
+            statements.OWNERS_IN_TREE, (self._stored_id(directory), user)
+        ).fetchall()
         return TreeFacts(*rows[0])
 
     def foreign_entries(self, directory_id: str) -> int:
         """Return the directory's foreign entry count."""
-        return self._view.foreign_entries(directory_id)
+        return self._cache.foreign_entries(directory_id)
 
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
         """Return the directory's foreign entry count if ``owner`` owned it."""
-        self._view.flush()
-        rows = self._view.connection.execute(sql.FOREIGN_ENTRIES, (packed(directory_id), owner)).fetchall()
+        self._cache.flush()
+        rows = self._cache.connection.execute(sql.FOREIGN_ENTRIES, (pack_id(directory_id), owner)).fetchall()
         return int(rows[0][0])
 
     def longest_path_bytes(self, directory: str) -> int:
         """Return the length of the longest path below ``directory``."""
         start = len(paths.subtree_start(directory).encode())
-        rows = self._view.connection.execute(statements.LONGEST_PATH, (start, self._top(directory))).fetchall()
+        rows = self._cache.connection.execute(
+            statements.LONGEST_PATH, (start, self._stored_id(directory))
+        ).fetchall()
         return int(rows[0][0])
 
-    def _top(self, directory: str) -> bytes | str:
-        return packed(self.chain(directory)[-1].id)
+    def _stored_id(self, directory: str) -> bytes | str:
+        return pack_id(self.chain(directory)[-1].id)
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
         """Return whether any of the blobs is condemned."""
-        return self._view.filled.condemned and any(
-            self._view.connection.execute("SELECT 1 FROM condemned WHERE blob_id = ?", (blob_id,)).fetchall()
+        return self._cache.non_empty.condemned and any(
+            self._cache.connection.execute("SELECT 1 FROM condemned WHERE blob_id = ?", (blob_id,)).fetchall()
             for blob_id in blob_ids
         )
 
     def replication(self, blob_id: str) -> Replication | None:
         """Return the replication queue entry for this blob."""
-        rows = self._view.connection.execute(sql.REPLICATION, (blob_id,)).fetchall()
+        rows = self._cache.connection.execute(sql.REPLICATION, (blob_id,)).fetchall()
         return replication_from_row(with_inode_id(rows[0])) if rows else None
 
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
-        return queries.get_link(self._view.connection, token_hash)
+        return queries.get_link(self._cache.connection, token_hash)
 
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""
-        rows = self._view.connection.execute(
+        rows = self._cache.connection.execute(
             "SELECT id, root_id, api_endpoint, last_seen_at FROM instances WHERE id = ?", (instance_id,)
         ).fetchall()
         return instance_from_row(rows[0]) if rows else None
 
-    def holdings(self, instance_id: str) -> InstanceUsage:
+    def instance_usage(self, instance_id: str) -> InstanceUsage:
         """Return the references that files and queues have to the node."""
-        copies = self._view.connection.execute(statements.COPIES_ON, (instance_id,)).fetchall()
-        waiting = self._view.connection.execute(sql.REPLICATIONS_ON, (instance_id, instance_id)).fetchall()
-        count = self._view.connection.execute(COUNT_GARBAGE_ON, (LOCAL_KIND, instance_id)).fetchall()[0][0]
+        copies = self._cache.connection.execute(statements.COPIES_ON, (instance_id,)).fetchall()
+        waiting = self._cache.connection.execute(sql.REPLICATIONS_ON, (instance_id, instance_id)).fetchall()
+        count = self._cache.connection.execute(COUNT_GARBAGE_ON, (LOCAL_KIND, instance_id)).fetchall()[0][0]
         return InstanceUsage(bool(copies), bool(waiting), count)
 
     def unfinished_import(self) -> str | None:
         """Return the ID of the unfinished import, if there is one."""
-        return queries.unfinished_import(self._view.connection)
+        return queries.unfinished_import(self._cache.connection)
 
     def is_empty(self) -> bool:
         """Return whether the store has only the root."""
-        return bool(self._view.connection.execute(sql.IS_EMPTY).fetchall()[0][0])
+        return bool(self._cache.connection.execute(sql.IS_EMPTY).fetchall()[0][0])

@@ -18,15 +18,24 @@ from callfs.metadata.commands import Command, CreateDirectory, CreateFile, Issue
 from callfs.metadata.decisions.imports import BeginImport, ImportRecords
 from callfs.metadata.decisions.write_locks import LockPath
 from callfs.metadata.sqlite.disk import DatabaseDisk, has_free_pages
-from callfs.metadata.sqlite.errors import is_contended, is_environmental, stopped_short
+from callfs.metadata.sqlite.errors import failed_before_commit_frame, is_contended, is_environmental
 from callfs.metadata.sqlite.transaction import RULES, Transaction
 from callfs.runtime.failpoints import Failpoint
 
 _CHECKPOINT_AFTER_CHANGES = 2000
 _RESTART_AFTER_FRAMES = 16_384
-_SETTLING_ATTEMPTS = 3
-_COUNT_UP = "UPDATE store SET settled = settled + 1"
-_ADDING = (CreateFile, PutFile, CreateDirectory, Move, IssueLink, LockPath, BeginImport, ImportRecords)
+_OVERWRITE_ATTEMPTS = 3
+_INCREMENT_COMMIT_COUNTER = "UPDATE store SET settled = settled + 1"
+_SPACE_CONSUMING_COMMANDS = (
+    CreateFile,
+    PutFile,
+    CreateDirectory,
+    Move,
+    IssueLink,
+    LockPath,
+    BeginImport,
+    ImportRecords,
+)
 """The commands that are rejected while the disk is full, which preserves the reserve for all others."""
 
 Outcome = Any
@@ -42,9 +51,9 @@ class _NotCommitted(Exception):
         retried.
     """
 
-    def __init__(self, answer: CallFSError, cause: sqlite3.Error, was_full: bool = False) -> None:
+    def __init__(self, client_error: CallFSError, cause: sqlite3.Error, was_full: bool = False) -> None:
         super().__init__(str(cause))
-        self.answer = answer
+        self.client_error = client_error
         self.cause = cause
         self.was_full = was_full
 
@@ -96,30 +105,30 @@ class GroupCommit:
             # The disk is full. The first commit attempt fails the same way, and later attempts have more space.
         return True
 
-    def carry_out(self, commands: Sequence[Command[Any]]) -> tuple[list[Outcome], bool]:
+    def execute(self, commands: Sequence[Command[Any]]) -> tuple[list[Outcome], bool]:
         """
         Apply commands in the open transaction and commit it.
 
         :return: the outcome of each command, and whether the transaction was committed.
         """
         outcomes: list[Outcome] = [None] * len(commands)
-        places: list[int] = list(range(len(commands)))
-        is_known = self.is_full
+        indexes: list[int] = list(range(len(commands)))
+        was_already_full = self.is_full
         if self.is_full:
-            self.is_full = not (self._disk.has_room() or self._has_free_pages())
-        found: list[Outcome] = []
+            self.is_full = not (self._disk.has_free_space() or self._has_free_pages())
+        results: list[Outcome] = []
         committed = False
         for _ in self._attempts():
             if self.is_full:
-                places = self._refuse_additions(commands, places, outcomes)
-            if not places:
+                indexes = self._reject_additions(commands, indexes, outcomes)
+            if not indexes:
                 self._roll_back()
                 return outcomes, False
             try:
-                found = self._commit([commands[place] for place in places])
+                results = self._commit([commands[index] for index in indexes])
             except _NotCommitted as failed:
-                found = [Failure(failed.answer) for _ in places]
-                if not (failed.was_full and (self.is_full or is_known)):
+                results = [Failure(failed.client_error) for _ in indexes]
+                if not (failed.was_full and (self.is_full or was_already_full)):
                     self._report(failed.cause)
                 if not failed.was_full:
                     break
@@ -127,8 +136,8 @@ class GroupCommit:
             else:
                 committed = True
                 break
-        for place, outcome in zip(places, found, strict=True):
-            outcomes[place] = outcome
+        for index, outcome in zip(indexes, results, strict=True):
+            outcomes[index] = outcome
         return outcomes, committed
 
     def _has_free_pages(self) -> bool:
@@ -147,17 +156,17 @@ class GroupCommit:
             self._checkpoint()
             yield
 
-    def _refuse_additions(
-        self, commands: Sequence[Command[Any]], places: list[int], outcomes: list[Outcome]
+    def _reject_additions(
+        self, commands: Sequence[Command[Any]], indexes: list[int], outcomes: list[Outcome]
     ) -> list[int]:
         """Reject the commands that would consume the reserve, and return the indexes of the others."""
-        refused = [place for place in places if isinstance(commands[place], _ADDING)]
-        if not refused:
-            return places
-        refusal = self._disk.refusal()
-        for place in refused:
-            outcomes[place] = Failure(refusal)
-        return [place for place in places if outcomes[place] is None]
+        rejected = [index for index in indexes if isinstance(commands[index], _SPACE_CONSUMING_COMMANDS)]
+        if not rejected:
+            return indexes
+        error = self._disk.disk_full_error()
+        for index in rejected:
+            outcomes[index] = Failure(error)
+        return [index for index in indexes if outcomes[index] is None]
 
     def _commit(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
         """
@@ -169,52 +178,52 @@ class GroupCommit:
             if not self._connection.in_transaction:
                 self._connection.execute("BEGIN IMMEDIATE")
             before = self._connection.total_changes
-            outcomes = self._outcomes(commands)
+            outcomes = self._apply_all(commands)
             if self._connection.total_changes != before:
-                self._mark()
+                self._count_commit()
         except sqlite3.Error as error:
             self._roll_back()
-            raise _NotCommitted(self._disk.translated(error), error, self._disk.is_full(error)) from error
+            raise _NotCommitted(self._disk.to_client_error(error), error, self._disk.is_full(error)) from error
         self._failpoint("metadata.before_commit")
         try:
             self._connection.execute("COMMIT")
         except sqlite3.Error as error:
             self._roll_back()
-            if stopped_short(error) and self._disk.is_full(error):
-                raise _NotCommitted(self._disk.refusal(), error, was_full=True) from error
-            if self._settled() or stopped_short(error):
-                raise _NotCommitted(self._disk.translated(error), error) from error
+            if failed_before_commit_frame(error) and self._disk.is_full(error):
+                raise _NotCommitted(self._disk.disk_full_error(), error, was_full=True) from error
+            if self._overwrite_failed_commit() or failed_before_commit_frame(error):
+                raise _NotCommitted(self._disk.to_client_error(error), error) from error
             unknown = OutcomeUnknown("the metadata store failed while saving this change")
             raise _NotCommitted(unknown, error) from error
         self._log_is_new = False
         self._failpoint("metadata.after_commit")
         return outcomes
 
-    def _mark(self) -> None:
+    def _count_commit(self) -> None:
         """Count this commit for :meth:`callfs.metadata.sqlite.database_file.DatabaseFile.check_log_belongs`."""
-        self._connection.execute(_COUNT_UP)
+        self._connection.execute(_INCREMENT_COMMIT_COUNTER)
         if self._log_is_new:
             # Force the unchanged header page into the log.
             self._connection.execute(f"PRAGMA user_version = {self._version}")
 
-    def _outcomes(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
+    def _apply_all(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
         """
         Apply commands in the open transaction.
 
         :raises sqlite3.Error: the disk, memory or a lock failed. The caller must roll back the whole transaction.
         """
         try:
-            return self._together(commands)
+            return self._apply_batched(commands)
         except Exception as error:
             _raise_environmental(error)
             # One command failed. Rerun each under a savepoint so that the others still take effect.
             self._connection.execute("ROLLBACK")
             self._connection.execute("BEGIN IMMEDIATE")
-            return [self._alone(command) for command in commands]
+            return [self._apply_with_savepoint(command) for command in commands]
 
-    def _together(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
+    def _apply_batched(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
         transaction = Transaction(self._connection, RULES)
-        transaction.expect(commands)
+        transaction.prefetch(commands)
         outcomes: list[Outcome] = []
         for command in commands:
             try:
@@ -224,7 +233,7 @@ class GroupCommit:
         transaction.flush()
         return outcomes
 
-    def _alone(self, command: Command[Any]) -> Outcome:
+    def _apply_with_savepoint(self, command: Command[Any]) -> Outcome:
         """Apply one command under its own savepoint."""
         self._connection.execute("SAVEPOINT command")
         transaction = Transaction(self._connection, RULES)
@@ -252,17 +261,17 @@ class GroupCommit:
             except sqlite3.Error:
                 self._log_failure("rollback of a metadata transaction failed")
 
-    def _settled(self) -> bool:
+    def _overwrite_failed_commit(self) -> bool:
         """
         Ensure that a failed commit can never take effect, and return whether that succeeded.
 
         SQLite treats the commit as rolled back, but all of its frames may be in the write-ahead log, and crash
         recovery would then apply them. A new commit overwrites those frames.
         """
-        for _ in range(_SETTLING_ATTEMPTS):
+        for _ in range(_OVERWRITE_ATTEMPTS):
             try:
                 self._connection.execute("BEGIN IMMEDIATE")
-                self._connection.execute(_COUNT_UP)
+                self._connection.execute(_INCREMENT_COMMIT_COUNTER)
                 self._connection.execute("COMMIT")
             except sqlite3.Error:
                 self._roll_back()

@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any
 
 from callfs import paths
-from callfs.metadata.export_format import InodeRecord, Record, kept_blob_ids, portions, with_contents
+from callfs.metadata.export_format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
 from callfs.metadata.sql import pages as sql_export
 from callfs.metadata.sql import statements as sql
@@ -27,13 +27,13 @@ from callfs.metadata.sql.rows import (
     link_from_row,
     placement,
     replication_from_row,
-    unpacked,
+    unpack_id,
 )
 from callfs.metadata.sql.walk import Entry, walk_all
 from callfs.metadata.sql.walk import walk as walk_tree
 from callfs.metadata.sqlite import statements
-from callfs.metadata.sqlite.rows import REMOVED, ROOT, packed, with_inode_id
-from callfs.metadata.sqlite.statements import MOST_JOINED
+from callfs.metadata.sqlite.rows import REMOVED, ROOT, pack_id, with_inode_id
+from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
 from callfs.model import INLINE, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.permissions import OTHERS_MAY_READ
 
@@ -44,8 +44,8 @@ NAMED_BLOBS = statements.NAMED_BLOBS
 CONDEMNED = sql.CONDEMNED
 REPLICATIONS = sql.REPLICATIONS
 
-_VISIBLE = ("", "", *(statements.visible_by_names(count) for count in range(2, MOST_JOINED + 1)))
-_BY_NAMES = ("", *(statements.by_names(count) for count in range(1, MOST_JOINED + 1)))
+_VISIBLE = ("", "", *(statements.visible_by_names(count) for count in range(2, MAX_JOINED_SEGMENTS + 1)))
+_BY_NAMES = ("", *(statements.by_names(count) for count in range(1, MAX_JOINED_SEGMENTS + 1)))
 
 
 def _rows_at(connection: sqlite3.Connection, path: str, user: str | None = None) -> list[Any]:
@@ -56,39 +56,39 @@ def _rows_at(connection: sqlite3.Connection, path: str, user: str | None = None)
     """
     if path == paths.ROOT:
         return connection.execute(statements.BY_ID, (ROOT,)).fetchall()
-    above, names = ROOT, path.split("/")[1:]
-    while len(names) > MOST_JOINED:
-        rows = _rows_below(connection, above, names[:MOST_JOINED], user)
-        if not rows or (user is not None and not _is_open(rows[0], user)):
+    parent_id, names = ROOT, path.split("/")[1:]
+    while len(names) > MAX_JOINED_SEGMENTS:
+        rows = _rows_below(connection, parent_id, names[:MAX_JOINED_SEGMENTS], user)
+        if not rows or (user is not None and not _is_accessible(rows[0], user)):
             return []
-        above, names = rows[0][0], names[MOST_JOINED:]
-    return _rows_below(connection, above, names, user)
+        parent_id, names = rows[0][0], names[MAX_JOINED_SEGMENTS:]
+    return _rows_below(connection, parent_id, names, user)
 
 
 def _rows_below(
-    connection: sqlite3.Connection, above: bytes | str, names: Sequence[str], user: str | None
+    connection: sqlite3.Connection, parent_id: bytes | str, names: Sequence[str], user: str | None
 ) -> list[Any]:
     if user is None or len(names) == 1:
-        return connection.execute(_BY_NAMES[len(names)], (above, *names)).fetchall()
-    return connection.execute(_VISIBLE[len(names)], (above, *names, user)).fetchall()
+        return connection.execute(_BY_NAMES[len(names)], (parent_id, *names)).fetchall()
+    return connection.execute(_VISIBLE[len(names)], (parent_id, *names, user)).fetchall()
 
 
-def _is_open(row: Sequence[Any], user: str) -> bool:
+def _is_accessible(row: Sequence[Any], user: str) -> bool:
     return bool(row[4] & OTHERS_MAY_READ) or row[5] == user
 
 
 def get(connection: sqlite3.Connection, path: str, user: str | None = None) -> Inode | None:
     """Return the inode at ``path``. See :func:`_rows_at` for ``user``."""
-    if paths.depth(path) > MOST_JOINED:
+    if paths.depth(path) > MAX_JOINED_SEGMENTS:
         with snapshot(connection):
             rows = _rows_at(connection, path, user)
     else:
         rows = _rows_at(connection, path, user)
-    return _remembered_inode(rows[0], path) if rows else None
+    return _cached_inode(rows[0], path) if rows else None
 
 
 # An unchanged row yields the same inode object, so values derived from the inode can be cached with it.
-_remembered_inode = lru_cache(2048)(inode_from_row)
+_cached_inode = lru_cache(2048)(inode_from_row)
 
 
 def get_visible(connection: sqlite3.Connection, path: str, principal: Principal) -> Inode | None:
@@ -119,12 +119,12 @@ def get_by_id(connection: sqlite3.Connection, inode_id: str) -> Inode | None:
 
 def inode_by_id(connection: sqlite3.Connection, inode_id: str) -> Inode | None:
     """Return the inode with this ID, or ``None`` if it is missing or in a removed tree. Requires a transaction."""
-    rows = connection.execute(statements.BY_ID, (packed(inode_id),)).fetchall()
-    path = Paths(connection).of(rows[0][0]) if rows else None
+    rows = connection.execute(statements.BY_ID, (pack_id(inode_id),)).fetchall()
+    path = PathResolver(connection).path_of(rows[0][0]) if rows else None
     return None if path is None else inode_from_row(rows[0], path)
 
 
-class Paths:
+class PathResolver:
     """
     A resolver that finds an inode's path by following its parents up to the root.
 
@@ -133,25 +133,25 @@ class Paths:
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
-        self._above: dict[bytes | str, tuple[bytes | str, str]] = {}
+        self._parents: dict[bytes | str, tuple[bytes | str, str]] = {}
 
-    def of(self, stored_id: bytes | str) -> str | None:
+    def path_of(self, stored_id: bytes | str) -> str | None:
         """Return an inode's path, truncated if it is very deep, or ``None`` if the inode is in a removed tree."""
         names: list[str] = []
         while stored_id not in (ROOT, REMOVED) and len(names) < paths.MAX_ANCESTOR_DEPTH:
-            stored_id, name = self._above.get(stored_id) or self._look_up(stored_id)
+            stored_id, name = self._parents.get(stored_id) or self._look_up(stored_id)
             names.append(name)
         return None if stored_id == REMOVED else paths.from_names(names[::-1], stored_id == ROOT)
 
     def _look_up(self, stored_id: bytes | str) -> tuple[bytes | str, str]:
-        if len(self._above) == _MOST_KEPT:
-            self._above.clear()
+        if len(self._parents) == _MAX_CACHED_PARENTS:
+            self._parents.clear()
         parent_id, name = self._connection.execute(statements.PARENT, (stored_id,)).fetchall()[0]
-        self._above[stored_id] = parent_id, name
+        self._parents[stored_id] = parent_id, name
         return parent_id, name
 
 
-_MOST_KEPT = 100_000
+_MAX_CACHED_PARENTS = 100_000
 
 
 def get_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
@@ -171,47 +171,51 @@ def list_children(
     connection: sqlite3.Connection, directory_id: str, after_name: str, limit: int
 ) -> Sequence[Inode]:
     """Return a page of a directory's children. The root is its own parent, but its empty name excludes it."""
-    stored_id = packed(directory_id)
+    stored_id = pack_id(directory_id)
     with snapshot(connection):
         rows = connection.execute(statements.CHILDREN, (stored_id, after_name, limit)).fetchall()
-        folder = Paths(connection).of(stored_id) if rows else None
-    if folder is None or not paths.is_addressable(folder):
+        directory_path = PathResolver(connection).path_of(stored_id) if rows else None
+    if directory_path is None or not paths.is_addressable(directory_path):
         return []
-    return [inode_from_row(row, paths.join(folder, row[2])) for row in rows]
+    return [inode_from_row(row, paths.join(directory_path, row[2])) for row in rows]
 
 
 def walk(
     connection: sqlite3.Connection, directory: str, after_path: str, max_depth: int | None, limit: int
 ) -> Sequence[Inode]:
     """Return a page of a directory's descendants."""
-    deepest = None if max_depth is None else paths.depth(directory) + 1 + max_depth
+    absolute_depth = None if max_depth is None else paths.depth(directory) + 1 + max_depth
     with snapshot(connection):
         top = _rows_at(connection, directory)
-        return list(islice(_walked(connection, directory, top[0][0], after_path, deepest), limit)) if top else []
+        return (
+            list(islice(_walk_inodes(connection, directory, top[0][0], after_path, absolute_depth), limit))
+            if top
+            else []
+        )
 
 
 def walk_below(connection: sqlite3.Connection, directory_id: str, after_path: str, limit: int) -> Sequence[Inode]:
     """Return a page of the descendants of the directory with this ID."""
     with snapshot(connection):
-        return list(islice(_walked(connection, paths.ELLIPSIS, packed(directory_id), after_path), limit))
+        return list(islice(_walk_inodes(connection, paths.ELLIPSIS, pack_id(directory_id), after_path), limit))
 
 
-def _walked(
+def _walk_inodes(
     connection: sqlite3.Connection,
     directory: str,
     stored_id: bytes | str,
     after_path: str = "",
-    deepest: int | None = None,
+    absolute_depth: int | None = None,
 ) -> Iterator[Inode]:
     """Yield a directory's descendants in path order. Requires a transaction."""
 
-    def children(folder_id: Any, after_name: str, limit: int) -> Sequence[Entry]:
-        return _entries(connection.execute(statements.CHILDREN, (folder_id, after_name, limit)))
+    def children(directory_id: Any, after_name: str, limit: int) -> Sequence[Entry]:
+        return _entries(connection.execute(statements.CHILDREN, (directory_id, after_name, limit)))
 
-    def named(folder_id: Any, names: Sequence[str]) -> Sequence[Entry]:
-        return _entries(connection.execute(statements.NAMED_CHILDREN, (folder_id, json.dumps(names))))
+    def named(directory_id: Any, names: Sequence[str]) -> Sequence[Entry]:
+        return _entries(connection.execute(statements.NAMED_CHILDREN, (directory_id, json.dumps(names))))
 
-    for path, entry in walk_tree(children, named, (directory, stored_id), after_path, deepest):
+    for path, entry in walk_tree(children, named, (directory, stored_id), after_path, absolute_depth):
         yield inode_from_row(entry.row, path)
 
 
@@ -261,9 +265,12 @@ def list_blobs(
             rows = connection.execute(statements.BLOBS, (after_id, limit)).fetchall()
         else:
             rows = connection.execute(statements.BLOBS_ON, (instance_id, after_id, limit)).fetchall()
-        where = Paths(connection)
+        resolver = PathResolver(connection)
         return [
-            (BlobRef(row[0], row[1], row[2], placement(row[3], row[4])), paths.shortened(where.of(row[5]) or ""))
+            (
+                BlobRef(row[0], row[1], row[2], placement(row[3], row[4])),
+                paths.shortened(resolver.path_of(row[5]) or ""),
+            )
             for row in rows
         ]
 
@@ -271,8 +278,8 @@ def list_blobs(
 def get_by_blob(connection: sqlite3.Connection, blob_id: str) -> Inode | None:
     """Return the file that references this blob."""
     with snapshot(connection):
-        rows = connection.execute(statements.HOLDER, (blob_id,)).fetchall()
-        return inode_by_id(connection, unpacked(rows[0][0])) if rows else None
+        rows = connection.execute(statements.INODE_OF_BLOB, (blob_id,)).fetchall()
+        return inode_by_id(connection, unpack_id(rows[0][0])) if rows else None
 
 
 def replications(connection: sqlite3.Connection, now: int, by: str, limit: int) -> Sequence[Replication]:
@@ -320,9 +327,9 @@ def export(connection: sqlite3.Connection, consume: Callable[[Sequence[Record]],
     with snapshot(connection):
         root = connection.execute(statements.BY_ID, (ROOT,)).fetchall()[0]
         consume([InodeRecord(inode=inode_from_row(root, paths.ROOT))])
-        inodes = walk_all(lambda path, inode_id: _walked(connection, path, packed(inode_id)))
-        for page in portions(InodeRecord(inode=inode) for inode in inodes):
-            contents = {blob_id: get_content(connection, blob_id) or b"" for blob_id in kept_blob_ids(page)}
+        inodes = walk_all(lambda path, inode_id: _walk_inodes(connection, path, pack_id(inode_id)))
+        for page in batch_records(InodeRecord(inode=inode) for inode in inodes):
+            contents = {blob_id: get_content(connection, blob_id) or b"" for blob_id in inline_data_blob_ids(page)}
             consume(with_contents(page, contents))
         with closing(sql_export.queue_pages(lambda query: _pages(connection, query))) as pages:
             for records in pages:
@@ -345,7 +352,7 @@ def snapshot(connection: sqlite3.Connection) -> Iterator[None]:
         connection.execute("ROLLBACK")
 
 
-_MOST_FINDINGS = 1000
+_MAX_FINDINGS = 1000
 
 
 def verify(connection: sqlite3.Connection) -> Sequence[str]:
@@ -355,11 +362,11 @@ def verify(connection: sqlite3.Connection) -> Sequence[str]:
     :return: one sentence per problem, or an empty sequence.
     """
     with snapshot(connection):
-        damage = [row[0] for row in connection.execute(f"PRAGMA integrity_check({_MOST_FINDINGS})").fetchall()]
+        damage = [row[0] for row in connection.execute(f"PRAGMA integrity_check({_MAX_FINDINGS})").fetchall()]
         if damage != ["ok"]:
             return [f"the database file: {finding}" for finding in damage]
         return [
-            sentence.format(row[0])
-            for sentence, query in statements.invariants()
-            for row in connection.execute(f"{query} LIMIT {_MOST_FINDINGS}").fetchall()
+            template.format(row[0])
+            for template, query in statements.invariants()
+            for row in connection.execute(f"{query} LIMIT {_MAX_FINDINGS}").fetchall()
         ]

@@ -16,12 +16,12 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.sqlite.activity import WriterActivity
-from callfs.metadata.sqlite.errors import is_contended, is_damaged, translated
+from callfs.metadata.sqlite.errors import is_contended, is_damaged, to_client_error
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.runtime.deferreds import is_settled, shielded, with_timeout
 from callfs.telemetry.metrics import Metrics
 
-_UNKNOWN: Any = object()
+_MISSING: Any = object()
 
 T = TypeVar("T")
 Query = Callable[..., T]
@@ -30,10 +30,10 @@ Query = Callable[..., T]
 _INLINE_ROWS = 64
 """The largest page that is read on the reactor thread, where it costs less than a thread handoff."""
 
-_MOST_ANSWERS = 2048
+_MAX_CACHED_RESULTS = 2048
 _DATA_VERSION = "PRAGMA data_version"
 """Returns a number that changes whenever another connection commits."""
-_BELIEVED_SECONDS = 0.2
+_ACTIVITY_TRUST_SECONDS = 0.2
 """
 How long the writer's activity counter is trusted after the last ``data_version`` query.
 
@@ -65,7 +65,7 @@ class Readers:
         pool: ThreadPool,
         op_timeout_seconds: float,
         observer: Metrics,
-        damaged: Callable[[], None] = lambda: None,
+        on_corruption: Callable[[], None] = lambda: None,
         activity: WriterActivity | None = None,
     ) -> None:
         self._connect = connect
@@ -74,20 +74,20 @@ class Readers:
         self._pool = pool
         self._op_timeout_seconds = op_timeout_seconds
         self._observer = observer
-        self._damaged = damaged
+        self._on_corruption = on_corruption
         self._inline = connect(False)
         self._activity = activity
-        self._at_rest: int | None = None
-        self._asked_at = 0.0
+        self._idle_sequence: int | None = None
+        self._checked_at = 0.0
         self._version = -1
-        self._answers: dict[tuple[Any, ...], Any] = {}
+        self._results: dict[tuple[Any, ...], Any] = {}
         self._lock = threading.Lock()
         self._idle: list[sqlite3.Connection] = []
         self._busy: list[sqlite3.Connection] = []
-        self._under_way: list[Deferred[Any]] = []
+        self._in_flight: list[Deferred[Any]] = []
         self._closed = False
 
-    def at_once(self, query: Query[T], *args: Any) -> T:
+    def run_sync(self, query: Query[T], *args: Any) -> T:
         """
         Run a query that takes microseconds, synchronously.
 
@@ -95,56 +95,60 @@ class Readers:
         :raises sqlite3.Error: the query failed. :meth:`inline` can retry it or translate the error.
         """
         if self._closed:
-            raise _closed()
+            raise _closed_error()
         return query(self._inline, *args)
 
     def inline(self, query: Query[T], *args: Any) -> Deferred[T]:
         """Run a query that takes microseconds on the reactor thread, or in the pool if the database is busy."""
         try:
-            return succeed(self.at_once(query, *args))
+            return succeed(self.run_sync(query, *args))
         except MetadataUnavailable as error:
             return fail(error)
         except sqlite3.Error as error:
             if is_contended(error):
                 return self.threaded(query, *args)
-            return fail(self._refusal(error))
+            return fail(self._handle_error(error))
 
-    def remembered(self, is_small: Callable[[T], bool], query: Query[T], *args: Any) -> Deferred[T]:
+    def cached(self, is_small: Callable[[T], bool], query: Query[T], *args: Any) -> Deferred[T]:
         """
         Like :meth:`inline`, but reuse the previous result if nothing has been committed since.
 
         :param is_small: returns whether a result is small enough to cache.
         """
         if self._closed:
-            return fail(_closed())
+            return fail(_closed_error())
         try:
-            self._forget_what_may_have_changed()
+            self._invalidate_if_changed()
         except sqlite3.Error:
             return self.inline(query, *args)
         key = (query, *args)
-        known = self._answers.get(key, _UNKNOWN)
-        if known is not _UNKNOWN:
-            return succeed(known)
-        answer = self.inline(query, *args)
-        if is_settled(answer):
-            found: Any = answer.result
+        cached_result = self._results.get(key, _MISSING)
+        if cached_result is not _MISSING:
+            return succeed(cached_result)
+        deferred = self.inline(query, *args)
+        if is_settled(deferred):
+            found: Any = deferred.result
             if not isinstance(found, Failure) and is_small(found):
-                if len(self._answers) >= _MOST_ANSWERS:
-                    self._answers.clear()
-                self._answers[key] = found
-        return answer
+                if len(self._results) >= _MAX_CACHED_RESULTS:
+                    self._results.clear()
+                self._results[key] = found
+        return deferred
 
-    def _forget_what_may_have_changed(self) -> None:
+    def _invalidate_if_changed(self) -> None:
         """Clear the cache after a commit. Query the database only if the activity counter cannot rule one out."""
-        at_rest = None if self._activity is None else self._activity.at_rest()
+        idle_sequence = None if self._activity is None else self._activity.idle_sequence()
         now = self._clock.seconds()
-        if at_rest is not None and at_rest == self._at_rest and now < self._asked_at + _BELIEVED_SECONDS:
+        if (
+            idle_sequence is not None
+            and idle_sequence == self._idle_sequence
+            and now < self._checked_at + _ACTIVITY_TRUST_SECONDS
+        ):
             return
         version = self._inline.execute(_DATA_VERSION).fetchone()[0]
         if version != self._version:
-            self._answers.clear()
+            self._results.clear()
             self._version = version
-        self._at_rest, self._asked_at = at_rest, now
+        self._idle_sequence, self._checked_at = idle_sequence, now
 
     def page(self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:
         """
@@ -169,30 +173,32 @@ class Readers:
         :param limited: whether the read timeout applies.
         """
         if self._closed:
-            return fail(_closed())
+            return fail(_closed_error())
         work: Deferred[T] = deferToThreadPool(self._reactor, self._pool, self._run, query, *args)
-        self._under_way.append(work)
-        work.addBoth(self._ended, work)
-        answer = shielded(work)
-        return with_timeout(answer, self._op_timeout_seconds, self._clock, _too_slow) if limited else answer
+        self._in_flight.append(work)
+        work.addBoth(self._on_finished, work)
+        deferred = shielded(work)
+        return (
+            with_timeout(deferred, self._op_timeout_seconds, self._clock, _timeout_error) if limited else deferred
+        )
 
-    def _ended(self, result: T | Failure, work: Deferred[Any]) -> T | Failure:
-        self._under_way.remove(work)
+    def _on_finished(self, result: T | Failure, work: Deferred[Any]) -> T | Failure:
+        self._in_flight.remove(work)
         if isinstance(result, Failure) and isinstance(result.value, sqlite3.Error):
-            return Failure(self._refusal(result.value))
+            return Failure(self._handle_error(result.value))
         return result
 
-    def _refusal(self, error: sqlite3.Error) -> Exception:
+    def _handle_error(self, error: sqlite3.Error) -> Exception:
         if error.__class__ is sqlite3.OperationalError and self._closed:
-            return _closed()
+            return _closed_error()
         report_fault(self._log, self._observer, error)
         if is_damaged(error):
-            self._damaged()
-        return translated(error)
+            self._on_corruption()
+        return to_client_error(error)
 
     def _run(self, query: Query[T], *args: Any) -> T:
         """Run a query on a pooled connection. Called on a pool thread."""
-        connection = self._taken()
+        connection = self._acquire_connection()
         try:
             return query(connection, *args)
         finally:
@@ -200,7 +206,7 @@ class Readers:
                 self._busy.remove(connection)
                 self._idle.append(connection)
 
-    def _taken(self) -> sqlite3.Connection:
+    def _acquire_connection(self) -> sqlite3.Connection:
         with self._lock:
             connection = self._idle.pop() if self._idle else None
             if connection is not None:
@@ -217,7 +223,7 @@ class Readers:
         with self._lock:
             for connection in self._busy:
                 connection.interrupt()
-        waiting = DeferredList([shielded(work) for work in self._under_way], consumeErrors=True)
+        waiting = DeferredList([shielded(work) for work in self._in_flight], consumeErrors=True)
         return waiting.addCallback(self._close_connections)
 
     def _close_connections(self, _results: object) -> None:
@@ -225,9 +231,9 @@ class Readers:
             connection.close()
 
 
-def _closed() -> MetadataUnavailable:
+def _closed_error() -> MetadataUnavailable:
     return MetadataUnavailable("the metadata store is closed")
 
 
-def _too_slow() -> MetadataUnavailable:
+def _timeout_error() -> MetadataUnavailable:
     return MetadataUnavailable("the metadata store didn't respond in time")

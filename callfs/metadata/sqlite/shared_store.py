@@ -28,25 +28,25 @@ class SharedSqliteStore(SqliteStore):
         self,
         *args: Any,
         submit: Callable[[Command[Any]], Deferred[Any]],
-        damaged: Callable[[], None],
+        on_corruption: Callable[[], None],
         activity: WriterActivity | None = None,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
         self._activity = activity
         self._submit = submit
-        self._damaged = damaged
+        self._on_corruption = on_corruption
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """Connect. The main process has already prepared the database and holds its lock."""
-        self._file.check_place()
+        self._file.check_location()
         self._readers = self._new_readers()
-        self.store_id = self._readers.at_once(_id)
+        self.store_id = self._readers.run_sync(_id)
 
     def stop_changes(self) -> None:
         """See :class:`SqliteStore`."""
-        self._damaged()
+        self._on_corruption()
 
     def apply(self, command: Command[R]) -> Deferred[R]:
         """

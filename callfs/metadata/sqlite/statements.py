@@ -14,7 +14,7 @@ from callfs.permissions import OTHERS_MAY_READ
 
 # ruff: noqa: S608 -- statements are built only from constants and "?" placeholders
 
-MOST_JOINED = 12
+MAX_JOINED_SEGMENTS = 12
 """The maximum number of path segments resolved per statement. It is small enough to keep query planning cheap."""
 
 _OTHER_BLOBS = """CASE WHEN b.layout IS NULL
@@ -31,9 +31,9 @@ _INLINE_PLACE = 0
 """The number in the ``places`` table for inline content."""
 ERASURE_PLACE = -2
 """The number in the ``places`` table for erasure-coded content. Each shard has its own placement."""
-_KEPT = f"({_INLINE_PLACE}, {ERASURE_PLACE})"
+_INLINE_DATA_PLACES = f"({_INLINE_PLACE}, {ERASURE_PLACE})"
 """The placements of blobs that have a row in ``contents`` instead of data on a backend."""
-_LAST_NUMBER = (1 << 63) - 1
+_MAX_ROWID = (1 << 63) - 1
 _BLOB = "LEFT JOIN blobs b ON b.inode_id = i.id AND b.role = 0 LEFT JOIN places p ON p.number = b.place"
 
 
@@ -43,9 +43,9 @@ def _inodes(rest: str, source: str = "inodes i") -> str:
 
 def by_names(count: int) -> str:
     """Return the query that resolves ``count`` segments. Parameters: the starting inode's ID, then the segments."""
-    above = [f"a{number}" for number in range(count - 1)]
-    source = " CROSS JOIN ".join(f"inodes {table}" for table in [*above, "i"])
-    steps = zip([*above, "i"], ["?", *(f"{table}.id" for table in above)], strict=True)
+    aliases = [f"a{number}" for number in range(count - 1)]
+    source = " CROSS JOIN ".join(f"inodes {table}" for table in [*aliases, "i"])
+    steps = zip([*aliases, "i"], ["?", *(f"{table}.id" for table in aliases)], strict=True)
     # Parameters are bound in textual order: the ID, then each segment.
     where = " AND ".join(f"{table}.parent_id = {parent} AND {table}.name = ?" for table, parent in steps)
     return _inodes(f"WHERE {where}", source)
@@ -58,13 +58,13 @@ def visible_by_names(count: int) -> str:
     The user is the last parameter. ``count`` must be greater than 1.
     """
     user = f"?{count + 2}"
-    closed = " AND ".join(
+    accessible = " AND ".join(
         f"(a{number}.mode & {OTHERS_MAY_READ} OR a{number}.owner = {user})" for number in range(count - 1)
     )
-    return f"{by_names(count)} AND {closed}"
+    return f"{by_names(count)} AND {accessible}"
 
 
-def some_names(count: int) -> str:
+def batch_lookup(count: int) -> str:
     """Return the query that looks up ``count`` entries. Parameters per entry: a tag number, parent ID and name."""
     values = ", ".join(["(?, ?, ?)"] * count)
     return f"""WITH w (number, parent_id, name) AS (VALUES {values}) SELECT {INODE_COLUMNS}, w.number FROM w
@@ -88,7 +88,7 @@ BLOBS_ON = """SELECT b.blob_id, b.size, b.sha256, p.kind, p.instance_id, b.inode
 NAMED_BLOBS = f"""SELECT blob_id FROM json_each(?1) w
     JOIN blobs n ON n.blob_id = w.value AND n.place <> {ERASURE_PLACE}
     UNION SELECT blob_id FROM json_each(?1) w JOIN garbage g ON g.blob_id = w.value"""
-HOLDER = "SELECT inode_id FROM blobs WHERE blob_id = ?"
+INODE_OF_BLOB = "SELECT inode_id FROM blobs WHERE blob_id = ?"
 COPIES_ON = """SELECT 1 FROM places p CROSS JOIN blobs b ON b.place = p.number AND b.place > 0
     WHERE p.instance_id = ? LIMIT 1"""
 
@@ -96,13 +96,13 @@ PLACES = "SELECT kind, instance_id, number FROM places"
 ADD_PLACE = "INSERT INTO places (number, kind, instance_id) VALUES (?, ?, ?) RETURNING number"
 """If the number is NULL, SQLite assigns the next one."""
 
-OTHERS = "SELECT others FROM inodes WHERE id = ?"
-COUNT_FOREIGN = "UPDATE inodes SET others = ? WHERE id = ?"
+GET_FOREIGN_COUNT = "SELECT others FROM inodes WHERE id = ?"
+SET_FOREIGN_COUNT = "UPDATE inodes SET others = ? WHERE id = ?"
 DETACH = "UPDATE inodes SET parent_id = ?, name = ? WHERE id = ?"
 ADD_TOP = f"""INSERT INTO inodes (parent_id, name, id, is_directory, mode, owner, mtime, ctime, created_at,
     generation) VALUES (?1, '', ?1, 1, {DIRECTORY_MODE}, '{ROOT_USER}', 0, 0, 0, 1)"""
 """Inserts the root or the directory of removed trees."""
-REVISE_INODE = """UPDATE inodes SET mode = ?, owner = ?, mtime = ?, ctime = ?, generation = ?, content_type = ?,
+UPDATE_ATTRIBUTES = """UPDATE inodes SET mode = ?, owner = ?, mtime = ?, ctime = ?, generation = ?, content_type = ?,
     content_id = ?, headers = ? WHERE id = ?"""
 """Like ``sql.CHANGE_INODE``, but leaves the parent and name unchanged, so that the row does not move."""
 TOUCH_DIRECTORY = "UPDATE inodes SET mtime = ?, ctime = ?, generation = generation + 1 WHERE id = ?"
@@ -134,9 +134,9 @@ WITHOUT_REMOVED = f"""{removed_trees(_REMOVED)},
     links AS (SELECT * FROM main.links WHERE inode_id NOT IN (SELECT id FROM removed)),
     replications AS (SELECT * FROM main.replications WHERE inode_id NOT IN (SELECT id FROM removed)),
     garbage AS (SELECT * FROM main.garbage UNION ALL
-    SELECT {_LAST_NUMBER}, b.blob_id, p.kind, p.instance_id, b.size, b.sha256, 0
+    SELECT {_MAX_ROWID}, b.blob_id, p.kind, p.instance_id, b.size, b.sha256, 0
     FROM removed JOIN blobs b ON b.inode_id = removed.id JOIN places p ON p.number = b.place
-    WHERE b.place NOT IN {_KEPT})"""
+    WHERE b.place NOT IN {_INLINE_DATA_PLACES})"""
 """
 A ``WITH`` clause that presents the queues as they will be once all removed trees are purged.
 
@@ -144,7 +144,7 @@ It shadows the real tables. Blobs in removed trees appear as garbage that can be
 """
 
 
-def bury(whose: str) -> str:
+def queue_garbage(condition: str) -> str:
     """
     Return the statement that queues the blobs of some inodes as garbage.
 
@@ -157,17 +157,17 @@ def bury(whose: str) -> str:
     """
     return f"""INSERT INTO garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
     SELECT blob_id, p.kind, p.instance_id, size, sha256, CASE WHEN p.kind = ? AND role >= 0 THEN ? ELSE ? END
-    FROM blobs JOIN places p ON p.number = place WHERE {whose} AND place NOT IN {_KEPT} ORDER BY blob_id"""
+    FROM blobs JOIN places p ON p.number = place WHERE {condition} AND place NOT IN {_INLINE_DATA_PLACES} ORDER BY blob_id"""
 
 
-def drop_contents(whose: str) -> str:
+def drop_contents(condition: str) -> str:
     """
     Return the statement that deletes the inline data of some inodes. Run it before deleting their blob rows.
 
     :param condition: see :func:`queue_garbage`.
     """
     return f"""DELETE FROM contents
-    WHERE blob_id IN (SELECT blob_id FROM blobs WHERE {whose} AND place IN {_KEPT})"""
+    WHERE blob_id IN (SELECT blob_id FROM blobs WHERE {condition} AND place IN {_INLINE_DATA_PLACES})"""
 
 
 def in_tree(statement: str) -> str:
@@ -177,8 +177,8 @@ def in_tree(statement: str) -> str:
 
 def invariants() -> tuple[tuple[str, str], ...]:
     """Return a message template and a query for violations of each invariant that CallFS relies on."""
-    shown = "hex({})".format
+    as_text = "hex({})".format
     return (
-        *shared_invariants(_REMOVED, shown),
-        *invariants_of_contents(f"b.place = {_INLINE_PLACE}", f"b.place = {ERASURE_PLACE}", shown),
+        *shared_invariants(_REMOVED, as_text),
+        *invariants_of_contents(f"b.place = {_INLINE_PLACE}", f"b.place = {ERASURE_PLACE}", as_text),
     )

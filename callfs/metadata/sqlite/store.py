@@ -23,7 +23,7 @@ from callfs.metadata.reads import StoreReads
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.database_file import DatabaseFile, FileLock
-from callfs.metadata.sqlite.disk import READ_ONLY, DatabaseDisk, has_free_pages
+from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, has_free_pages
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal
@@ -36,7 +36,7 @@ R = TypeVar("R")
 
 _WRITER_BUSY_SECONDS = 0.1
 """How long each attempt to begin a transaction waits for another process before it is retried."""
-_MOST_REMEMBERED_BYTES = 4096
+_MAX_CACHED_CONTENT_BYTES = 4096
 """The maximum size of inline content in the read cache."""
 
 
@@ -64,13 +64,13 @@ class SqliteStore(StoreReads):
     queries = queries
     rules = 2
     enforces_mode = True
-    keeps_headers = True
-    keeps_contents = True
-    keeps_shards = True
-    queues_repairs = True
-    keeps_link_terms = True
-    knows_copies = True
-    marks_draining = True
+    supports_headers = True
+    supports_inline_content = True
+    supports_shards = True
+    supports_repair_queue = True
+    supports_link_terms = True
+    supports_copy_tracking = True
+    supports_draining = True
 
     def __init__(
         self,
@@ -98,10 +98,10 @@ class SqliteStore(StoreReads):
         self._failpoint = failpoint
         self._log_may_be_torn = log_may_be_torn
         # Resolve symlinks, because the lock and reserve files belong next to the actual database file.
-        place = Path(os.path.realpath(path))
-        self._file = DatabaseFile(place, read_only, op_timeout_seconds)
-        self._disk = DatabaseDisk(place)
-        self._lock = FileLock(place)
+        real_path = Path(os.path.realpath(path))
+        self._file = DatabaseFile(real_path, read_only, op_timeout_seconds)
+        self._disk = DatabaseDisk(real_path)
+        self._lock = FileLock(real_path)
         self._activity = None if read_only else activity or WriterActivity()
         self._readers: Readers | None = None
         self._writer: CommandWriter | None = None
@@ -116,13 +116,15 @@ class SqliteStore(StoreReads):
         :raises callfs.metadata.interfaces.StoreUnusable: the message gives the reason. No resources remain held.
         """
         try:
-            writing = await deferToThreadPool(self._reactor, self._pool, self._prepare, importing, expected_id)
+            write_connection = await deferToThreadPool(
+                self._reactor, self._pool, self._prepare, importing, expected_id
+            )
             self._readers = self._new_readers()
         except BaseException:
             self._lock.release()
             raise
-        if writing is not None:
-            self._writer = self._new_writer(writing)
+        if write_connection is not None:
+            self._writer = self._new_writer(write_connection)
             self._writer.start()
 
     def _new_readers(self) -> Readers:
@@ -133,7 +135,7 @@ class SqliteStore(StoreReads):
             pool=self._pool,
             op_timeout_seconds=self._op_timeout_seconds,
             observer=self._observer,
-            damaged=self.stop_changes,
+            on_corruption=self.stop_changes,
             activity=self._activity,
         )
 
@@ -160,7 +162,7 @@ class SqliteStore(StoreReads):
         """
         self._file.check_expected(expected_id)
         if not self._file.read_only:
-            self._file.check_place()
+            self._file.check_location()
             self._lock.acquire()
         if not self._log_may_be_torn:
             self._file.check_write_ahead_log()
@@ -168,19 +170,19 @@ class SqliteStore(StoreReads):
             self._file.check_log_belongs()
         while True:
             try:
-                writing = self._open_database(importing, expected_id)
+                write_connection = self._open_database(importing, expected_id)
             except (StoreUnusable, sqlite3.Error) as error:
                 cause = error if isinstance(error, sqlite3.Error) else error.__cause__
-                explanation = self._disk.explained(cause) if isinstance(cause, sqlite3.Error) else None
+                explanation = self._disk.describe_problem(cause) if isinstance(cause, sqlite3.Error) else None
                 if explanation is None:
                     raise
                 # Startup needs some disk space for the write-ahead log index that all connections share.
                 if self._file.read_only or not self._disk.reserve.release():
                     raise StoreUnusable(f"can't use the database {self._file.path}: {explanation}") from cause
             else:
-                if writing is not None:
+                if write_connection is not None:
                     self._disk.reserve.hold()
-                return writing
+                return write_connection
 
     def _open_database(self, importing: bool, expected_id: str | None) -> sqlite3.Connection | None:
         self._file.prepare(self._token_bytes, expected_id)
@@ -220,7 +222,7 @@ class SqliteStore(StoreReads):
     def has_free_pages(self) -> bool:
         """Return whether the database can store more small files without growing."""
         try:
-            return self._readers is not None and self._readers.at_once(has_free_pages)
+            return self._readers is not None and self._readers.run_sync(has_free_pages)
         except (MetadataUnavailable, sqlite3.Error):
             return False
 
@@ -232,7 +234,7 @@ class SqliteStore(StoreReads):
         taken it, it runs to completion.
         """
         if self._file.is_unwritable:
-            return fail(InsufficientStorage(READ_ONLY))
+            return fail(InsufficientStorage(READ_ONLY_MESSAGE))
         if self._writer is None:
             reason = "was opened for reading only" if self._file.read_only else "isn't open"
             return fail(MetadataUnavailable(f"the metadata store {reason}"))
@@ -245,7 +247,7 @@ class SqliteStore(StoreReads):
     def _look_up_file(self, path: str, principal: Principal | None) -> Deferred[StoredFile | None]:
         if self._readers is None:
             return _not_open()
-        return self._readers.remembered(_is_small, queries.get_with_content, path, principal)
+        return self._readers.cached(_is_small, queries.get_with_content, path, principal)
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
@@ -261,7 +263,7 @@ class SqliteStore(StoreReads):
 
 
 def _is_small(file: StoredFile | None) -> bool:
-    return file is None or file.content is None or len(file.content) <= _MOST_REMEMBERED_BYTES
+    return file is None or file.content is None or len(file.content) <= _MAX_CACHED_CONTENT_BYTES
 
 
 def _probe(connection: sqlite3.Connection) -> None:

@@ -32,24 +32,24 @@ from callfs.metadata.decisions.effects import Retention
 from callfs.metadata.decisions.imports import ClearImport
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.sql import statements as sql
-from callfs.metadata.sql.rows import LOCAL_KIND, unpacked
+from callfs.metadata.sql.rows import LOCAL_KIND, unpack_id
 from callfs.metadata.sqlite import queries, statements
 from callfs.metadata.sqlite.effects import EFFECTS
 from callfs.metadata.sqlite.facts import SqliteFacts
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
-from callfs.metadata.sqlite.transaction_cache import MOST_KNOWN, TransactionCache
+from callfs.metadata.sqlite.transaction_cache import MAX_CACHED_PATHS, TransactionCache
 
 # ruff: noqa: S608 -- statements are built only from constants and "?" placeholders
 
 
 PURGE_LINKS = f"DELETE FROM links WHERE token_hash IN ({sql.OLD_LINKS})"
 
-_MOST_EXPECTED = 4096
+_MAX_PREFETCH_SEGMENTS = 4096
 _CLEAR_INODE = (
-    sql.unlink(sql.OF_INODE),
-    sql.unqueue(sql.OF_INODE),
+    sql.delete_links(sql.OF_INODE),
+    sql.delete_replications(sql.OF_INODE),
     statements.drop_contents(sql.OF_INODE),
-    sql.unname_blobs(sql.OF_INODE),
+    sql.delete_blobs(sql.OF_INODE),
     sql.REMOVE_INODE,
 )
 
@@ -71,14 +71,18 @@ class Transaction:
     """
 
     def __init__(self, connection: sqlite3.Connection, rules: int) -> None:
-        self._view = TransactionCache(connection)
-        self._facts = SqliteFacts(self._view, rules)
+        self._cache = TransactionCache(connection)
+        self._facts = SqliteFacts(self._cache, rules)
 
-    def expect(self, commands: Iterable[Command[Any]]) -> None:
+    def prefetch(self, commands: Iterable[Command[Any]]) -> None:
         """Load the paths that upcoming commands will need, in batches. The commands do not have to be applied."""
-        asked = [getattr(command, name) for command in commands for name in _PATHS.get(type(command), ())]
+        needed_paths = [
+            getattr(command, name) for command in commands for name in _PATH_FIELDS.get(type(command), ())
+        ]
         # The limit counts path segments, because each path also loads its ancestors.
-        self._view.look_up(asked[: bisect_right([*accumulate(map(paths.depth, asked))], _MOST_EXPECTED)])
+        self._cache.look_up(
+            needed_paths[: bisect_right([*accumulate(map(paths.depth, needed_paths))], _MAX_PREFETCH_SEGMENTS)]
+        )
 
     def apply(self, command: Command[Any]) -> Any:
         """
@@ -88,27 +92,27 @@ class Transaction:
         :raises callfs.errors.CallFSError: the command was rejected and wrote nothing.
         :raises sqlite3.Error: the database failed. The caller must roll back.
         """
-        if len(self._view.known) > MOST_KNOWN:
-            self._view.invalidate()
+        if len(self._cache.inodes) > MAX_CACHED_PATHS:
+            self._cache.invalidate()
         kind = type(command)
-        sweep = _SWEEPS.get(kind)
-        if sweep is not None:
-            return sweep(self._view, command)
+        handler = _MAINTENANCE_HANDLERS.get(kind)
+        if handler is not None:
+            return handler(self._cache, command)
         decision = DECISIONS[kind](command, self._facts)
         for effect in decision.effects:
-            EFFECTS[type(effect)](self._view, effect)
+            EFFECTS[type(effect)](self._cache, effect)
         return decision.result
 
     def flush(self) -> None:
         """Execute the deferred writes. Call this before committing the transaction or releasing the savepoint."""
-        self._view.flush()
+        self._cache.flush()
 
 
-_MOST_LEVELS = 64
-_MOST_LIFTED = 4
+_MAX_PURGE_DEPTH = 64
+_MAX_HOISTS_PER_INODE = 4
 
 
-def take_apart(
+def purge_tree(
     connection: sqlite3.Connection,
     top: bytes | str,
     limit: int,
@@ -124,94 +128,94 @@ def take_apart(
     :return: the number of inodes deleted, which is less than ``limit`` if nothing is left. If moving deep
         directories used up the step's budget, the result is ``limit``.
     """
-    way, count, lifted = [top], 0, 0
+    stack, count, hoisted = [top], 0, 0
     while count < limit:
-        if lifted > _MOST_LIFTED * limit:
+        if hoisted > _MAX_HOISTS_PER_INODE * limit:
             return limit
-        rows = connection.execute(statements.ENTRIES, (way[-1], limit - count)).fetchall()
+        rows = connection.execute(statements.ENTRIES, (stack[-1], limit - count)).fetchall()
         files = [(row[0],) for row in takewhile(lambda row: not row[1], rows)]
         if files:
             remove(files)
             count += len(files)
-        elif rows and len(way) > _MOST_LEVELS:
-            connection.execute(statements.DETACH, (top, unpacked(rows[0][0]), rows[0][0]))
-            lifted += 1
+        elif rows and len(stack) > _MAX_PURGE_DEPTH:
+            connection.execute(statements.DETACH, (top, unpack_id(rows[0][0]), rows[0][0]))
+            hoisted += 1
         elif rows:
-            way.append(rows[0][0])
-        elif len(way) > 1:
-            remove([(way.pop(),)])
+            stack.append(rows[0][0])
+        elif len(stack) > 1:
+            remove([(stack.pop(),)])
             count += 1
         else:
             break
     return count
 
 
-def _take_apart(view: TransactionCache, command: TakeApart) -> Purged:
+def _purge_removed_trees(cache: TransactionCache, command: TakeApart) -> Purged:
     retention = Retention(command.at, command.garbage_not_before_at)
-    statement = statements.bury(sql.OF_INODE)
+    statement = statements.queue_garbage(sql.OF_INODE)
 
     def remove(ids: Sequence[tuple[bytes | str]]) -> None:
-        times = (LOCAL_KIND, retention.local_at, retention.elsewhere_at)
-        view.connection.executemany(statement, [(*times, *id_) for id_ in ids])
-        for clearing in _CLEAR_INODE:
-            view.connection.executemany(clearing, ids)
+        times = (LOCAL_KIND, retention.local_at, retention.remote_at)
+        cache.connection.executemany(statement, [(*times, *id_) for id_ in ids])
+        for delete_statement in _CLEAR_INODE:
+            cache.connection.executemany(delete_statement, ids)
 
-    return Purged(take_apart(view.connection, REMOVED, command.limit, remove))
+    return Purged(purge_tree(cache.connection, REMOVED, command.limit, remove))
 
 
-def _purge_links(view: TransactionCache, command: PurgeLinks) -> Purged:
-    cursor = view.connection.execute(
+def _purge_links(cache: TransactionCache, command: PurgeLinks) -> Purged:
+    cursor = cache.connection.execute(
         PURGE_LINKS,
         (command.expired_before_at, command.used_before_at, command.expired_before_at, command.limit),
     )
     return Purged(cursor.rowcount)
 
 
-def _drop_garbage(view: TransactionCache, command: DropGarbage) -> Purged:
-    cursor = view.connection.execute(
+def _drop_garbage(cache: TransactionCache, command: DropGarbage) -> Purged:
+    cursor = cache.connection.execute(
         "DELETE FROM garbage WHERE id IN (SELECT value FROM json_each(?))", (json.dumps(command.ids),)
     )
     return Purged(cursor.rowcount)
 
 
-def _condemn(view: TransactionCache, command: Condemn) -> Condemned:
-    named = queries.named_blobs(view.connection, command.blob_ids)
-    doomed = tuple(blob_id for blob_id in dict.fromkeys(command.blob_ids) if blob_id not in named)
-    view.connection.executemany(
+def _condemn(cache: TransactionCache, command: Condemn) -> Condemned:
+    referenced = queries.named_blobs(cache.connection, command.blob_ids)
+    orphans = tuple(blob_id for blob_id in dict.fromkeys(command.blob_ids) if blob_id not in referenced)
+    cache.connection.executemany(
         sql.ADD_CONDEMNED,
-        [(blob_id, command.at) for blob_id in doomed],
+        [(blob_id, command.at) for blob_id in orphans],
     )
-    view.filled.condemned = True
-    return Condemned(doomed)
+    cache.non_empty.condemned = True
+    return Condemned(orphans)
 
 
-def _forget_condemned(view: TransactionCache, command: ForgetCondemned) -> Purged:
-    cursor = view.connection.execute(sql.FORGET_CONDEMNED, (command.before_at,))
+def _forget_condemned(cache: TransactionCache, command: ForgetCondemned) -> Purged:
+    cursor = cache.connection.execute(sql.FORGET_CONDEMNED, (command.before_at,))
     return Purged(cursor.rowcount)
 
 
-def _postpone(view: TransactionCache, command: PostponeReplication) -> Purged:
+def _postpone(cache: TransactionCache, command: PostponeReplication) -> Purged:
     values = (command.due_at, command.by, command.blob_id)
-    return Purged(view.connection.execute(sql.POSTPONE, values).rowcount)
+    return Purged(cache.connection.execute(sql.POSTPONE, values).rowcount)
 
 
-def _clear_import(view: TransactionCache, command: ClearImport) -> Purged:
-    if queries.unfinished_import(view.connection) != command.import_id:
+def _clear_import(cache: TransactionCache, command: ClearImport) -> Purged:
+    if queries.unfinished_import(cache.connection) != command.import_id:
         return Purged(0)
-    view.invalidate()
+    cache.invalidate()
 
     def clear(ids: Sequence[tuple[bytes | str]]) -> None:
         for statement in _CLEAR_INODE:
-            view.connection.executemany(statement, ids)
+            cache.connection.executemany(statement, ids)
 
-    count = take_apart(view.connection, ROOT, command.limit, clear)
-    count += view.connection.execute(sql.CLEAR_INSTANCES).rowcount
+    count = purge_tree(cache.connection, ROOT, command.limit, clear)
+    count += cache.connection.execute(sql.CLEAR_INSTANCES).rowcount
     for statement in (sql.CLEAR_GARBAGE, sql.CLEAR_CONDEMNED):
-        count += view.connection.execute(statement, (command.limit,)).rowcount
+        count += cache.connection.execute(statement, (command.limit,)).rowcount
     return Purged(count)
 
 
-_PATHS: Mapping[type[Command[Any]], tuple[str, ...]] = MappingProxyType(
+_PATH_FIELDS: Mapping[type[Command[Any]], tuple[str, ...]] = MappingProxyType(
     {
         CreateFile: ("path",),
         PutFile: ("path",),
@@ -223,10 +227,10 @@ _PATHS: Mapping[type[Command[Any]], tuple[str, ...]] = MappingProxyType(
 )
 """The fields of each command that hold the paths it looks up."""
 
-_SWEEPS: Mapping[type[Command[Any]], Callable[[TransactionCache, Any], Any]] = MappingProxyType(
+_MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[TransactionCache, Any], Any]] = MappingProxyType(
     {
         PurgeLinks: _purge_links,
-        TakeApart: _take_apart,
+        TakeApart: _purge_removed_trees,
         DropGarbage: _drop_garbage,
         Condemn: _condemn,
         ForgetCondemned: _forget_condemned,

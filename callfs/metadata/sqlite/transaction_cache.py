@@ -17,15 +17,15 @@ import msgspec
 
 from callfs import paths
 from callfs.metadata.sql.rows import inode_from_row, placement_columns
-from callfs.metadata.sqlite.rows import packed
+from callfs.metadata.sqlite.rows import pack_id
 from callfs.metadata.sqlite.statements import (
     ADD_PLACE,
     BY_ID,
-    COUNT_FOREIGN,
     ERASURE_PLACE,
-    OTHERS,
+    GET_FOREIGN_COUNT,
     PLACES,
-    some_names,
+    SET_FOREIGN_COUNT,
+    batch_lookup,
 )
 from callfs.model import ROOT_INODE_ID, ErasurePlacement, Inode, Placement
 
@@ -34,16 +34,16 @@ class InodeCache:
     """A cache of inodes by path, as the transaction sees them, including paths known not to exist."""
 
     def __init__(self) -> None:
-        self._at: dict[str, Inode | None] = {}
+        self._by_path: dict[str, Inode | None] = {}
         self._paths: dict[str, str] = {}
         self._touched: dict[str, None] = {}
 
     def __len__(self) -> int:
-        return len(self._at)
+        return len(self._by_path)
 
-    def unknown(self, wanted: Iterable[str]) -> list[str]:
+    def uncached(self, wanted: Iterable[str]) -> list[str]:
         """Return the paths that are not cached."""
-        return [path for path in wanted if path not in self._at]
+        return [path for path in wanted if path not in self._by_path]
 
     def chain(self, wanted: Iterable[str]) -> list[Inode]:
         """
@@ -54,7 +54,7 @@ class InodeCache:
         """
         chain: list[Inode] = []
         for path in wanted:
-            inode = self._at[path]
+            inode = self._by_path[path]
             if inode is None:
                 break
             chain.append(inode)
@@ -66,30 +66,30 @@ class InodeCache:
 
         :raises KeyError: the path is not cached.
         """
-        return self._at[path]
+        return self._by_path[path]
 
     def by_id(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID, or ``None`` if it is not cached."""
         path = self._paths.get(inode_id)
-        return None if path is None else self._at[path]
+        return None if path is None else self._by_path[path]
 
-    def learn_nothing(self, paths: Iterable[str]) -> None:
+    def mark_absent(self, paths: Iterable[str]) -> None:
         """Record that these paths do not exist."""
-        self._at.update(dict.fromkeys(paths))
+        self._by_path.update(dict.fromkeys(paths))
 
-    def learn(self, inode: Inode) -> None:
+    def put(self, inode: Inode) -> None:
         """Cache an inode at its path and mark its previous path as absent. Cached descendants are not updated."""
         if inode.path.startswith(paths.ELLIPSIS):
             return  # truncated paths are not unique
         path = self._paths.get(inode.id)
         if path is not None and path != inode.path:
-            self._at[path] = None
-        self._at[inode.path] = inode
+            self._by_path[path] = None
+        self._by_path[inode.path] = inode
         self._paths[inode.id] = inode.path
 
     def remove(self, inode: Inode) -> None:
         """Record that the inode was removed."""
-        self._at[inode.path] = None
+        self._by_path[inode.path] = None
         self._paths.pop(inode.id, None)
         self._touched.pop(inode.id, None)
 
@@ -102,7 +102,7 @@ class InodeCache:
         directory = self.by_id(directory_id)
         if directory is None:
             return False
-        self._at[directory.path] = msgspec.structs.replace(
+        self._by_path[directory.path] = msgspec.structs.replace(
             directory, mtime=at, ctime=at, generation=directory.generation + 1
         )
         self._touched[directory_id] = None
@@ -113,24 +113,24 @@ class InodeCache:
         touched, self._touched = self._touched, {}
         return [inode for inode in map(self.by_id, touched) if inode is not None]
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Empty the cache. Touched directories must already have been written."""
-        self._at.clear()
+        self._by_path.clear()
         self._paths.clear()
 
 
-MOST_KNOWN = 20_000
+MAX_CACHED_PATHS = 20_000
 """The maximum number of cached paths. A transaction clears its cache beyond this, which bounds its memory."""
 
-TOUCHED = "UPDATE inodes SET mtime = ?, ctime = ?, generation = ? WHERE id = ?"
-FILLED = """SELECT EXISTS (SELECT 1 FROM links), EXISTS (SELECT 1 FROM replications),
+UPDATE_TOUCHED = "UPDATE inodes SET mtime = ?, ctime = ?, generation = ? WHERE id = ?"
+NON_EMPTY_TABLES = """SELECT EXISTS (SELECT 1 FROM links), EXISTS (SELECT 1 FROM replications),
     EXISTS (SELECT 1 FROM condemned)"""
 
-_TOGETHER = (1, 2, 4, 8, 16, 32, 64, 128, 256)
+_LOOKUP_BATCH_SIZES = (1, 2, 4, 8, 16, 32, 64, 128, 256)
 """The batch sizes for path lookups. There are few of them, so that all their statements stay prepared."""
 
 
-_BY_NAMES = tuple(some_names(count) for count in _TOGETHER)
+_BY_NAMES = tuple(batch_lookup(count) for count in _LOOKUP_BATCH_SIZES)
 
 
 class NonEmptyTables:
@@ -162,11 +162,11 @@ class TransactionCache:
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
-        self.known = InodeCache()
+        self.inodes = InodeCache()
         self._connection = connection
-        self._filled: NonEmptyTables | None = None
+        self._non_empty: NonEmptyTables | None = None
         self._group: Group = ()
-        self._later: dict[str, list[tuple[Any, ...]]] = {}
+        self._deferred: dict[str, list[tuple[Any, ...]]] = {}
         self._places: dict[tuple[str, str | None], int] | None = None
         self._numbers: dict[Placement, int] = {}
         self._foreign: dict[str, int] = {}
@@ -176,8 +176,8 @@ class TransactionCache:
         """
         The connection, after executing deferred statements. Directory touches and counts still need :meth:`flush`.
         """
-        if self._later:
-            self._write_later()
+        if self._deferred:
+            self._write_deferred()
         return self._connection
 
     def defer_write(self, group: Group, statement: str, values: tuple[Any, ...]) -> None:
@@ -189,30 +189,30 @@ class TransactionCache:
             group first writes the current one.
         """
         if group is not self._group:
-            if self._later:
-                self._write_later()
+            if self._deferred:
+                self._write_deferred()
             self._group = group
-        rows = self._later.get(statement)
+        rows = self._deferred.get(statement)
         if rows is None:
-            self._later[statement] = [values]
+            self._deferred[statement] = [values]
         else:
             rows.append(values)
 
-    def _write_later(self) -> None:
-        defer_write, self._later = self._later, {}
+    def _write_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, {}
         for statement in self._group:
-            rows = defer_write.get(statement)
+            rows = deferred.get(statement)
             if rows is not None:
                 self._connection.executemany(statement, rows)
 
     @property
-    def filled(self) -> NonEmptyTables:
+    def non_empty(self) -> NonEmptyTables:
         """The flags for tables that may have rows. Code that inserts into one of these tables must set its flag."""
-        if self._filled is None:
-            self._filled = NonEmptyTables(*self._connection.execute(FILLED).fetchall()[0])
-        return self._filled
+        if self._non_empty is None:
+            self._non_empty = NonEmptyTables(*self._connection.execute(NON_EMPTY_TABLES).fetchall()[0])
+        return self._non_empty
 
-    def place(self, placement: Placement) -> int:
+    def place_number(self, placement: Placement) -> int:
         """Return the number of a placement in the ``places`` table, assigning one on first use."""
         number = self._numbers.get(placement)
         if number is None:
@@ -235,11 +235,11 @@ class TransactionCache:
         count = self._foreign.get(directory_id)
         if count is None:
             # Deferred statements cannot affect the result, because changed counts stay in memory until the flush.
-            rows = self._connection.execute(OTHERS, (packed(directory_id),)).fetchall()
+            rows = self._connection.execute(GET_FOREIGN_COUNT, (pack_id(directory_id),)).fetchall()
             return rows[0][0] if rows else 0
         return count
 
-    def count_foreign(self, directory_id: str, count: int) -> None:
+    def set_foreign_count(self, directory_id: str, count: int) -> None:
         """Set a directory's foreign entry count."""
         self._foreign[directory_id] = count
 
@@ -247,56 +247,57 @@ class TransactionCache:
         """Load these paths and their ancestors into the cache."""
         # Never reload a cached path, because the database does not have the deferred changes yet.
         entries: dict[str, dict[str, str]] = {}
-        for path in self.known.unknown(wanted):
+        for path in self.inodes.uncached(wanted):
             while path != paths.ROOT:
-                folder = paths.parent(path)
-                was_met = folder in entries
-                entries.setdefault(folder, {})[path] = paths.name(path)
+                directory = paths.parent(path)
+                was_visited = directory in entries
+                entries.setdefault(directory, {})[path] = paths.name(path)
                 # The ancestors of a directory that was already visited were collected with it.
-                if was_met or not self.known.unknown((folder,)):
+                if was_visited or not self.inodes.uncached((directory,)):
                     break
-                path = folder
+                path = directory
             else:
                 self._look_up_root()
-        for _, folders in groupby(sorted(entries, key=paths.depth), paths.depth):
-            self._look_up_level({folder: entries[folder] for folder in folders})
+        for _, directories in groupby(sorted(entries, key=paths.depth), paths.depth):
+            self._look_up_level({directory: entries[directory] for directory in directories})
 
     def _look_up_root(self) -> None:
-        row = self.connection.execute(BY_ID, (packed(ROOT_INODE_ID),)).fetchall()[0]
-        self.known.learn(inode_from_row(row, paths.ROOT))
+        row = self.connection.execute(BY_ID, (pack_id(ROOT_INODE_ID),)).fetchall()[0]
+        self.inodes.put(inode_from_row(row, paths.ROOT))
 
     def _look_up_level(self, level: Mapping[str, Mapping[str, str]]) -> None:
         """Load entries of cached directories. ``level`` maps each directory to its entries' paths and names."""
-        inside: list[tuple[bytes | str, str, str]] = []
-        for above, names in level.items():
-            self.known.learn_nothing(names)
-            folder = self.known.at(above)
-            if folder is not None and folder.is_directory:
-                folder_id = packed(folder.id)
-                inside += [(folder_id, name, path) for path, name in names.items()]
-        for start in range(0, len(inside), _TOGETHER[-1]):
-            self._look_up_names(inside[start : start + _TOGETHER[-1]])
+        lookups: list[tuple[bytes | str, str, str]] = []
+        for parent_path, names in level.items():
+            self.inodes.mark_absent(names)
+            directory = self.inodes.at(parent_path)
+            if directory is not None and directory.is_directory:
+                directory_id = pack_id(directory.id)
+                lookups += [(directory_id, name, path) for path, name in names.items()]
+        for start in range(0, len(lookups), _LOOKUP_BATCH_SIZES[-1]):
+            self._look_up_names(lookups[start : start + _LOOKUP_BATCH_SIZES[-1]])
 
-    def _look_up_names(self, some: Sequence[tuple[bytes | str, str, str]]) -> None:
-        size = bisect_left(_TOGETHER, len(some))
-        values = [(number, folder_id, name) for number, (folder_id, name, _) in enumerate(some)]
-        values += [values[-1]] * (_TOGETHER[size] - len(some))
+    def _look_up_names(self, lookups: Sequence[tuple[bytes | str, str, str]]) -> None:
+        size = bisect_left(_LOOKUP_BATCH_SIZES, len(lookups))
+        values = [(number, directory_id, name) for number, (directory_id, name, _) in enumerate(lookups)]
+        values += [values[-1]] * (_LOOKUP_BATCH_SIZES[size] - len(lookups))
         # Deferred statements may move inodes that are no longer cached, so they must run before this query.
         for row in self.connection.execute(_BY_NAMES[size], [*chain.from_iterable(values)]).fetchall():
-            self.known.learn(inode_from_row(row, some[row[-1]][2]))
+            self.inodes.put(inode_from_row(row, lookups[row[-1]][2]))
 
     def flush(self) -> None:
         """Execute all deferred writes."""
-        touched, connection = self.known.take_touched(), self.connection
+        touched, connection = self.inodes.take_touched(), self.connection
         if touched:
             connection.executemany(
-                TOUCHED, [(inode.mtime, inode.ctime, inode.generation, packed(inode.id)) for inode in touched]
+                UPDATE_TOUCHED,
+                [(inode.mtime, inode.ctime, inode.generation, pack_id(inode.id)) for inode in touched],
             )
         if self._foreign:
             counts, self._foreign = self._foreign, {}
-            connection.executemany(COUNT_FOREIGN, [(count, packed(id_)) for id_, count in counts.items()])
+            connection.executemany(SET_FOREIGN_COUNT, [(count, pack_id(id_)) for id_, count in counts.items()])
 
     def invalidate(self) -> None:
         """Flush and empty the cache, before a change that affects many inodes."""
         self.flush()
-        self.known.forget()
+        self.inodes.clear()

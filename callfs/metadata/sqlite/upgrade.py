@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from callfs.metadata.sqlite.foreign_entries import count_foreign_entries
-from callfs.metadata.sqlite.rows import REMOVED, packed
+from callfs.metadata.sqlite.rows import REMOVED, pack_id
 from callfs.metadata.sqlite.statements import ADD_TOP
 from callfs.metadata.upgrade_progress import UpgradeProgress
 from callfs.runtime.durable_files import sync_path
@@ -23,9 +23,9 @@ from callfs.runtime.durable_files import sync_path
 FORMAT_1 = 3
 """The ``user_version`` of a format 1 database."""
 
-_ROWS_BETWEEN_LOOKS = 10_000
+_PROGRESS_INTERVAL_ROWS = 10_000
 
-_COPIED = (
+_COPY_STATEMENTS = (
     "INSERT INTO main.store (id, settled, import_id) SELECT id, settled, import_id FROM old.store",
     """INSERT INTO main.inodes (parent_id, name, id, is_directory, mode, owner, mtime, ctime, created_at,
     generation, content_type, content_id)
@@ -47,8 +47,8 @@ _COPIED = (
     """INSERT INTO main.replications SELECT blob_id, packed(inode_id), kind, instance_id, made_by,
     queued_at, due_at, attempts FROM old.replications""",
 )
-_COUNTED = ("inodes", "blobs", "links", "garbage", "condemned", "instances", "replications")
-_FURTHER_TABLES = """SELECT type, name, sql FROM old.sqlite_schema
+_VERIFIED_TABLES = ("inodes", "blobs", "links", "garbage", "condemned", "instances", "replications")
+_EXTRA_TABLES = """SELECT type, name, sql FROM old.sqlite_schema
     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite_%' AND tbl_name NOT IN (SELECT name FROM main.sqlite_schema)
     ORDER BY type DESC"""
 """Selects the extra tables of a Raft state database, ordered so that tables precede their indexes."""
@@ -80,14 +80,14 @@ def upgrade(old: Path, new: Path, schema: str) -> None:
 
 def _create_like(old: Path, new: Path) -> None:
     """Create an empty file with the same ownership and permissions as ``old``."""
-    wanted = old.stat()
+    old_stat = old.stat()
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
-        for user, group in ((-1, wanted.st_gid), (wanted.st_uid, -1)):
+        for user, group in ((-1, old_stat.st_gid), (old_stat.st_uid, -1)):
             # Only root can transfer ownership.
             with suppress(PermissionError):
                 os.fchown(descriptor, user, group)
-        os.fchmod(descriptor, stat.S_IMODE(wanted.st_mode))
+        os.fchmod(descriptor, stat.S_IMODE(old_stat.st_mode))
     finally:
         os.close(descriptor)
 
@@ -98,16 +98,18 @@ def _write(connection: sqlite3.Connection, old: Path, schema: str) -> None:
     connection.execute("PRAGMA synchronous = OFF")
     connection.execute("PRAGMA cache_size = -65536")
     connection.execute("ATTACH ? AS old", (str(old.absolute()),))
-    connection.create_function("packed", 1, lambda text: None if text is None else packed(text), deterministic=True)
+    connection.create_function(
+        "packed", 1, lambda text: None if text is None else pack_id(text), deterministic=True
+    )
     total = connection.execute("SELECT count(*) FROM old.inodes").fetchall()[0][0]
-    connection.create_function("converted", 1, _counted(total))
+    connection.create_function("converted", 1, _pack_with_progress(total))
     connection.executescript(f"BEGIN;\n{schema}")
-    for statement in _COPIED:
+    for statement in _COPY_STATEMENTS:
         connection.execute(statement)
     connection.execute(ADD_TOP, (REMOVED,))
     count_foreign_entries(connection)
-    _copy_further_tables(connection)
-    for table in _COUNTED:
+    _copy_extra_tables(connection)
+    for table in _VERIFIED_TABLES:
         before, after = (
             connection.execute(f"SELECT count(*) FROM {database}.{table}").fetchall()[0][0]  # noqa: S608 -- constants
             for database in ("old", "main")
@@ -119,22 +121,22 @@ def _write(connection: sqlite3.Connection, old: Path, schema: str) -> None:
     connection.execute("COMMIT")
 
 
-def _counted(total: int) -> Callable[[str], bytes | str]:
+def _pack_with_progress(total: int) -> Callable[[str], bytes | str]:
     """Return a wrapper for :func:`pack_id` that also reports the upgrade's progress."""
     done, progress = 0, UpgradeProgress()
 
     def converted(text: str) -> bytes | str:
         nonlocal done
         done += 1
-        if done % _ROWS_BETWEEN_LOOKS == 0:
+        if done % _PROGRESS_INTERVAL_ROWS == 0:
             progress.report(done, total)
-        return packed(text)
+        return pack_id(text)
 
     return converted
 
 
-def _copy_further_tables(connection: sqlite3.Connection) -> None:
-    for kind, name, statement in connection.execute(_FURTHER_TABLES).fetchall():
+def _copy_extra_tables(connection: sqlite3.Connection) -> None:
+    for kind, name, statement in connection.execute(_EXTRA_TABLES).fetchall():
         connection.execute(statement)
         if kind == "table":
             connection.execute(f'INSERT INTO main."{name}" SELECT * FROM old."{name}"')  # noqa: S608 -- a table's name

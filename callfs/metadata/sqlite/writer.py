@@ -43,7 +43,7 @@ MAX_BATCH = 512
 """The maximum number of commands per transaction, which bounds the latency of the first command in a long queue."""
 
 
-class _Waiting:
+class _QueuedCommand:
     """A queued command."""
 
     __slots__ = ("command", "deferred", "expires_at", "taken")
@@ -90,16 +90,16 @@ class CommandWriter:
         self._clock = clock
         self._op_timeout_seconds = op_timeout_seconds
         self._observer = observer
-        self._queue: deque[_Waiting] = deque()
+        self._queue: deque[_QueuedCommand] = deque()
         self._changed = threading.Condition()
         self._stopping = False
-        self._gathering = Gathering(reactor, self._queue, self._wake)
-        self._gathered = False
+        self._batcher = Gathering(reactor, self._queue, self._wake)
+        self._batch_ready = False
         self._expiry: IDelayedCall | None = None
         self._failed = False
-        self._batch: list[_Waiting] = []
+        self._batch: list[_QueuedCommand] = []
         self._stopped: Deferred[None] = Deferred()
-        self._refusal: MetadataUnavailable | None = None
+        self._rejection: MetadataUnavailable | None = None
         self._commits = GroupCommit(
             connection, disk, report=self._report, log_failure=self._log_failure, failpoint=failpoint
         )
@@ -114,27 +114,27 @@ class CommandWriter:
 
         :return: a Deferred that fires with the result once it is durable. Canceling it withdraws a waiting command.
         """
-        deferred: Deferred[Any] = Deferred(lambda _: self._cancelled(waiting))
-        waiting = _Waiting(command, deferred, self._clock.seconds() + self._op_timeout_seconds)
+        deferred: Deferred[Any] = Deferred(lambda _: self._on_cancel(waiting))
+        waiting = _QueuedCommand(command, deferred, self._clock.seconds() + self._op_timeout_seconds)
         with self._changed:
             if self._stopping:
                 deferred.errback(MetadataUnavailable("the metadata store is closed"))
                 return deferred
             self._queue.append(waiting)
         # Do not wake the thread in the middle of a reactor iteration, where it would contend for the GIL.
-        self._gathering.begin()
+        self._batcher.begin()
         if self._expiry is None:
             self._expiry = self._clock.callLater(self._op_timeout_seconds, self._expire)
         return deferred
 
     def _wake(self) -> None:
         with self._changed:
-            self._gathered = bool(self._queue)
+            self._batch_ready = bool(self._queue)
             self._changed.notify()
 
     def stop_changes(self) -> None:
         """Reject all further changes because the database is corrupt. Safe to call from any thread."""
-        self._refusal = MetadataUnavailable("the metadata store is damaged; contact the operator", 60)
+        self._rejection = MetadataUnavailable("the metadata store is damaged; contact the operator", 60)
 
     def check(self) -> None:
         """
@@ -142,8 +142,8 @@ class CommandWriter:
 
         :raises callfs.errors.MetadataUnavailable: the database is corrupt, or the thread hit a fatal error.
         """
-        if self._refusal is not None:
-            raise self._refusal
+        if self._rejection is not None:
+            raise self._rejection
         if self._failed:
             raise MetadataUnavailable("the metadata store isn't accepting changes; restart the daemon", 60)
 
@@ -154,10 +154,10 @@ class CommandWriter:
             self._changed.notify()
         return self._stopped
 
-    def _cancelled(self, waiting: _Waiting) -> None:
+    def _on_cancel(self, waiting: _QueuedCommand) -> None:
         self._withdraw(waiting)
 
-    def _withdraw(self, waiting: _Waiting) -> bool:
+    def _withdraw(self, waiting: _QueuedCommand) -> bool:
         """Withdraw a command. Return false if the writer has already taken it."""
         with self._changed:
             if waiting.taken:
@@ -171,29 +171,29 @@ class CommandWriter:
         now = self._clock.seconds()
         with self._changed:
             waiting = list(self._queue)
-        late = [each for each in waiting if each.expires_at <= now]
-        if len(late) < len(waiting):
-            self._expiry = self._clock.callLater(waiting[len(late)].expires_at - now, self._expire)
-        for each in late:
+        expired = [each for each in waiting if each.expires_at <= now]
+        if len(expired) < len(waiting):
+            self._expiry = self._clock.callLater(waiting[len(expired)].expires_at - now, self._expire)
+        for each in expired:
             if self._withdraw(each):
                 self._observer.error("metadata", "timeout")
                 each.deferred.errback(
                     MetadataUnavailable("the change timed out waiting for the metadata store; nothing was changed")
                 )
 
-    def _stop_clock(self) -> None:
+    def _cancel_expiry(self) -> None:
         if self._expiry is not None:
             self._expiry.cancel()
             self._expiry = None
 
-    def _end(self) -> None:
-        self._stop_clock()
+    def _on_stopped(self) -> None:
+        self._cancel_expiry()
         self._stopped.callback(None)
 
-    def _answer(self, batch: list[_Waiting], outcomes: list[Outcome], committed: bool) -> None:
+    def _deliver(self, batch: list[_QueuedCommand], outcomes: list[Outcome], committed: bool) -> None:
         """Deliver the outcomes of a batch. Called on the reactor thread."""
         if not self._queue:
-            self._stop_clock()
+            self._cancel_expiry()
         if committed:
             self._observer.metadata_group_commit()
         for waiting, outcome in zip(batch, outcomes, strict=True):
@@ -208,12 +208,12 @@ class CommandWriter:
                 self._commit_waiting()
         except BaseException:
             self._log_failure("the metadata writer failed; changes are rejected until the daemon is restarted")
-            self._give_up()
+            self._fail_all()
         finally:
             self._disk.close(self._connection)
-            self._reactor.callFromThread(self._end)
+            self._reactor.callFromThread(self._on_stopped)
 
-    def _give_up(self) -> None:
+    def _fail_all(self) -> None:
         """Fail all taken and waiting commands, because the thread is exiting."""
         with self._changed:
             self._stopping = self._failed = True
@@ -221,47 +221,47 @@ class CommandWriter:
         while batch := self._take():
             waiting += batch
         lost = Failure(OutcomeUnknown("the metadata store failed while saving this change"))
-        refused = Failure(MetadataUnavailable("the metadata store isn't accepting changes", 60))
-        self._reactor.callFromThread(self._answer, taken, [lost for _ in taken], False)
-        self._reactor.callFromThread(self._answer, waiting, [refused for _ in waiting], False)
+        rejected = Failure(MetadataUnavailable("the metadata store isn't accepting changes", 60))
+        self._reactor.callFromThread(self._deliver, taken, [lost for _ in taken], False)
+        self._reactor.callFromThread(self._deliver, waiting, [rejected for _ in waiting], False)
 
-    def _log_failure(self, sentence: str, **fields: str) -> None:
-        self._reactor.callFromThread(self._log.failure, sentence, Failure(), **fields)
+    def _log_failure(self, message: str, **fields: str) -> None:
+        self._reactor.callFromThread(self._log.failure, message, Failure(), **fields)
 
     def _wait(self) -> bool:
         """Block until a batch is ready. Return false if the writer is stopping and the queue is empty."""
         with self._changed:
-            while not (self._gathered and self._queue) and not self._stopping:
+            while not (self._batch_ready and self._queue) and not self._stopping:
                 self._changed.wait()
             return bool(self._queue)
 
-    def _take(self) -> list[_Waiting]:
+    def _take(self) -> list[_QueuedCommand]:
         with self._changed:
             batch = [self._queue.popleft() for _ in range(min(MAX_BATCH, len(self._queue)))]
             for waiting in batch:
                 waiting.taken = True
-            self._gathered = bool(self._queue)
+            self._batch_ready = bool(self._queue)
         self._batch = batch
         return batch
 
     def _commit_waiting(self) -> None:
-        if self._refusal is not None:
+        if self._rejection is not None:
             batch = self._take()
-            self._reactor.callFromThread(self._answer, batch, [Failure(self._refusal) for _ in batch], False)
+            self._reactor.callFromThread(self._deliver, batch, [Failure(self._rejection) for _ in batch], False)
             return
         try:
             if not self._commits.begin():
                 return
         except sqlite3.Error as error:
             self._report(error)
-            batch, answer = self._take(), self._disk.translated(error)
-            self._reactor.callFromThread(self._answer, batch, [Failure(answer) for _ in batch], False)
+            batch, client_error = self._take(), self._disk.to_client_error(error)
+            self._reactor.callFromThread(self._deliver, batch, [Failure(client_error) for _ in batch], False)
             return
         batch = self._take()
         was_full = self._commits.is_full
         with self._activity:
-            outcomes, committed = self._commits.carry_out([waiting.command for waiting in batch])
-        self._reactor.callFromThread(self._answer, batch, outcomes, committed)
+            outcomes, committed = self._commits.execute([waiting.command for waiting in batch])
+        self._reactor.callFromThread(self._deliver, batch, outcomes, committed)
         if was_full and not self._commits.is_full:
             self._reactor.callFromThread(
                 self._log.info,
@@ -273,7 +273,9 @@ class CommandWriter:
     def _report(self, cause: sqlite3.Error) -> None:
         if is_damaged(cause):
             self.stop_changes()
-        self._reactor.callFromThread(report_fault, self._log, self._observer, cause, self._disk.explained(cause))
+        self._reactor.callFromThread(
+            report_fault, self._log, self._observer, cause, self._disk.describe_problem(cause)
+        )
 
 
 def report_fault(log: Logger, observer: Metrics, cause: sqlite3.Error, explanation: str | None = None) -> None:

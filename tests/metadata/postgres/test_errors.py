@@ -5,7 +5,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from callfs.metadata.postgres.errors import lost_connection, may_come_up
+from callfs.metadata.postgres.errors import is_transient_connect_failure, lost_connection
 from tests.support.postgres import shared_server
 from tests.support.waiting import pace
 
@@ -33,7 +33,7 @@ REFUSED = 'connection failed: connection to server at "127.0.0.1", port 5432 fai
 )
 def test_passing(words: str) -> None:
     """A server that can't be reached, or isn't ready, is waited for: also while it recovers after a crash."""
-    assert may_come_up(REFUSED + words)
+    assert is_transient_connect_failure(REFUSED + words)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_passing(words: str) -> None:
 )
 def test_final(words: str) -> None:
     """What only a person can mend isn't waited for."""
-    assert not may_come_up(REFUSED + words)
+    assert not is_transient_connect_failure(REFUSED + words)
 
 
 def test_ended_in_a_transaction() -> None:

@@ -133,7 +133,7 @@ class ForgottenConnectionTests(Harried, TestCase):
         clock = Clock()
         store = await self.harried_store(self.far_dsn, clock=clock)
         await self.use_all(store)
-        self.proxy.forget()
+        self.proxy.close_readers()
         clock.advance(61)
         # The store's own clock stands still: it wouldn't give up.
         assert await with_timeout(store.get("/"), 10, reactor, AssertionError) is not None
@@ -144,7 +144,7 @@ class ForgottenConnectionTests(Harried, TestCase):
         far = await self.harried_store(self.far_dsn, pool_size=1)
         for _ in range(2):
             await self.eventually(lambda: far.get("/"))
-            self.proxy.forget()
+            self.proxy.close_readers()
             read = far.get("/")
             await deferLater(reactor, 0.1)
             read.cancel()
@@ -155,7 +155,7 @@ class ForgottenConnectionTests(Harried, TestCase):
         """When one connection has fallen silent, the others that were idle are replaced, too."""
         store = await self.harried_store(self.far_dsn)
         await self.use_all(store)
-        self.proxy.forget()
+        self.proxy.close_readers()
         await failure(store.get("/"), MetadataUnavailable)
         for _ in range(8):
             assert await store.get("/") is not None

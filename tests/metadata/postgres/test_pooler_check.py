@@ -13,7 +13,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import StoreUnusable
-from callfs.metadata.postgres.errors import lacks_session, translated
+from callfs.metadata.postgres.errors import lacks_session, translate_error
 from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.commands import Commands
@@ -77,4 +77,4 @@ def test_another_clients_session() -> None:
     for code in ("42P05", "26000"):
         error = psycopg.errors.lookup(code)()
         assert lacks_session(error)
-        assert isinstance(translated(error), MetadataUnavailable)
+        assert isinstance(translate_error(error), MetadataUnavailable)

@@ -38,11 +38,11 @@ REQUESTS = {
     "chain": (lookup.CHAIN, NAMES),
     "two chains": (lookup.CHAINS, f"{NAMES}, {NAMES}"),
     "chain and condemned": (facts.CHAIN_AND_CONDEMNED, f"{NAMES}, ARRAY['b']"),
-    "paths of many": (lookup.FOLDERS_ABOVE, f"ARRAY[{FOLDER}]::uuid[]"),
+    "paths of many": (lookup.ANCESTORS, f"ARRAY[{FOLDER}]::uuid[]"),
     "entries with their path": (queries.LISTED, f"{FOLDER}, {FOLDER}, 'b', 100"),
     "entries": (tree.CHILDREN, f"{FOLDER}, 'b', 100"),
     "entries of many folders": (tree.FIRST_CHILDREN, f"ARRAY[{FOLDER}]::uuid[], 16"),
-    "beside a path": (tree.BESIDE, f"{FOLDER}, {NAMES}, {NAMES}"),
+    "beside a path": (tree.RESUME_SIBLINGS, f"{FOLDER}, {NAMES}, {NAMES}"),
     "beginning of a walk": (tree.ID_BY_PATH, f"{NAMES}, 2"),
     "link": (queries.LINK, "'\\x00'"),
     "garbage of an instance": (queries.GARBAGE_OF_INSTANCE, "'localfs', 'a', 1, 100"),
@@ -57,17 +57,17 @@ REQUESTS = {
     "anything in a directory": (facts.ANY_CHILD, FOLDER),
     "foreign entries": (facts.FOREIGN_ENTRIES, f"{FOLDER}, 'alice'"),
     "condemned or not": (facts.ANY_CONDEMNED, "ARRAY['a']"),
-    "lock on what is moved": (transaction.HOLD, f"{NAMES}, {NAMES}, 2, 2"),
+    "lock on what is moved": (transaction.LOCK_PATHS, f"{NAMES}, {NAMES}, 2, 2"),
     "purge of links": (transaction.PURGE_LINKS, "1, 1, 1, 100"),
     "leaves of a tree": (take_apart.LEAVES, f"{FOLDER}, 50"),
     "lock on leaves": (take_apart.LOCK_ENTRIES, f"ARRAY[{FOLDER}]::uuid[], {FOLDER}"),
-    "leaves that come to the top": (take_apart.LIFT, f"{FOLDER}, ARRAY[{FOLDER}]::uuid[]"),
+    "leaves that come to the top": (take_apart.MOVE_TO_TOP, f"{FOLDER}, ARRAY[{FOLDER}]::uuid[]"),
     "removal of leaves": (take_apart.REMOVE, f"ARRAY[{FOLDER}]::uuid[]"),
     "foreign key": ("SELECT 1 FROM ONLY callfs_inodes x WHERE %s = parent_id FOR KEY SHARE OF x", FOLDER),
-    "garbage of some inodes": (effects.BURY, f"'localfs', 1, 1, ARRAY[{FOLDER}]::uuid[]"),
+    "garbage of some inodes": (effects.QUEUE_GARBAGE, f"'localfs', 1, 1, ARRAY[{FOLDER}]::uuid[]"),
     "links of some inodes": (effects.UNLINK, f"ARRAY[{FOLDER}]::uuid[]"),
-    "blobs of some inodes": (effects.UNNAME[1], f"ARRAY[{FOLDER}]::uuid[]"),
-    "end of a replication": (effects.UNNAME[0], f"ARRAY[{FOLDER}]::uuid[]"),
+    "blobs of some inodes": (effects.DETACH_BLOBS[1], f"ARRAY[{FOLDER}]::uuid[]"),
+    "end of a replication": (effects.DETACH_BLOBS[0], f"ARRAY[{FOLDER}]::uuid[]"),
 }
 PAGES = (
     "entries with their path",
@@ -173,7 +173,7 @@ class Watched:
 
 def test_a_walk_goes_on_far_down(connection: psycopg.Connection[Any]) -> None:
     """What stands beside a deep path is found by name, however much is in the folders above it."""
-    watched = Watched(connection, tree.BESIDE)
+    watched = Watched(connection, tree.RESUME_SIBLINGS)
     with connection.transaction(force_rollback=True):
         connection.execute(
             """INSERT INTO callfs_inodes (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
@@ -181,7 +181,7 @@ def test_a_walk_goes_on_far_down(connection: psycopg.Connection[Any]) -> None:
             SELECT CASE n WHEN 1 THEN repeat('0', 32) ELSE md5('d' || n - 1) END::uuid, md5('d' || n)::uuid,
             0, 0, 0, 1, 493, true, 'd', 'x' FROM generate_series(1, 100) n"""
         )
-        found = [inode.path for inode in tree.walked(watched, "/", "/d" * 98)]  # type: ignore[arg-type]
+        found = [inode.path for inode in tree.walk_path(watched, "/", "/d" * 98)]  # type: ignore[arg-type]
     assert found == ["/d" * 99, "/d" * 100]
     assert "Index Cond" in watched.steps
     assert "Rows Removed" not in watched.steps

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from callfs.metadata.postgres.errors import ConcurrentUpdate
-from callfs.metadata.postgres.statements import Statement, carry_out
+from callfs.metadata.postgres.statements import Statement, execute_statements
 from tests.support.postgres import shared_server
 
 TABLES = """
@@ -36,17 +36,21 @@ def make_connection() -> Iterator[psycopg.Connection[Any]]:
 
 def add_child(child_id: int, parent_id: int = 1, *, blind: bool) -> Statement:
     """A new child."""
-    return Statement("INSERT INTO children (id, parent_id) VALUES (%s, %s)", (child_id, parent_id), blind=blind)
+    return Statement(
+        "INSERT INTO children (id, parent_id) VALUES (%s, %s)", (child_id, parent_id), independent=blind
+    )
 
 
 def touch(parent_id: int = 1, *, blind: bool) -> Statement:
     """A change of something that has to be there."""
-    return Statement("UPDATE parents SET touched = touched + 1 WHERE id = %s", (parent_id,), rows=1, blind=blind)
+    return Statement(
+        "UPDATE parents SET touched = touched + 1 WHERE id = %s", (parent_id,), rows=1, independent=blind
+    )
 
 
 def note(*, blind: bool) -> Statement:
     """What comes last."""
-    return Statement("INSERT INTO notes (id) VALUES (%s)", (7,), blind=blind)
+    return Statement("INSERT INTO notes (id) VALUES (%s)", (7,), independent=blind)
 
 
 def counts(connection: psycopg.Connection[Any]) -> tuple[int, ...]:
@@ -61,7 +65,7 @@ def counts(connection: psycopg.Connection[Any]) -> tuple[int, ...]:
 def test_all_are_made_in_their_order(connection: psycopg.Connection[Any], blind: bool) -> None:
     """Locks are taken in the order of the statements, as one statement and in a pipeline."""
     changes = [add_child(1, blind=blind), add_child(2, blind=blind), touch(blind=blind), note(blind=blind)]
-    carry_out(connection, changes)
+    execute_statements(connection, changes)
     assert counts(connection) == (2, 1, 1)
     places = [place for (place,) in connection.execute("SELECT place FROM made ORDER BY number").fetchall()]
     assert places == ["children", "children", "parents", "notes"]
@@ -72,7 +76,7 @@ def test_what_is_not_found_was_overtaken(connection: psycopg.Connection[Any], bl
     """A condition that doesn't hold is told, whatever comes after it; the transaction is the caller's to end."""
     connection.execute("BEGIN")
     with pytest.raises(ConcurrentUpdate):
-        carry_out(connection, [touch(2, blind=blind), note(blind=blind)])
+        execute_statements(connection, [touch(2, blind=blind), note(blind=blind)])
     connection.execute("ROLLBACK")
     assert counts(connection) == (0, 0, 0)
 
@@ -82,17 +86,17 @@ def test_constraints_hold(connection: psycopg.Connection[Any], blind: bool) -> N
     """What a constraint refuses is refused as that, and nothing of the rest is kept."""
     connection.execute("BEGIN")
     with pytest.raises(psycopg.errors.ForeignKeyViolation):
-        carry_out(connection, [add_child(1, 2, blind=blind), touch(blind=blind), note(blind=blind)])
+        execute_statements(connection, [add_child(1, 2, blind=blind), touch(blind=blind), note(blind=blind)])
     connection.execute("ROLLBACK")
     connection.execute("BEGIN")
     with pytest.raises(psycopg.errors.UniqueViolation):
-        carry_out(connection, [add_child(1, blind=blind), add_child(1, blind=blind), note(blind=blind)])
+        execute_statements(connection, [add_child(1, blind=blind), add_child(1, blind=blind), note(blind=blind)])
     connection.execute("ROLLBACK")
     assert counts(connection) == (0, 0, 0)
 
 
 def test_many(connection: psycopg.Connection[Any]) -> None:
     """However many there are, all are made."""
-    carry_out(connection, [add_child(number, blind=True) for number in range(300)])
-    carry_out(connection, [])
+    execute_statements(connection, [add_child(number, blind=True) for number in range(300)])
+    execute_statements(connection, [])
     assert counts(connection)[0] == 300

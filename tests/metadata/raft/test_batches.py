@@ -22,7 +22,7 @@ from callfs.metadata.commands import (
     PurgeLinks,
     TakeApart,
 )
-from callfs.metadata.raft.codec import decode_answer, version_of
+from callfs.metadata.raft.codec import decode_outcome, version_of
 from callfs.model import BlobRef, Inode, InodeType, Preconditions, Principal, S3Placement
 from tests.metadata.raft.test_state_machine import StateCase, beginning, bytes_of, step
 from tests.support.commands import ADMIN, HOUR, NODE, TO_S3, Commands
@@ -218,7 +218,7 @@ class TestBatches(StateCase):
             assert rows(one_by_one) == rows(together)
             for command, outcome in zip(commands, alone, strict=True):
                 try:
-                    decode_answer(command, bytes_of(outcome))
+                    decode_outcome(command, bytes_of(outcome))
                 except InternalError:
                     failed += 1
                 except CallFSError:
@@ -246,7 +246,7 @@ class TestBatches(StateCase):
         there = self.make.move("/a", "/d/a", create_parents=True)
         back = self.make.move("/d", "/a")
         outcomes = await self.current.apply([step(4, 2, there), step(5, 3, back)])
-        assert decode_answer(back, bytes_of(outcomes[1])).inode.path == "/a"
+        assert decode_outcome(back, bytes_of(outcomes[1])).inode.path == "/a"
         assert await self.paths() == ["/a", "/a/a"]
 
     async def test_a_command_that_fails(self) -> None:
@@ -254,10 +254,10 @@ class TestBatches(StateCase):
         first, second, third = (self.make.create(f"/d/{name}") for name in "abc")
         twin = msgspec.structs.replace(second, inode_id=first.inode_id)
         outcomes = await self.current.apply([step(3, 1, first), step(4, 2, twin), step(5, 3, third)])
-        assert decode_answer(first, bytes_of(outcomes[0])).created
+        assert decode_outcome(first, bytes_of(outcomes[0])).created
         with pytest.raises(InternalError):
-            decode_answer(twin, bytes_of(outcomes[1]))
-        assert decode_answer(third, bytes_of(outcomes[2])).created
+            decode_outcome(twin, bytes_of(outcomes[1]))
+        assert decode_outcome(third, bytes_of(outcomes[2])).created
         assert await self.paths() == ["/d", "/d/a", "/d/c"]
         assert {type(error.value) for error in self.flushLoggedErrors()} == {sqlite3.IntegrityError}  # type: ignore[no-untyped-call]
         assert await self.current.apply([step(6, 2, twin)]) == [outcomes[1]]

@@ -19,14 +19,14 @@ from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.decisions.unfinished_copies import NoteCopy
 from callfs.metadata.export_format import InodeRecord, LinkRecord, ReplicationRecord
 from callfs.metadata.raft.codec import (
+    COMMAND_TYPES,
     COMMAND_VERSION,
-    KINDS,
     VERSIONS,
     UnknownCommand,
-    decode_answer,
     decode_command,
+    decode_outcome,
     encode_command,
-    encode_refusal,
+    encode_error,
     version_of,
 )
 from callfs.model import ROOT_INODE, Claim, DamagedShards, Link, LinkTerms, Replication, ReplicationTask
@@ -55,7 +55,7 @@ _WORDS = ("description", "title")
 
 def wire_format() -> str:
     """A digest of what all commands consist of, without the names of classes, which don't go over the wire."""
-    schemas, types = msgspec.json.schema_components(KINDS)
+    schemas, types = msgspec.json.schema_components(COMMAND_TYPES)
     mentioned: dict[str, int] = {}
 
     def described(schema: Any) -> Any:
@@ -81,7 +81,7 @@ def test_wire_format() -> None:
 
 def test_versions() -> None:
     """Every kind has a version that this program knows."""
-    assert set(VERSIONS) <= set(KINDS)
+    assert set(VERSIONS) <= set(COMMAND_TYPES)
     assert all(1 <= version <= COMMAND_VERSION for version in VERSIONS.values())
 
 
@@ -218,5 +218,5 @@ def refusal(error: CallFSError) -> CallFSError:
     """The error after its way through the log."""
     command: Command[Any] = Commands().create("/f")
     with pytest.raises(CallFSError) as caught:
-        decode_answer(command, encode_refusal(error))
+        decode_outcome(command, encode_error(error))
     return caught.value

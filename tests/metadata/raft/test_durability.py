@@ -8,8 +8,8 @@ from pathlib import Path
 
 from twisted.internet.defer import Deferred
 
-from callfs.metadata.raft.snapshots import SnapshotFolder
-from callfs.metadata.raft.state_files import StateFolder, read_meta
+from callfs.metadata.raft.snapshots import SnapshotDirectory
+from callfs.metadata.raft.state_files import StateDirectory, read_meta
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.raft.types import SnapshotMeta
 from tests.support.disk_calls import DiskCalls
@@ -26,7 +26,7 @@ def meta_of(file: DatabaseFile) -> SnapshotMeta:
 
 def test_a_new_state(tmp_path: Path) -> None:
     """The folder is durable before there is anything in it, and the pointer before anything is applied."""
-    folder = StateFolder(tmp_path / "state", secrets.token_bytes, 1.0)
+    folder = StateDirectory(tmp_path / "state", secrets.token_bytes, 1.0)
     with DiskCalls(tmp_path) as calls:
         folder.open()
     folder.close()
@@ -41,7 +41,7 @@ def test_a_new_state(tmp_path: Path) -> None:
 
 def test_another_state_is_put_in_place(tmp_path: Path) -> None:
     """It is durable before the pointer names it, and the pointer's content before it takes the old one's name."""
-    folder = StateFolder(tmp_path / "state", secrets.token_bytes, 1.0)
+    folder = StateDirectory(tmp_path / "state", secrets.token_bytes, 1.0)
     old = folder.open()
     meta = meta_of(old)
     arrived = tmp_path / "arrived"
@@ -60,10 +60,10 @@ def test_another_state_is_put_in_place(tmp_path: Path) -> None:
 
 def test_a_snapshot(tmp_path: Path) -> None:
     """A copy has its name only when it is whole on the disk."""
-    folder = StateFolder(tmp_path / "state", secrets.token_bytes, 1.0)
+    folder = StateDirectory(tmp_path / "state", secrets.token_bytes, 1.0)
     file = folder.open()
     with DiskCalls(tmp_path) as calls:
-        snapshot = SnapshotFolder(tmp_path / "copies", secrets.token_bytes, 2).make(file, lambda _: Deferred())
+        snapshot = SnapshotDirectory(tmp_path / "copies", secrets.token_bytes, 2).create(file, lambda _: Deferred())
     snapshot.close()
     folder.close()
     made, parent, unfinished, renamed, named = calls.seen

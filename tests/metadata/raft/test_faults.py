@@ -308,7 +308,7 @@ class TestReplacement(StateCase):
         """A state that isn't open isn't waited for."""
         await self.current.close()
         with pytest.raises(MetadataUnavailable):
-            await self.current.reading()
+            await self.current.wait_for_readers()
 
     async def test_switch_that_failed(self) -> None:
         """When nobody knows which state is in force, the node goes on with neither."""
@@ -321,7 +321,7 @@ class TestReplacement(StateCase):
         with pytest.raises(StateUnusable, match="another state was put in place"):
             await self.current.apply([create(3)])
         with pytest.raises(MetadataUnavailable):
-            await self.current.reading()
+            await self.current.wait_for_readers()
 
     async def test_closed_while_read(self) -> None:
         """A copy that is closed while it is read is read to the end; then no more."""
@@ -338,8 +338,8 @@ class Broken:
     """A part that can't take the news."""
 
     schema = ""
-    unknown: type[Exception] = KeyError
-    replaced = begun = staticmethod(lambda *_: None)
+    unknown_command_error: type[Exception] = KeyError
+    replaced = transaction_started = staticmethod(lambda *_: None)
     apply: Callable[..., bytes] = staticmethod(lambda *_: b"done")
 
     def committed(self) -> None:

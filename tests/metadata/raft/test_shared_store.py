@@ -12,7 +12,7 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.shared_store import SharedMembership, SharedReplicatedStore, SharedState
-from callfs.metadata.raft.state_files import STATE_FOLDER
+from callfs.metadata.raft.state_files import STATE_DIRECTORY
 from callfs.runtime.deferreds import returns_deferred
 from callfs.telemetry.metrics import Metrics
 from tests.contract.metadata import MetadataContract
@@ -55,7 +55,7 @@ class SharedBinding(SingleLogBinding):
     async def store_beside(self, log: Any, state: Any, folder: Any) -> SharedReplicatedStore:
         """The store of another process."""
         self.asked: list[str] = []
-        channel = channel_to(self, SharedMembership(log, state).answers)
+        channel = channel_to(self, SharedMembership(log, state).handlers)
 
         def ask(kind: str, body: bytes) -> Any:
             self.asked.append(kind)
@@ -67,7 +67,7 @@ class SharedBinding(SingleLogBinding):
 
         self.shared = SharedState(
             ask,
-            folder / STATE_FOLDER,
+            folder / STATE_DIRECTORY,
             reactor=reactor,
             pool=self.pool(),
             op_timeout_seconds=20.0,
@@ -164,10 +164,10 @@ class TestOverTheChannel(SharedBinding, StoreTests, TestCase):
 
     async def test_replaced_and_never_read(self) -> None:
         """Where nothing is read a state that was replaced is let go of as well, so that its room is free."""
-        self.shared.forget_if_removed()
+        self.shared.close_if_removed()
         assert self.shared.readers is not None
         await self.replace_state()
-        self.shared.forget_if_removed()
+        self.shared.close_if_removed()
         assert self.shared.readers is None
         assert await self.store.get("/") is not None
 
@@ -194,6 +194,6 @@ class TestUpgradedCluster(SharedBinding, StoreTests, TestCase):
     async def test_learned_without_a_request(self) -> None:
         """They learn it soon: the first file that comes then has its headers, and is kept as all others are."""
         log: Any = self._log
-        assert not self.store.keeps_headers
+        assert not self.store.supports_headers
         log.upgrade()
-        await settled(lambda: self.store.keeps_headers)
+        await settled(lambda: self.store.supports_headers)

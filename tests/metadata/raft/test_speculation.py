@@ -15,7 +15,7 @@ from callfs.cluster.interfaces import Outcome, SnapshotMeta, Step
 from callfs.errors import FileAlreadyExists
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
-from callfs.metadata.raft.codec import decode_answer, encode_command
+from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.raft.state_machine import MetadataState
 from tests.metadata.raft.test_faults import create, process
@@ -46,14 +46,14 @@ class TestPreparing(StateCase):
         assert await self.current.apply(steps) == prepared
         assert await self.paths() == ["/f"]
         with pytest.raises(FileAlreadyExists):
-            decode_answer(self.make.create("/f"), bytes_of(prepared[1]))
+            decode_outcome(self.make.create("/f"), bytes_of(prepared[1]))
 
     async def test_never_applied(self) -> None:
         """What was only prepared leaves nothing, whether other steps come in its place or the state is closed."""
         await self.current.execute_speculatively([step(3, 1, self.make.create("/f"))])()
         other = step(3, 1, self.make.create("/g"))
         (result,) = await self.current.apply([other])
-        assert decode_answer(self.make.create("/g"), bytes_of(result)).inode.path == "/g"
+        assert decode_outcome(self.make.create("/g"), bytes_of(result)).inode.path == "/g"
         assert await self.paths() == ["/g"]
         await self.current.execute_speculatively([step(4, 2, self.make.create("/h"))])()
         await self.current.close()

@@ -16,7 +16,7 @@ from callfs.cluster.command_envelope import SESSION_TIMEOUT_MICROSECONDS, Reques
 from callfs.cluster.interfaces import Membership, Outcome, SessionExpired, SnapshotMeta, StateUnusable, Step
 from callfs.errors import FileAlreadyExists, PermissionDenied
 from callfs.metadata.commands import Command
-from callfs.metadata.raft.codec import decode_answer, encode_command
+from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.sqlite import queries
@@ -85,9 +85,9 @@ class TestApplying(StateCase):
         """What a command returns, and what it is refused with, are its results; a refusal changes nothing."""
         create = self.make.create("/f")
         made, refused = await self.current.apply([step(3, 1, create), step(4, 2, self.make.create("/f"))])
-        assert decode_answer(create, bytes_of(made)).inode.path == "/f"
+        assert decode_outcome(create, bytes_of(made)).inode.path == "/f"
         with pytest.raises(FileAlreadyExists) as caught:
-            decode_answer(create, bytes_of(refused))
+            decode_outcome(create, bytes_of(refused))
         assert caught.value.details["existing_path"] == "/f"
         assert await self.paths() == ["/f"]
 
@@ -187,15 +187,15 @@ class TestVersions(StateCase):
         """By version 1 it keeps nobody out."""
         first, second = (self.make.create(f"/d/{name}", "bob") for name in "12")
         made, refused = await self.current.apply([step(6, 4, first), step(7, 5, second, version=2)])
-        assert decode_answer(first, bytes_of(made)).created
+        assert decode_outcome(first, bytes_of(made)).created
         with pytest.raises(PermissionDenied):
-            decode_answer(second, bytes_of(refused))
+            decode_outcome(second, bytes_of(refused))
 
     async def test_removed_trees(self) -> None:
         """By version 1 a tree goes whole; by version 2 it is detached, and goes when it is taken apart."""
         first, second = self.make.remove("/gone", recursive=True), self.make.remove("/d", recursive=True)
         outcomes = await self.current.apply([step(6, 4, first), step(7, 5, second, version=2)])
-        assert decode_answer(first, bytes_of(outcomes[0])).count == 2
+        assert decode_outcome(first, bytes_of(outcomes[0])).count == 2
         assert await self.paths() == []
         assert self.current.readers is not None
         count = await self.current.readers.threaded(queries.statistics)

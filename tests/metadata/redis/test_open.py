@@ -7,7 +7,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import WrongStore
-from callfs.metadata.redis.server_settings import LOST_DATA
+from callfs.metadata.redis.server_settings import LOST_DATA_ADVICE
 from tests.contract.metadata_base import failure
 from tests.metadata.redis.binding import OwnServerBinding
 from tests.support.commands import Commands
@@ -124,7 +124,7 @@ class OpenTests(OwnServerBinding, TestCase):
         server.start()
         with capturedLogs() as logged:
             await failure(store.get("/f"), MetadataUnavailable)
-        assert [event["advice"] for event in logged if "advice" in event] == [LOST_DATA]
+        assert [event["advice"] for event in logged if "advice" in event] == [LOST_DATA_ADVICE]
         refusal = str(await failure(self.redis_store("test:").open(expected_id=store.store_id), WrongStore))
         assert server.all_keys() == set()
         assert "copy dump.rdb, write 'appendonly no' into redis.conf again, redis-cli SHUTDOWN NOSAVE" in refusal

@@ -16,27 +16,27 @@ from callfs.metadata.sql import statements as sql
 from callfs.metadata.sqlite import facts as sqlite_facts
 from callfs.metadata.sqlite import queries, statements, transaction
 from callfs.metadata.sqlite.database_file import DatabaseFile, schema
-from callfs.metadata.sqlite.rows import ROOT, packed
+from callfs.metadata.sqlite.rows import ROOT, pack_id
 from tests.support.commands import Commands
 
 REQUESTS = {
     "by path": statements.by_names(4),
     "by id": statements.BY_ID,
     "the way up": statements.PARENT,
-    "some names": statements.some_names(4),
+    "some names": statements.batch_lookup(4),
     "children": statements.CHILDREN,
     "children of some names": statements.NAMED_CHILDREN,
     "link": queries.LINK,
     "garbage": queries.GARBAGE,
     "condemned": queries.CONDEMNED,
     "named blobs": queries.NAMED_BLOBS,
-    "by blob": statements.HOLDER,
+    "by blob": statements.INODE_OF_BLOB,
     "all blobs": statements.BLOBS,
     "blobs on a node": statements.BLOBS_ON,
     "replications": queries.REPLICATIONS,
     "anything on a node": statements.COPIES_ON,
     "garbage on a node": sqlite_facts.COUNT_GARBAGE_ON,
-    "end of a replication": sql.unqueue(sql.OF_INODE),
+    "end of a replication": sql.delete_replications(sql.OF_INODE),
     "a postponed replication": sql.POSTPONE,
     "owners in a tree": statements.OWNERS_IN_TREE,
     "longest path": statements.LONGEST_PATH,
@@ -98,7 +98,7 @@ def test_a_deep_path_is_looked_up_in_one_view(tmp_path: Path) -> None:
         changes.flush()
         writing.execute("COMMIT")
 
-    folder = "/a" * statements.MOST_JOINED
+    folder = "/a" * statements.MAX_JOINED_SEGMENTS
     apply(make.make_directory(folder))
     asked: list[str] = []
 
@@ -118,7 +118,7 @@ def test_a_deep_path_is_looked_up_in_one_view(tmp_path: Path) -> None:
 def test_the_way_up_has_an_end(connection: sqlite3.Connection) -> None:
     """Of a path far below all that can be named only the end is looked for: the reactor waits for the answer."""
     connection.execute(statements.ADD_TOP, (ROOT,))
-    ids = [ROOT, *(packed(f"{number:032x}") for number in range(1, 5001))]
+    ids = [ROOT, *(pack_id(f"{number:032x}") for number in range(1, 5001))]
     add = """INSERT INTO inodes (parent_id, name, id, is_directory, mode, owner, mtime, ctime, created_at,
         generation) VALUES (?, 'd', ?, 1, 493, 'alice', 0, 0, 0, 1)"""
     connection.executemany(add, pairwise(ids))

@@ -93,7 +93,7 @@ class RememberedTests(SqliteBinding, MachineContract, TestCase):
             token_bytes=make.token_bytes,
             op_timeout_seconds=20.0,
             submit=former.apply,
-            damaged=former.stop_changes,
+            on_corruption=former.stop_changes,
             activity=WriterActivity(memory),
         )
         await reading.open()
@@ -114,8 +114,8 @@ class RememberedTests(SqliteBinding, MachineContract, TestCase):
 def test_writer_activity() -> None:
     """At rest there is a number, another one after each commit; during a commit there is none."""
     activity = WriterActivity()
-    before = activity.at_rest()
+    before = activity.idle_sequence()
     with activity:
-        during = activity.at_rest()
+        during = activity.idle_sequence()
     assert during is None
-    assert before != activity.at_rest() is not None
+    assert before != activity.idle_sequence() is not None

@@ -47,7 +47,7 @@ class SharedStoreTests(
             reactor=reactor,
             pool=self.pool(),
             submit=writing.apply,
-            damaged=writing.stop_changes,
+            on_corruption=writing.stop_changes,
             activity=WriterActivity(memory),
             **given,
         )

@@ -18,9 +18,9 @@ def directory(path: str, inode_id: str) -> Inode:
 def make_known() -> InodeCache:
     """The root and ``/d`` are there, ``/d/x`` isn't."""
     known = InodeCache()
-    known.learn_nothing(["/d/x"])
-    known.learn(ROOT_INODE)
-    known.learn(directory("/d", "id-d"))
+    known.mark_absent(["/d/x"])
+    known.put(ROOT_INODE)
+    known.put(directory("/d", "id-d"))
     return known
 
 
@@ -31,7 +31,7 @@ def test_a_chain_ends_where_nothing_is(known: InodeCache) -> None:
 
 def test_what_is_not_known(known: InodeCache) -> None:
     """A path that was never asked for is neither there nor missing."""
-    assert known.unknown(["/", "/d/x", "/e"]) == ["/e"]
+    assert known.uncached(["/", "/d/x", "/e"]) == ["/e"]
     with pytest.raises(KeyError):
         known.chain(["/", "/e"])
     assert known.by_id("id-e") is None
@@ -39,7 +39,7 @@ def test_what_is_not_known(known: InodeCache) -> None:
 
 def test_a_moved_inode_leaves_nothing_behind(known: InodeCache) -> None:
     """An inode is at one path."""
-    known.learn(directory("/e", "id-d"))
+    known.put(directory("/e", "id-d"))
     assert [inode.path for inode in known.chain(["/", "/d"])] == ["/"]
     assert known.by_id("id-d") == directory("/e", "id-d")
 
@@ -71,6 +71,6 @@ def test_an_unknown_directory_is_not_touched(known: InodeCache) -> None:
 
 def test_forgotten(known: InodeCache) -> None:
     """Everything can be asked for anew."""
-    known.forget()
+    known.clear()
     assert len(known) == 0
-    assert known.unknown(["/", "/d", "/d/x"]) == ["/", "/d", "/d/x"]
+    assert known.uncached(["/", "/d", "/d/x"]) == ["/", "/d", "/d/x"]

@@ -95,7 +95,7 @@ class Connection:
         assert self.transport.disconnecting, "a silent client was waited for without end"
         self.channel.connectionLost(Failure(ConnectionResetError()))
         assert self.ended == 1
-        assert self.metrics.under_way == 0
+        assert self.metrics.in_flight == 0
         assert not self.clock.getDelayedCalls(), "a timer was left behind"
         assert not [event for event in self.events if event.get("log_failure")]
         return answers(self.transport.value(), [event["method"] for event in self.events if "status" in event])
@@ -217,7 +217,7 @@ def test_an_end_anywhere(request: tuple[bytes, Told], size: int, half: bool) -> 
         connection.channel.connectionLost(Failure(ConnectionResetError()))
         assert connection.ended == 1
         assert not connection.clock.getDelayedCalls()
-        assert connection.metrics.under_way == 0
+        assert connection.metrics.in_flight == 0
 
 
 def test_slow_reader_that_asks_again() -> None:

@@ -57,7 +57,7 @@ class RefusalTests(SiteCase):
         ):
             await self.refusal(data, 400, "BAD_REQUEST")
         assert [event["status"] for event in self.ended()] == [400] * 7
-        assert self.metrics.under_way == 0
+        assert self.metrics.in_flight == 0
 
     async def test_smuggling(self) -> None:
         """A request whose end could be read in two ways is refused, and what follows it is no request."""

@@ -196,7 +196,7 @@ class RoutingTests(SiteCase):
         site = await self.serve(hello, ready=False)
         early = self.get("/v1/files/x")
         assert (await self.get("/health")).status == 200
-        await settled(lambda: self.metrics.under_way == 1)
+        await settled(lambda: self.metrics.in_flight == 1)
         site.ready = True
         assert (await early).status == 200
 
@@ -205,7 +205,7 @@ class RoutingTests(SiteCase):
         site = await self.serve(hello, ready=False)
         early = self.get("/v1/files/x")
         assert (await self.get("/health")).status == 200
-        await settled(lambda: self.metrics.under_way == 1)
+        await settled(lambda: self.metrics.in_flight == 1)
         stopped = site.stop(5.0)
         (await early).refused(503, "SERVICE_UNAVAILABLE")
         await stopped
@@ -398,7 +398,7 @@ class AccessEventTests(SiteCase):
         assert event["duration_seconds"] >= 0
         assert "secret" not in repr({key: value for key, value in event.items() if not key.startswith("log_")})
         assert self.metrics.requests == [("PUT", "/v1/files/{path}", 200)]
-        assert (self.metrics.received, self.metrics.sent, self.metrics.under_way) == (5, 5, 0)
+        assert (self.metrics.received, self.metrics.sent, self.metrics.in_flight) == (5, 5, 0)
 
     async def test_paths(self) -> None:
         """What only reads has no path in the log; nor has what isn't about a file, or comes without a key."""

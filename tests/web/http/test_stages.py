@@ -98,7 +98,7 @@ class TestOnAConnection(SiteCase):
             while not any(event["aborted"] for event in self.ended()):
                 await self.moment()
         assert [event["status"] for event in self.ended()] == [200] * len(begun) + [499]
-        assert self.metrics.under_way == 0
+        assert self.metrics.in_flight == 0
 
     async def test_a_body_that_ends_early(self) -> None:
         """It is refused without waiting for the rest, after the answers before it."""

@@ -143,6 +143,6 @@ def test_noise(sent: list[Any], pauses: list[int], blocks: bool) -> None:
     assert transport.disconnecting, "a silent client was waited for without end"
     connection.connectionLost(Failure(ConnectionResetError()))
     clock.advance(0)
-    assert metrics.under_way == 0
+    assert metrics.in_flight == 0
     assert not clock.getDelayedCalls(), "a timer was left behind"
     assert not [event for event in events if event.get("log_failure")]

@@ -8,8 +8,8 @@ from callfs.redis.pool import Script
 
 
 def _script(*parts: str) -> Script:
-    folder = files("callfs.metadata.redis.lua")
-    return Script("\n".join((folder / f"{part}.lua").read_text("utf-8") for part in ("common", *parts)))
+    directory = files("callfs.metadata.redis.lua")
+    return Script("\n".join((directory / f"{part}.lua").read_text("utf-8") for part in ("common", *parts)))
 
 
 OPEN = _script("open")
