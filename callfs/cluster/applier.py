@@ -22,7 +22,7 @@ from twisted.python.failure import Failure
 from callfs.cluster.command_envelope import MalformedRequest, decode_request
 from callfs.cluster.interfaces import ISpeculativeStateMachine, IStateMachine, Outcome, StateUnusable, Step
 from callfs.errors import InsufficientStorage
-from callfs.raft.membership import decoded
+from callfs.raft.membership import decode_membership
 from callfs.raft.messages import Entry, EntryKind
 from callfs.runtime.deferreds import Signal, returns_deferred
 
@@ -146,7 +146,7 @@ def decode_steps(entries: Sequence[Entry], supported_version: int) -> list[Step]
                     )
                 steps.append(Step(entry.index, entry.term, request))
             elif entry.kind is EntryKind.MEMBERSHIP:
-                steps.append(Step(entry.index, entry.term, membership=decoded(entry.data)))
+                steps.append(Step(entry.index, entry.term, membership=decode_membership(entry.data)))
             else:
                 steps.append(Step(entry.index, entry.term))
     except (MalformedRequest, msgspec.DecodeError, msgspec.ValidationError) as error:

@@ -34,7 +34,7 @@ from callfs.errors import InsufficientStorage, MetadataUnavailable, PayloadTooLa
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.core import Core
 from callfs.raft.membership import NO_MEMBERSHIP, OLDEST_VERSION, Membership
-from callfs.raft.types import PersistedState, RandomSource, SnapshotMeta, first_write, with_state
+from callfs.raft.types import PersistedState, RandomSource, SnapshotMeta, bootstrap_write, reconcile_with_state
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.disk_space import SpaceReserve
 
@@ -139,7 +139,7 @@ class RaftNode:
         meta = await self._space.open_with_retry(self._open_state, wait_for_space)
         await self._shielded(self._space.begin())
         try:
-            saved = with_state(stored.saved, meta)
+            saved = reconcile_with_state(stored.saved, meta)
         except ValueError as error:
             raise self._inconsistent(f"the state of this raft node is older than its log ({error})") from error
         self._transport_started = True
@@ -165,7 +165,7 @@ class RaftNode:
         """Discover the other nodes, and write the initial membership."""
         cluster_id = new_store_id(self._token_bytes)
         self._formation = ClusterFormation(self._settings, self._identity(), self._transport, self._reactor)
-        write = first_write(await self._formation.membership(cluster_id))
+        write = bootstrap_write(await self._formation.membership(cluster_id))
         self._formation = None
         await self._shielded(
             deferToThreadPool(self._reactor, self._pool, self._disk_log.bootstrap, cluster_id, write)

@@ -131,7 +131,7 @@ class Core:
         """
         The highest version that all members support according to the committed membership. It never decreases.
         """
-        return self._state.committed.version
+        return self._state.committed_membership.version
 
     # -- inputs
 
@@ -150,8 +150,8 @@ class Core:
         :returns: the entry's position, or ``NOT_LEADER``, ``TRANSFERRING``, ``BUSY``, ``TOO_LARGE`` or
             ``UNWRITABLE``.
         """
-        taken = self.propose_all((data,))
-        return taken.refusal or Position(taken.term, taken.index)
+        result = self.propose_all((data,))
+        return result.refusal or Position(result.term, result.index)
 
     def propose_all(self, commands: Sequence[bytes]) -> ProposeResult:
         """
@@ -161,9 +161,9 @@ class Core:
             :meth:`propose`).
         """
         state = self._state
-        count, refusal = 0, self._refuses_writes()
+        count, refusal = 0, self._write_refusal()
         if refusal is None:
-            count, refusal = self._proposal_limits.accepted(commands)
+            count, refusal = self._proposal_limits.count_accepted(commands)
         index = state.log.last_index + 1
         if count:
             state.append_commands(commands[:count])
@@ -177,7 +177,7 @@ class Core:
             ``CHANGE_PENDING``, ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN``,
             ``LAST_VOTER``, ``TOO_OLD`` or ``WITHOUT_MAJORITY``.
         """
-        return self._refuses_writes() or self._roles.changes.propose(change)
+        return self._write_refusal() or self._roles.changes.propose(change)
 
     def read(self, token: int) -> None:
         """
@@ -187,7 +187,7 @@ class Core:
         time of the request. It is returned in ``Ready.failed_reads`` if no response arrives within two election
         timeouts, or if this node loses leadership. Pending reads share one heartbeat round.
         """
-        self._reads.ask(token)
+        self._reads.request(token)
 
     def transfer_leadership(self, to: str | None) -> Refusal | None:
         """
@@ -248,8 +248,8 @@ class Core:
         index = min(checkpointed, state.applied, state.durability.index)
         if state.log.size_bytes <= settings.max_log_bytes:
             index = min(index, state.applied - settings.keep_entries)
-        if index > state.log.point_index:
-            state.cut(index)
+        if index > state.log.compacted_index:
+            state.compact(index)
 
     # -- sending snapshots
 
@@ -259,7 +259,7 @@ class Core:
 
         :raises ValueError: ``index`` is beyond the end of the log or before the compaction point.
         """
-        return self._state.point_at(index)
+        return self._state.snapshot_meta_at(index)
 
     def snapshot_sent(self, to: str, index: int) -> None:
         """Report that the peer has installed a snapshot up to ``index``."""
@@ -309,12 +309,12 @@ class Core:
         if meta.term > state.term:
             self._roles.become_follower(meta.term, None)
         if state.log.term_at(meta.index) == meta.term:
-            state.cut(meta.index)
+            state.compact(meta.index)
         else:
-            state.restart_log(meta)
+            state.restore(meta)
         state.commit = max(state.commit, meta.index)
         state.applied = self._applying_index = meta.index
-        self._roles.state_installed(meta.index)
+        self._roles.snapshot_installed(meta.index)
 
     def installation_failed(self) -> None:
         """Report that installing the snapshot failed and the previous state is still in use."""
@@ -331,8 +331,8 @@ class Core:
         if state.role is Role.LEADER:
             # Applying entries may trigger new proposals, whose appends carry the commit index. If it does not, the
             # next call sends the commit index separately.
-            snapshots = self._replication.send_appends(tell_commit=not committed)
-        write = state.durability.take(state.log, state.hard_state)
+            snapshots = self._replication.send_appends(send_commit=not committed)
+        write = state.durability.take_write(state.log, state.hard_state)
         state.outbox.extend(state.durability.take_persisted_messages())
         reads, failed_reads = self._reads.take(state.applied)
         messages = state.take_messages()
@@ -364,21 +364,21 @@ class Core:
             applied=state.applied,
             durable=state.durability.index,
             last_index=state.log.last_index,
-            first_index=state.log.point_index + 1,
+            first_index=state.log.compacted_index + 1,
             log_bytes=state.log.size_bytes,
             leader_silent_ticks=self._roles.leader_silent_ticks,
-            transferring_to=self._roles.transfer.to,
+            transferring_to=self._roles.transfer.transferee,
             refused_conflicts=state.refused_conflicts,
             membership=state.membership,
             peers=self._replication.status(),
         )
 
-    def _refuses_writes(self) -> Refusal | None:
+    def _write_refusal(self) -> Refusal | None:
         if self._state.role is not Role.LEADER:
             return Refusal.NOT_LEADER
         if not self._state.writable:
             return Refusal.UNWRITABLE
-        return Refusal.TRANSFERRING if self._roles.transfer.to is not None else None
+        return Refusal.TRANSFERRING if self._roles.transfer.transferee is not None else None
 
     def _take_committed(self) -> tuple[Entry, ...]:
         """

@@ -28,7 +28,7 @@ class MessageAction(enum.Enum):
     APPEND = enum.auto()
     HEARTBEAT = enum.auto()
     UPDATE_PROGRESS = enum.auto()
-    STEP_BACK = enum.auto()
+    BACKTRACK = enum.auto()
     CONFIRM_ROUND = enum.auto()
     VOTE = enum.auto()
     COUNT_VOTE = enum.auto()
@@ -44,11 +44,11 @@ class OnNewerTerm(enum.Enum):
     """Become a follower of the sender, which is the leader of that term."""
     BECOME_FOLLOWER = enum.auto()
     """Become a follower in that term, with no known leader."""
-    BECOME_FOLLOWER_UNLESS_LED = enum.auto()
+    BECOME_FOLLOWER_UNLESS_LEADER_ACTIVE = enum.auto()
     """
     Like ``BECOME_FOLLOWER``, but ignore the message if there is an active leader (CheckQuorum, thesis 4.2.3, 6.2).
     """
-    KEEP_TERM_UNLESS_LED = enum.auto()
+    KEEP_TERM_UNLESS_LEADER_ACTIVE = enum.auto()
     """Keep the current term, and ignore the message if there is an active leader (PreVote, thesis 9.6)."""
     KEEP_TERM = enum.auto()
     """Keep the current term, because a granted PreVote refers to a term that may never begin."""
@@ -78,7 +78,7 @@ HANDLERS: Mapping[type[Message], Mapping[Role, MessageAction]] = {
     Append: _in_roles(*_NOT_LEADER, action=MessageAction.APPEND),
     Heartbeat: _in_roles(*_NOT_LEADER, action=MessageAction.HEARTBEAT),
     AppendResponse: _in_roles(Role.LEADER, action=MessageAction.UPDATE_PROGRESS),
-    AppendRejection: _in_roles(Role.LEADER, action=MessageAction.STEP_BACK),
+    AppendRejection: _in_roles(Role.LEADER, action=MessageAction.BACKTRACK),
     HeartbeatResponse: _in_roles(Role.LEADER, action=MessageAction.CONFIRM_ROUND),
     VoteRequest: _in_every_role(MessageAction.VOTE),
     VoteResponse: _in_roles(Role.PRE_CANDIDATE, Role.CANDIDATE, action=MessageAction.COUNT_VOTE),
@@ -88,22 +88,22 @@ HANDLERS: Mapping[type[Message], Mapping[Role, MessageAction]] = {
 }
 
 
-def newer_term(message: Message) -> OnNewerTerm:
+def on_newer_term(message: Message) -> OnNewerTerm:
     """Return the first step to take for a message with a newer term."""
     match message:
         case VoteResponse(pre_vote=True, granted=True):
             return OnNewerTerm.KEEP_TERM
         case VoteRequest(pre_vote=True):
-            return OnNewerTerm.KEEP_TERM_UNLESS_LED
+            return OnNewerTerm.KEEP_TERM_UNLESS_LEADER_ACTIVE
         case VoteRequest(forced=False):
-            return OnNewerTerm.BECOME_FOLLOWER_UNLESS_LED
+            return OnNewerTerm.BECOME_FOLLOWER_UNLESS_LEADER_ACTIVE
         case Append() | Heartbeat():
             return OnNewerTerm.FOLLOW_SENDER
         case _:
             return OnNewerTerm.BECOME_FOLLOWER
 
 
-def older_term(message: Message) -> OnOlderTerm:
+def on_older_term(message: Message) -> OnOlderTerm:
     """Return how to respond to a message with an older term."""
     match message:
         case Append() | Heartbeat():

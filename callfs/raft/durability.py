@@ -13,7 +13,7 @@ from callfs.raft.types import HardState, SnapshotMeta, Write
 UNLIMITED = 2**62
 
 
-class _Pending(msgspec.Struct):
+class _PendingWrite(msgspec.Struct):
     """A write that has not been reported as durable yet. ``index`` decreases if its entries are overwritten."""
 
     number: int
@@ -40,10 +40,10 @@ class Durability:
         self._writing_index = index
         self._writing_vote = term_and_vote
         self._number = 0
-        self._pending: deque[_Pending] = deque()
+        self._pending: deque[_PendingWrite] = deque()
         self._messages: list[Outgoing] = []
         self._append_response: Outgoing | None = None
-        self._cut_point: SnapshotMeta | None = None
+        self._compaction_point: SnapshotMeta | None = None
         self._discard_log = False
 
     def send_after_persist(self, to: str, message: Message) -> None:
@@ -56,49 +56,49 @@ class Durability:
 
         Of the responses queued in one batch, only the one with the highest match index is sent.
         """
-        before = self._append_response
-        if before is not None and before.to == to and isinstance(before.message, AppendResponse):
-            known = before.message
-            if known.term == response.term and known.match >= response.match:
+        queued = self._append_response
+        if queued is not None and queued.to == to and isinstance(queued.message, AppendResponse):
+            queued_response = queued.message
+            if queued_response.term == response.term and queued_response.match >= response.match:
                 return
         self._append_response = Outgoing(to, response)
 
-    def replaced(self, index: int) -> None:
+    def truncated(self, index: int) -> None:
         """Record that the entries from ``index`` on were overwritten, so earlier writes of them no longer count."""
         self.index = min(self.index, index - 1)
         self._writing_index = min(self._writing_index, index - 1)
         for pending in self._pending:
             pending.index = min(pending.index, index - 1)
 
-    def cut(self, point: SnapshotMeta) -> None:
+    def compacted(self, point: SnapshotMeta) -> None:
         """Record that the log was compacted up to ``point``. The state machine is durable up to that index."""
-        self._cut_point = point
+        self._compaction_point = point
         self.index = max(self.index, point.index)
         self._writing_index = max(self._writing_index, point.index)
 
-    def restarted(self, point: SnapshotMeta) -> None:
+    def restored(self, point: SnapshotMeta) -> None:
         """Record that the log was discarded and now continues from the durable snapshot at ``point``."""
-        self._cut_point, self._discard_log = point, True
-        self.replaced(point.index + 1)
+        self._compaction_point, self._discard_log = point, True
+        self.truncated(point.index + 1)
         self.index = self._writing_index = point.index
 
-    def take(self, log: Log, hard_state: HardState) -> Write | None:
+    def take_write(self, log: Log, hard_state: HardState) -> Write | None:
         """Return the next write, if there is one. Messages queued so far are held until it is durable."""
         term_and_vote = (hard_state.term, hard_state.vote)
         entries = log.slice(self._writing_index + 1, log.last_index, UNLIMITED)
-        if not entries and term_and_vote == self._writing_vote and self._cut_point is None:
+        if not entries and term_and_vote == self._writing_vote and self._compaction_point is None:
             return None
         self._number += 1
         write = Write(
             number=self._number,
             discard_log=self._discard_log,
-            point=self._cut_point,
+            point=self._compaction_point,
             entries=entries,
             hard_state=hard_state,
         )
         self._writing_index, self._writing_vote = log.last_index, term_and_vote
-        self._cut_point, self._discard_log = None, False
-        self._pending.append(_Pending(self._number, log.last_index, term_and_vote, []))
+        self._compaction_point, self._discard_log = None, False
+        self._pending.append(_PendingWrite(self._number, log.last_index, term_and_vote, []))
         return write
 
     def take_persisted_messages(self) -> list[Outgoing]:
@@ -123,12 +123,8 @@ class Durability:
             written = self._pending.popleft()
             self.index = max(self.index, written.index)
             self.term_and_vote = written.term_and_vote
-            messages.extend(
-                send_after_persist
-                for send_after_persist in written.messages
-                if self._is_still_true(send_after_persist.message)
-            )
+            messages.extend(outgoing for outgoing in written.messages if self._is_still_valid(outgoing.message))
         return messages
 
-    def _is_still_true(self, message: Message) -> bool:
+    def _is_still_valid(self, message: Message) -> bool:
         return not isinstance(message, AppendResponse) or message.match <= self.index

@@ -17,7 +17,7 @@ class ElectionTimer:
     """
 
     def __init__(self, settings: Settings, random: RandomSource) -> None:
-        self._shortest = settings.election_ticks
+        self._min_timeout = settings.election_ticks
         self._random = random
         self.reset()
 
@@ -28,12 +28,12 @@ class ElectionTimer:
     def reset(self) -> None:
         """Restart the timer with a new random timeout."""
         self._elapsed = 0
-        self._limit = self._random.randrange(self._shortest, 2 * self._shortest)
+        self._timeout = self._random.randrange(self._min_timeout, 2 * self._min_timeout)
 
     def tick(self) -> bool:
         """Advance by one tick and return whether the timeout expired. If it did, reset the timer."""
         self._elapsed += 1
-        if self._elapsed < self._limit:
+        if self._elapsed < self._timeout:
             return False
         self.reset()
         return True
@@ -68,11 +68,13 @@ class Election:
         case.
         """
         state, history = self._state, self._state.history
-        memberships = [history.current] if history.index <= state.commit else [history.current, state.committed]
-        votes = any(is_voter(membership, state.node_id, state.disk_id) for membership in memberships)
-        return votes and state.writable and not state.removed
+        memberships = (
+            [history.current] if history.index <= state.commit else [history.current, state.committed_membership]
+        )
+        eligible = any(is_voter(membership, state.node_id, state.disk_id) for membership in memberships)
+        return eligible and state.writable and not state.removed
 
-    def pre_vote_round(self) -> Outcome:
+    def request_pre_votes(self) -> Outcome:
         """Ask the voters whether they would vote for this node in the next term. No node changes its term."""
         self._votes = {self._state.node_id: True}
         for peer in self._other_voters():
@@ -97,12 +99,12 @@ class Election:
         self._votes[self._state.node_id] = True
         return self.outcome()
 
-    def answered(self, sender: Sender, response: VoteResponse) -> Outcome:
+    def record_vote(self, sender: Sender, response: VoteResponse) -> Outcome:
         """Count a vote. Ignore it if the voter is not running on the disk it joined with."""
         state = self._state
         in_pre_vote = state.role is Role.PRE_CANDIDATE
-        asked_term = state.term + 1 if in_pre_vote and response.granted else state.term
-        if (response.pre_vote, response.term) == (in_pre_vote, asked_term) and has_own_disk(
+        expected_term = state.term + 1 if in_pre_vote and response.granted else state.term
+        if (response.pre_vote, response.term) == (in_pre_vote, expected_term) and disk_matches(
             state.membership, sender
         ):
             self._votes.setdefault(sender.node_id, response.granted)
@@ -112,14 +114,14 @@ class Election:
         """Return the election's outcome under the current membership."""
         return tally(self._state.membership.voters, self._votes)
 
-    def answer_request(self, sender: Sender, request: VoteRequest) -> bool:
+    def handle_request(self, sender: Sender, request: VoteRequest) -> bool:
         """
         Respond to a vote request, and return whether this node has now voted for the candidate.
 
         A granted vote is sent once it is durable. A PreVote is not binding and is sent immediately.
         """
         state = self._state
-        granted = self.grants(sender, request)
+        granted = self.should_grant(sender, request)
         if request.pre_vote or not granted:
             term = request.term if granted else state.term
             state.send(sender.node_id, VoteResponse(term, granted, request.pre_vote))
@@ -128,7 +130,7 @@ class Election:
         state.send_after_persist(sender.node_id, VoteResponse(state.term, True, False))
         return True
 
-    def grants(self, sender: Sender, request: VoteRequest) -> bool:
+    def should_grant(self, sender: Sender, request: VoteRequest) -> bool:
         """
         Return whether to grant a vote to a candidate whose term is current or newer (thesis 3.4, 3.6.1).
 
@@ -137,8 +139,8 @@ class Election:
         votes.
         """
         state = self._state
-        own = state.membership.get(state.node_id)
-        if own is not None and own.disk_id != state.disk_id:
+        member = state.membership.get(state.node_id)
+        if member is not None and member.disk_id != state.disk_id:
             return False
         if (request.last_term, request.last_index) < (state.log.last_term, state.log.last_index):
             return False
@@ -154,7 +156,7 @@ class Election:
         return VoteRequest(term, log.last_index, log.last_term, pre_vote, self._forced and not pre_vote)
 
 
-def has_own_disk(membership: Membership, sender: Sender) -> bool:
+def disk_matches(membership: Membership, sender: Sender) -> bool:
     """Return whether the sender is a member running on the disk it joined with. Other senders do not count."""
     member = membership.get(sender.node_id)
     return member is not None and member.disk_id == sender.disk_id

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from callfs.raft.membership import decoded
+from callfs.raft.membership import decode_membership
 from callfs.raft.messages import (
     Append,
     AppendRejection,
@@ -40,21 +40,21 @@ class Follower:
         state = self._state
         if not is_well_formed(append):
             return
-        if append.previous_index <= state.commit and self._contradicts(append):
+        if append.previous_index <= state.commit and self._conflicts_with_committed(append):
             state.refused_conflicts += 1
         elif append.previous_index < state.commit:
             # Entries committed here are in every later leader's log (thesis 3.6.3), even if they were compacted.
-            self._matched(leader, state.commit, append.commit)
+            self._acknowledge_match(leader, state.commit, append.commit)
         elif state.log.term_at(append.previous_index) != append.previous_term:
             state.send(leader, self._rejection(append))
-        elif append.entries and append.previous_index <= self._match and not self.has_room():
+        elif append.entries and append.previous_index <= self._match and not self.has_capacity():
             # Do not respond. The leader then retries after the next heartbeat, whereas a response would make it
             # retry immediately, in an endless loop.
             self._commit(append.commit)
         else:
-            entries = append.entries if self.has_room() else ()
-            self._take(entries)
-            self._matched(leader, append.previous_index + len(entries), append.commit)
+            entries = append.entries if self.has_capacity() else ()
+            self._append_new(entries)
+            self._acknowledge_match(leader, append.previous_index + len(entries), append.commit)
 
     def heartbeat(self, leader: str, heartbeat: Heartbeat) -> None:
         """Advance the commit index from a heartbeat, and respond if the heartbeat belongs to a round."""
@@ -62,15 +62,15 @@ class Follower:
         if heartbeat.round:
             self._state.send(leader, HeartbeatResponse(self._state.term, heartbeat.round, self._match))
 
-    def state_installed(self, index: int) -> None:
+    def snapshot_installed(self, index: int) -> None:
         """Record that a snapshot was installed. Its entries are committed, so they match any leader's log."""
         self._match = max(self._match, index)
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether the in-memory log may grow. If not, it must be compacted first."""
         return self._state.log.size_bytes <= 2 * self._state.settings.max_log_bytes
 
-    def _contradicts(self, append: Append) -> bool:
+    def _conflicts_with_committed(self, append: Append) -> bool:
         """Return whether an append conflicts with committed entries, which means a node has lost or forged data."""
         log, commit = self._state.log, self._state.commit
         if log.term_at(append.previous_index) not in (None, append.previous_term):
@@ -78,18 +78,18 @@ class Follower:
         common = append.entries[: commit - append.previous_index]
         return any(log.term_at(entry.index) not in (None, entry.term) for entry in common)
 
-    def _take(self, entries: tuple[Entry, ...]) -> None:
+    def _append_new(self, entries: tuple[Entry, ...]) -> None:
         """Append the new entries. Matching entries are kept, so a delayed append never truncates the log."""
         log = self._state.log
-        known = 0
-        while known < len(entries) and log.term_at(entries[known].index) == entries[known].term:
-            known += 1
-        new = entries[known:]
+        existing = 0
+        while existing < len(entries) and log.term_at(entries[existing].index) == entries[existing].term:
+            existing += 1
+        new = entries[existing:]
         if new and new[0].index <= log.last_index:
             self._state.truncate(new[0].index)
         self._state.append(new)
 
-    def _matched(self, leader: str, index: int, commit: int) -> None:
+    def _acknowledge_match(self, leader: str, index: int, commit: int) -> None:
         self._match = max(self._match, index)
         self._commit(commit)
         self._state.durability.acknowledge(leader, AppendResponse(self._state.term, index))
@@ -123,7 +123,7 @@ def is_well_formed(append: Append) -> bool:
 
 def _is_membership(data: bytes) -> bool:
     try:
-        decoded(data)
+        decode_membership(data)
     except msgspec.DecodeError:
         return False
     return True

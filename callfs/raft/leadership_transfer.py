@@ -20,56 +20,56 @@ class LeadershipTransfer:
         self._state = state
         self._replication = replication
         self._elapsed = 0
-        self._tried: set[str] = set()
-        self.to: str | None = None
+        self._failed_targets: set[str] = set()
+        self.transferee: str | None = None
 
     def start(self, to: str | None) -> Refusal | None:
         """Start a transfer to the given voter, or to the most up-to-date voter if ``to`` is ``None``."""
         successor = self.best_candidate() if to is None else to
         if successor is None:
             return Refusal.UNREACHABLE
-        refusal = self._refuses(successor)
-        if refusal is None and successor not in (self.to, self._state.node_id):
-            self.to, self._elapsed = successor, 0
-            self.go_on(successor)
+        refusal = self._check_target(successor)
+        if refusal is None and successor not in (self.transferee, self._state.node_id):
+            self.transferee, self._elapsed = successor, 0
+            self.maybe_send_timeout_now(successor)
         return refusal
 
     def stop(self) -> None:
         """Clear the transfer state, because this node is no longer the leader."""
-        self.to = None
-        self._tried.clear()
+        self.transferee = None
+        self._failed_targets.clear()
 
     def tick(self) -> None:
         """Advance by one tick, and abort the transfer after an election timeout."""
         self._elapsed += 1
-        if self.to is not None and self._elapsed >= self._state.settings.election_ticks:
-            self._tried.add(self.to)
-            self.to = None
+        if self.transferee is not None and self._elapsed >= self._state.settings.election_ticks:
+            self._failed_targets.add(self.transferee)
+            self.transferee = None
 
-    def go_on(self, peer: str) -> None:
+    def maybe_send_timeout_now(self, peer: str) -> None:
         """
         Send ``TimeoutNow`` if the peer is the target and is fully caught up. This repeats on each of its responses.
         """
-        if peer == self.to and self._replication.peers[peer].match == self._state.log.last_index:
+        if peer == self.transferee and self._replication.peers[peer].match == self._state.log.last_index:
             self._state.send(peer, TimeoutNow(self._state.term))
 
     def best_candidate(self) -> str | None:
         """Return the reachable voter with the longest log. Targets of earlier failed transfers are chosen last."""
         candidates = [
-            (voter not in self._tried, self._replication.peers[voter].match, voter)
+            (voter not in self._failed_targets, self._replication.peers[voter].match, voter)
             for voter in self._state.membership.voters
-            if voter != self._state.node_id and self._refuses(voter) is None
+            if voter != self._state.node_id and self._check_target(voter) is None
         ]
         return max(candidates)[-1] if candidates else None
 
-    def _refuses(self, to: str) -> Refusal | None:
+    def _check_target(self, to: str) -> Refusal | None:
         member = self._state.membership.get(to)
         if member is None:
             return Refusal.UNKNOWN_MEMBER
         if not member.voter:
             return Refusal.NOT_A_VOTER
         if to != self._state.node_id and (
-            not self._replication.is_heard(to) or self._replication.peers[to].other_disk
+            not self._replication.is_active(to) or self._replication.peers[to].disk_mismatch
         ):
             return Refusal.UNREACHABLE
         return None

@@ -135,25 +135,25 @@ class MembershipHistory:
     """
 
     def __init__(self, index: int, membership: Membership) -> None:
-        self._known: list[tuple[int, Membership]] = [(index, membership)]
+        self._memberships: list[tuple[int, Membership]] = [(index, membership)]
 
     @property
     def index(self) -> int:
         """The index of the entry that holds the current membership."""
-        return self._known[-1][0]
+        return self._memberships[-1][0]
 
     @property
     def current(self) -> Membership:
         """The current membership."""
-        return self._known[-1][1]
+        return self._memberships[-1][1]
 
     def at(self, index: int) -> Membership:
         """Return the membership in effect at ``index``, which must not be before the compaction point."""
-        return next(membership for since, membership in reversed(self._known) if since <= index)
+        return next(membership for since, membership in reversed(self._memberships) if since <= index)
 
-    def has_known(self, node_id: str, disk_id: str) -> bool:
+    def was_member(self, node_id: str, disk_id: str) -> bool:
         """Return whether the node, with the given disk, appears in any membership in the history."""
-        members = (membership.get(node_id) for _, membership in self._known)
+        members = (membership.get(node_id) for _, membership in self._memberships)
         return any(member is not None and member.disk_id == disk_id for member in members)
 
     def append(self, entries: Iterable[Entry]) -> None:
@@ -162,27 +162,31 @@ class MembershipHistory:
 
         :raises msgspec.ValidationError, msgspec.DecodeError: a membership entry is malformed. Nothing was recorded.
         """
-        self._known.extend(
-            [(entry.index, decoded(entry.data)) for entry in entries if entry.kind is EntryKind.MEMBERSHIP]
+        self._memberships.extend(
+            [
+                (entry.index, decode_membership(entry.data))
+                for entry in entries
+                if entry.kind is EntryKind.MEMBERSHIP
+            ]
         )
 
     def truncate(self, index: int) -> None:
         """Discard the memberships from ``index`` on."""
-        while len(self._known) > 1 and self._known[-1][0] >= index:
-            self._known.pop()
+        while len(self._memberships) > 1 and self._memberships[-1][0] >= index:
+            self._memberships.pop()
 
-    def cut(self, index: int) -> None:
+    def compact(self, index: int) -> None:
         """Discard the memberships older than the one in effect at ``index``."""
-        in_force = self.at(index)
-        self._known = [(index, in_force), *(known for known in self._known if known[0] > index)]
+        in_effect = self.at(index)
+        self._memberships = [(index, in_effect), *(item for item in self._memberships if item[0] > index)]
 
 
-def encoded(membership: Membership) -> bytes:
+def encode_membership(membership: Membership) -> bytes:
     """Encode a membership as the data of a log entry."""
     return msgspec.msgpack.encode(membership)
 
 
-def decoded(data: bytes) -> Membership:
+def decode_membership(data: bytes) -> Membership:
     """
     Decode a membership from the data of a log entry.
 
@@ -191,7 +195,7 @@ def decoded(data: bytes) -> Membership:
     return msgspec.msgpack.decode(data, type=Membership)
 
 
-def changed(membership: Membership, change: MembershipChange) -> Membership | Refusal:
+def apply_change(membership: Membership, change: MembershipChange) -> Membership | Refusal:
     """
     Return the membership that results from a single-server change.
 
@@ -211,58 +215,58 @@ def changed(membership: Membership, change: MembershipChange) -> Membership | Re
             return _removed(membership, node_id)
     if isinstance(outcome, Refusal):
         return outcome
-    return _with(membership, outcome)
+    return _with_member(membership, outcome)
 
 
 def _added(membership: Membership, member: Member) -> Member | Refusal:
-    known = membership.get(member.node_id)
-    if known is not None and known.disk_id != member.disk_id:
+    existing = membership.get(member.node_id)
+    if existing is not None and existing.disk_id != member.disk_id:
         return Refusal.OTHER_DISK
-    if any(one.raft_address == member.raft_address for one in _others(membership, member.node_id)):
+    if any(other.raft_address == member.raft_address for other in _others(membership, member.node_id)):
         return Refusal.ADDRESS_TAKEN
-    return msgspec.structs.replace(member, voter=known is not None and known.voter)
+    return msgspec.structs.replace(member, voter=existing is not None and existing.voter)
 
 
 def _updated(membership: Membership, change: UpdateMember) -> Member | Refusal:
-    known = membership.get(change.node_id)
-    if known is None:
+    existing = membership.get(change.node_id)
+    if existing is None:
         return Refusal.UNKNOWN_MEMBER
-    if known.disk_id != change.disk_id:
+    if existing.disk_id != change.disk_id:
         return Refusal.OTHER_DISK
-    news = {
+    updates = {
         name: value
         for name in ("raft_address", "api_endpoint", "version")
         if (value := getattr(change, name)) is not None
     }
-    return msgspec.structs.replace(known, **news)
+    return msgspec.structs.replace(existing, **updates)
 
 
 def _promoted(membership: Membership, node_id: str) -> Member | Refusal:
-    known = membership.get(node_id)
-    return Refusal.UNKNOWN_MEMBER if known is None else msgspec.structs.replace(known, voter=True)
+    existing = membership.get(node_id)
+    return Refusal.UNKNOWN_MEMBER if existing is None else msgspec.structs.replace(existing, voter=True)
 
 
 def _disowned(membership: Membership, node_id: str) -> Member | Refusal:
-    known = membership.get(node_id)
-    return Refusal.UNKNOWN_MEMBER if known is None else msgspec.structs.replace(known, disk_id=NO_DISK)
+    existing = membership.get(node_id)
+    return Refusal.UNKNOWN_MEMBER if existing is None else msgspec.structs.replace(existing, disk_id=NO_DISK)
 
 
 def _removed(membership: Membership, node_id: str) -> Membership | Refusal:
-    known = membership.get(node_id)
-    if known is None:
+    existing = membership.get(node_id)
+    if existing is None:
         return Refusal.UNKNOWN_MEMBER
     if membership.voters == (node_id,):
         return Refusal.LAST_VOTER
-    return Membership(membership.cluster_id, tuple(one for one in membership.members if one is not known))
+    return Membership(membership.cluster_id, tuple(other for other in membership.members if other is not existing))
 
 
-def _with(membership: Membership, member: Member) -> Membership | Refusal:
+def _with_member(membership: Membership, member: Member) -> Membership | Refusal:
     """Return the membership with a member added or replaced."""
     if member.version < membership.version:
         return Refusal.TOO_OLD
-    members = tuple(sorted([*_others(membership, member.node_id), member], key=lambda one: one.node_id))
+    members = tuple(sorted([*_others(membership, member.node_id), member], key=lambda other: other.node_id))
     return Refusal.UNCHANGED if members == membership.members else Membership(membership.cluster_id, members)
 
 
 def _others(membership: Membership, node_id: str) -> list[Member]:
-    return [one for one in membership.members if one.node_id != node_id]
+    return [other for other in membership.members if other.node_id != node_id]

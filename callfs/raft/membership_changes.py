@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.raft.errors import Refusal
-from callfs.raft.membership import Disown, MembershipChange, Promote, RemoveMember, changed, encoded
+from callfs.raft.membership import Disown, MembershipChange, Promote, RemoveMember, apply_change, encode_membership
 from callfs.raft.messages import EntryKind, Removed
 from callfs.raft.progress import Phase
 from callfs.raft.replication import Replication
@@ -36,17 +36,17 @@ class MembershipChanges:
         before it is committed, so without that majority neither it nor any later entry could commit.
         """
         state = self._state
-        if not state.knows_own_term_committed:
+        if not state.committed_in_current_term:
             return Refusal.NOT_YET
         if self.is_pending():
             return Refusal.CHANGE_PENDING
-        outcome = changed(state.membership, change)
+        outcome = apply_change(state.membership, change)
         if isinstance(outcome, Refusal):
             return outcome
-        if isinstance(change, RemoveMember) and not self._replication.hears_majority_of(outcome.voters):
+        if isinstance(change, RemoveMember) and not self._replication.has_active_majority(outcome.voters):
             return Refusal.WITHOUT_MAJORITY
-        position = state.append_own(EntryKind.MEMBERSHIP, encoded(outcome))
-        self._replication.follow_membership()
+        position = state.append_as_leader(EntryKind.MEMBERSHIP, encode_membership(outcome))
+        self._replication.sync_membership()
         if isinstance(change, RemoveMember):
             self._removed_peers.add(change.node_id)
         return position
@@ -59,13 +59,13 @@ class MembershipChanges:
         """Discard the state of pending changes. The next leader completes them."""
         self._removed_peers.clear()
 
-    def promote_if_near(self, peer: str) -> None:
+    def promote_if_caught_up(self, peer: str) -> None:
         """Promote a learner to voter if it has nearly caught up."""
         state, progress = self._state, self._replication.peers[peer]
         member = state.membership.get(peer)
         lag = state.commit - progress.match
-        near = progress.phase is Phase.REPLICATE and lag <= state.settings.promotion_lag
-        if member is not None and not member.voter and near and state.writable:
+        caught_up = progress.phase is Phase.REPLICATE and lag <= state.settings.promotion_lag
+        if member is not None and not member.voter and caught_up and state.writable:
             self.propose(Promote(peer))
 
     def disown_if_data_lost(self, peer: str) -> None:
@@ -78,7 +78,7 @@ class MembershipChanges:
         if self._replication.peers[peer].has_lost_entries and self._state.writable:
             self.propose(Disown(peer))
 
-    def committed(self) -> bool:
+    def on_commit(self) -> bool:
         """
         Handle an advance of the commit index by notifying the members whose removal is now committed.
 
@@ -87,12 +87,12 @@ class MembershipChanges:
         if self.is_pending():
             return False
         for peer in sorted(self._removed_peers):
-            self.tell_removed(peer)
+            self.notify_removed(peer)
         self._removed_peers.clear()
-        own = self._state.membership.get(self._state.node_id)
-        return own is None or not own.voter
+        member = self._state.membership.get(self._state.node_id)
+        return member is None or not member.voter
 
-    def tell_removed(self, peer: str) -> None:
+    def notify_removed(self, peer: str) -> None:
         """Notify a node that it is not a member, provided the current membership is committed."""
         state = self._state
         if not self.is_pending() and peer != state.node_id:

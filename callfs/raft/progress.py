@@ -34,7 +34,7 @@ class Progress:
         self.round = 0
         self.silent_ticks = 0
         self.sent_commit = 0
-        self.other_disk = False
+        self.disk_mismatch = False
         self._probe_sent = False
         self._inflight: deque[tuple[int, int]] = deque()
         self._inflight_bytes = 0
@@ -122,7 +122,7 @@ class Progress:
         elif self.phase is Phase.PROBE and previous_index == self.next_index - 1:
             self._enter(Phase.PROBE, max(self.match + 1, min(retry_index, previous_index)))
 
-    def answered_heartbeat(self, round_number: int) -> bool:
+    def heartbeat_acknowledged(self, round_number: int) -> bool:
         """
         Record a heartbeat response.
 
@@ -139,13 +139,13 @@ class Progress:
         self._match_at_heartbeat = self.match
         return stalled
 
-    def lost(self) -> None:
+    def appends_lost(self) -> None:
         """Treat the in-flight appends as lost, and return to probing."""
         self._enter(Phase.PROBE, self.match + 1)
         if self.match:
             self._log_check_index = 0
 
-    def needs_snapshot(self) -> None:
+    def become_snapshot(self) -> None:
         """Pause appends until the follower has a snapshot, because the next entry it needs was compacted."""
         self._enter(Phase.SNAPSHOT, self.next_index)
 

@@ -19,7 +19,7 @@ class ProposalLimits:
     def __init__(self, state: RaftState) -> None:
         self._state = state
 
-    def accepted(self, commands: Sequence[bytes]) -> tuple[int, Refusal | None]:
+    def count_accepted(self, commands: Sequence[bytes]) -> tuple[int, Refusal | None]:
         """
         Return how many of the commands can be appended as one batch.
 
@@ -28,13 +28,13 @@ class ProposalLimits:
         """
         if self._all_fit(commands):
             return len(commands), None
-        taken_bytes = 0
+        accepted_bytes = 0
         for number, command in enumerate(commands):
             size_bytes = len(command) + ENTRY_BYTES
-            refusal = self._refuses(size_bytes, taken_bytes)
+            refusal = self._check(size_bytes, accepted_bytes)
             if refusal is not None:
                 return number, refusal
-            taken_bytes += size_bytes
+            accepted_bytes += size_bytes
         return len(commands), None
 
     def _all_fit(self, commands: Sequence[bytes]) -> bool:
@@ -48,7 +48,7 @@ class ProposalLimits:
             and total <= 2 * settings.max_log_bytes
         )
 
-    def _refuses(self, size_bytes: int, taken_bytes: int) -> Refusal | None:
+    def _check(self, size_bytes: int, accepted_bytes: int) -> Refusal | None:
         """
         Return the reason a command does not fit, or ``None``.
 
@@ -57,8 +57,8 @@ class ProposalLimits:
         log, settings = self._state.log, self._state.settings
         if size_bytes > settings.max_entry_bytes + ENTRY_BYTES:
             return Refusal.TOO_LARGE
-        if log.size_bytes + taken_bytes > 2 * settings.max_log_bytes:
+        if log.size_bytes + accepted_bytes > 2 * settings.max_log_bytes:
             return Refusal.BUSY
-        uncommitted = log.bytes_between(self._state.commit, log.last_index) + taken_bytes
-        too_much = uncommitted > 0 and uncommitted + size_bytes > settings.max_uncommitted_bytes
-        return Refusal.BUSY if too_much else None
+        uncommitted = log.bytes_between(self._state.commit, log.last_index) + accepted_bytes
+        over_limit = uncommitted > 0 and uncommitted + size_bytes > settings.max_uncommitted_bytes
+        return Refusal.BUSY if over_limit else None

@@ -34,7 +34,7 @@ class _Round(msgspec.Struct):
 
     number: int
     index: int
-    own: list[PendingRead]
+    local_reads: list[PendingRead]
     requesters: dict[str, int]
 
 
@@ -42,7 +42,7 @@ class _Query(msgspec.Struct):
     """A follower's request for a read index."""
 
     context: int
-    own: list[PendingRead]
+    local_reads: list[PendingRead]
     sent_tick: int
 
 
@@ -74,7 +74,7 @@ class Reads:
         """
         return self._rounds
 
-    def ask(self, token: int) -> None:
+    def request(self, token: int) -> None:
         """Queue a local read."""
         self._waiting.append(PendingRead(token, self._now))
 
@@ -82,16 +82,16 @@ class Reads:
         """Queue a read that is safe once ``index`` is applied."""
         self._safe.append((index, [PendingRead(token, self._now)]))
 
-    def requested_by(self, peer: str, request: ReadIndexRequest) -> None:
+    def handle_request(self, peer: str, request: ReadIndexRequest) -> None:
         """Record a follower's request. Only the latest request from each follower is kept."""
         self._requesters[peer] = request.context
 
-    def answered(self, response: ReadIndexResponse) -> None:
+    def handle_response(self, response: ReadIndexResponse) -> None:
         """Process the leader's response to this node's request."""
         query = self._query
         if query is not None and query.context == response.context:
             self._query = None
-            self._safe.append((response.index, query.own))
+            self._safe.append((response.index, query.local_reads))
 
     def confirm(self) -> None:
         """Release the reads of the current round if a quorum has responded."""
@@ -100,16 +100,16 @@ class Reads:
             self._round = None
             self._release(round_)
 
-    def leader_lost(self) -> None:
+    def leadership_lost(self) -> None:
         """Fail the local reads, because this node lost leadership. Followers retry their own requests."""
-        own = self._round.own if self._round is not None else []
-        self._failed.extend(asked.token for asked in [*own, *self._waiting])
+        local_reads = self._round.local_reads if self._round is not None else []
+        self._failed.extend(read.token for read in [*local_reads, *self._waiting])
         self._round, self._requesters, self._waiting = None, {}, []
 
     def leader_changed(self) -> None:
         """Requeue the reads that were requested from the previous leader."""
         if self._query is not None:
-            self._waiting[:0] = self._query.own
+            self._waiting[:0] = self._query.local_reads
             self._query = None
 
     def tick(self) -> None:
@@ -119,10 +119,10 @@ class Reads:
             self.confirm()  # After a member is removed, a quorum may exist without any further response.
         oldest = self._now - 2 * self._state.settings.election_ticks
         for reads in self._all_reads():
-            old = sum(asked.tick < oldest for asked in reads) if reads and reads[0].tick < oldest else 0
-            self._failed.extend(asked.token for asked in reads[:old])
-            del reads[:old]
-        if self._query is not None and not self._query.own:
+            expired = sum(read.tick < oldest for read in reads) if reads and reads[0].tick < oldest else 0
+            self._failed.extend(read.token for read in reads[:expired])
+            del reads[:expired]
+        if self._query is not None and not self._query.local_reads:
             self._query = None
 
     def flush(self) -> None:
@@ -137,7 +137,7 @@ class Reads:
         """Return the reads that are safe at the given applied index, and the tokens of the reads that failed."""
         if not self._safe and not self._failed:
             return (), ()
-        safe = [SafeRead(asked.token, index) for index, reads in self._safe if index <= applied for asked in reads]
+        safe = [SafeRead(read.token, index) for index, reads in self._safe if index <= applied for read in reads]
         self._safe = [(index, reads) for index, reads in self._safe if index > applied]
         failed, self._failed = self._failed, []
         return tuple(safe), tuple(failed)
@@ -149,7 +149,11 @@ class Reads:
         Until then, a new leader does not know the true commit index.
         """
         state = self._state
-        if self._round is not None or not (self._waiting or self._requesters) or not state.knows_own_term_committed:
+        if (
+            self._round is not None
+            or not (self._waiting or self._requesters)
+            or not state.committed_in_current_term
+        ):
             return
         self._rounds += 1
         self._round = _Round(self._rounds, state.commit, self._waiting, self._requesters)
@@ -172,14 +176,14 @@ class Reads:
         self._state.send(leader, ReadIndexRequest(self._state.term, query.context))
 
     def _release(self, round_: _Round) -> None:
-        self._safe.append((round_.index, round_.own))
+        self._safe.append((round_.index, round_.local_reads))
         for peer, context in round_.requesters.items():
             self._state.send(peer, ReadIndexResponse(self._state.term, context, round_.index))
 
     def _all_reads(self) -> list[list[PendingRead]]:
         reads = [self._waiting, *(reads for _, reads in self._safe)]
         if self._round is not None:
-            reads.append(self._round.own)
+            reads.append(self._round.local_reads)
         if self._query is not None:
-            reads.append(self._query.own)
+            reads.append(self._query.local_reads)
         return reads

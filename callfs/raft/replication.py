@@ -26,14 +26,14 @@ class Replication:
     def start(self) -> None:
         """Start replicating as the new leader, with no knowledge of the followers' logs."""
         self.peers = {}
-        self.follow_membership()
+        self.sync_membership()
 
     def stop(self) -> None:
         """Stop replicating, because this node is no longer the leader."""
         self.peers = {}
         self._shared_appends.clear()
 
-    def follow_membership(self) -> None:
+    def sync_membership(self) -> None:
         """Track the members of the current membership. New members are probed backward from the end of the log."""
         state = self._state
         self.peers = {
@@ -75,14 +75,14 @@ class Replication:
 
     def quorum_active(self) -> bool:
         """Return whether a quorum was active within the election timeout (CheckQuorum, thesis 6.2)."""
-        return self.hears_majority_of(self._state.membership.voters)
+        return self.has_active_majority(self._state.membership.voters)
 
-    def hears_majority_of(self, voters: Collection[str]) -> bool:
+    def has_active_majority(self, voters: Collection[str]) -> bool:
         """Return whether a majority of the given voters was active within the election timeout."""
-        heard = sum(voter == self._state.node_id or self.is_heard(voter) for voter in voters)
-        return heard >= majority(len(voters))
+        active = sum(voter == self._state.node_id or self.is_active(voter) for voter in voters)
+        return active >= majority(len(voters))
 
-    def is_heard(self, peer: str) -> bool:
+    def is_active(self, peer: str) -> bool:
         """Return whether the peer sent a message within the election timeout."""
         return self.peers[peer].silent_ticks < self._state.settings.election_ticks
 
@@ -99,7 +99,7 @@ class Replication:
         """
         if response.match <= self._state.log.last_index:
             progress = self.peers[peer]
-            if progress.phase is Phase.SNAPSHOT and response.match >= self._state.log.point_index:
+            if progress.phase is Phase.SNAPSHOT and response.match >= self._state.log.compacted_index:
                 progress.snapshot_ended(response.match)
             progress.matched(response.match)
 
@@ -115,26 +115,26 @@ class Replication:
         last = None if rejection.conflict_term else rejection.conflict_index - 1
         self.peers[peer].rejected(rejection.previous_index, retry, last)
 
-    def answered_heartbeat(self, peer: str, response: HeartbeatResponse) -> None:
+    def heartbeat_acknowledged(self, peer: str, response: HeartbeatResponse) -> None:
         """Process a heartbeat response, and probe the follower if appends appear to be lost."""
         progress = self.peers[peer]
         self._confirm_match(peer, progress, response.quorum_index)
-        if not progress.answered_heartbeat(response.round):
+        if not progress.heartbeat_acknowledged(response.round):
             return
-        if progress.next_index <= self._state.log.point_index:
-            progress.lost()
+        if progress.next_index <= self._state.log.compacted_index:
+            progress.appends_lost()
         else:
             self._send_append(peer, progress, self._new_append(progress, progress.next_index - 1))
 
-    def _confirm_match(self, peer: str, progress: Progress, quorum_index: int | None) -> None:
+    def _confirm_match(self, peer: str, progress: Progress, follower_match: int | None) -> None:
         """
         Resend the match index to a restarted follower, which has the entries but does not know that they match.
         """
         state, match = self._state, progress.match
         if (
-            quorum_index is None
+            follower_match is None
             or progress.phase is not Phase.REPLICATE
-            or quorum_index >= min(match, state.commit)
+            or follower_match >= min(match, state.commit)
         ):
             return
         term = state.log.term_at(match)
@@ -148,7 +148,7 @@ class Replication:
         for peer, progress in self.peers.items():
             self._heartbeat(peer, progress, round_number)
 
-    def send_appends(self, *, tell_commit: bool) -> tuple[str, ...]:
+    def send_appends(self, *, send_commit: bool) -> tuple[str, ...]:
         """
         Send each follower the entries it lacks, as far as its in-flight window allows.
 
@@ -160,7 +160,7 @@ class Replication:
         need_snapshot = tuple(peer for peer, progress in self.peers.items() if self._send_missing(peer, progress))
         for peer, progress in self.peers.items():
             behind = progress.phase is Phase.REPLICATE and progress.sent_commit < self._state.commit
-            if behind and tell_commit:
+            if behind and send_commit:
                 self._heartbeat(peer, progress, 0)
         return need_snapshot
 
@@ -176,7 +176,7 @@ class Replication:
                 next_index=progress.next_index,
                 inflight=progress.inflight,
                 silent_ticks=progress.silent_ticks,
-                other_disk=progress.other_disk or progress.has_lost_entries,
+                other_disk=progress.disk_mismatch or progress.has_lost_entries,
             )
             for member in members.members
             if (progress := self.peers.get(member.node_id)) is not None
@@ -185,13 +185,13 @@ class Replication:
     def _send_missing(self, peer: str, progress: Progress) -> bool:
         state, settings = self._state, self._state.settings
         while progress.may_send(settings.max_inflight, settings.max_inflight_bytes):
-            if progress.next_index <= state.log.point_index:
-                if not self.is_heard(peer):
+            if progress.next_index <= state.log.compacted_index:
+                if not self.is_active(peer):
                     return False
                 if progress.needs_log_check:
                     self._check_log(peer, progress)
                     return False
-                progress.needs_snapshot()
+                progress.become_snapshot()
                 return True
             if progress.phase is Phase.REPLICATE and progress.next_index > state.log.last_index:
                 return False
@@ -204,12 +204,12 @@ class Replication:
 
         Followers with the same next index share one object, so that it is encoded only once.
         """
-        known = self._shared_appends.get(progress.next_index)
-        if known is None:
-            known = self._shared_appends[progress.next_index] = self._new_append(
+        append = self._shared_appends.get(progress.next_index)
+        if append is None:
+            append = self._shared_appends[progress.next_index] = self._new_append(
                 progress, self._state.log.last_index
             )
-        return known
+        return append
 
     def _new_append(self, progress: Progress, limit: int) -> Append:
         state = self._state
@@ -228,10 +228,10 @@ class Replication:
     def _check_log(self, peer: str, progress: Progress) -> None:
         """Ask a follower where its log ends, because a snapshot would hide any entries it has lost."""
         state, log = self._state, self._state.log
-        term = log.term_at(log.point_index)
+        term = log.term_at(log.compacted_index)
         assert term is not None, "the term of the compaction point must be known"
-        state.send(peer, Append(state.term, log.point_index, term, state.commit, ()))
-        progress.log_check_sent(log.point_index, state.commit)
+        state.send(peer, Append(state.term, log.compacted_index, term, state.commit, ()))
+        progress.log_check_sent(log.compacted_index, state.commit)
 
     def _heartbeat(self, peer: str, progress: Progress, round_number: int) -> None:
         state = self._state

@@ -61,7 +61,7 @@ class Roles:
             self.become_follower(self._state.term, None)
             return
         self.transfer.tick()
-        if not self._state.writable and self.transfer.to is None:
+        if not self._state.writable and self.transfer.transferee is None:
             self.transfer.start(None)
         self._heartbeat_elapsed += 1
         if self._heartbeat_elapsed >= self._state.settings.heartbeat_ticks:
@@ -76,7 +76,7 @@ class Roles:
         self._reset(term, leader)
         state.role = Role.FOLLOWER
 
-    def heard_leader(self, leader: str) -> None:
+    def on_leader_contact(self, leader: str) -> None:
         """Follow the current term's leader, and restart the election timer."""
         state = self._state
         if state.role is not Role.FOLLOWER or state.leader != leader:
@@ -85,7 +85,7 @@ class Roles:
         self.leader_silent_ticks = 0
         state.removed = False
 
-    def await_candidate(self) -> None:
+    def on_vote_granted(self) -> None:
         """Reset the election timer after granting a vote, to give the candidate time to win."""
         self._timer.reset()
 
@@ -98,7 +98,7 @@ class Roles:
         elif self.election.uses_pre_vote():
             self._reset(state.term, None)
             state.role = Role.PRE_CANDIDATE
-            self.handle_outcome(self.election.pre_vote_round())
+            self.handle_outcome(self.election.request_pre_votes())
         else:
             self.become_candidate(forced=False)
 
@@ -130,16 +130,16 @@ class Roles:
         if state.role is Role.CANDIDATE and state.durability.term_and_vote == (state.term, state.node_id):
             self.handle_outcome(self.election.count_own_vote())
         elif state.role is Role.LEADER:
-            self.advance()
+            self.maybe_commit()
 
-    def advance(self) -> None:
+    def maybe_commit(self) -> None:
         """Advance the commit index, and step down if that commits this leader's own removal."""
-        if self.replication.advance_commit() and self.changes.committed():
+        if self.replication.advance_commit() and self.changes.on_commit():
             self._step_down_removed()
 
-    def state_installed(self, index: int) -> None:
+    def snapshot_installed(self, index: int) -> None:
         """Notify the leader that its snapshot is installed."""
-        self.follower.state_installed(index)
+        self.follower.snapshot_installed(index)
         self.acknowledge()
 
     def acknowledge(self) -> None:
@@ -155,7 +155,7 @@ class Roles:
         self.leader_silent_ticks = 0
         self._heartbeat_elapsed = 0
         self.replication.start()
-        state.append_own(EntryKind.NOOP, b"")
+        state.append_as_leader(EntryKind.NOOP, b"")
 
     def _reset(self, term: int, leader: str | None) -> None:
         """
@@ -166,7 +166,7 @@ class Roles:
             state.term, state.vote = term, None
             self.follower.new_term()
         if state.role is Role.LEADER:
-            self.reads.leader_lost()
+            self.reads.leadership_lost()
             self.replication.stop()
             self.changes.stop()
             self.transfer.stop()
@@ -178,7 +178,7 @@ class Roles:
     def _step_down_removed(self) -> None:
         """Step down after this leader's removal: send the commit index, and tell the best successor to campaign."""
         successor = self.transfer.best_candidate()
-        self.replication.send_appends(tell_commit=True)
+        self.replication.send_appends(send_commit=True)
         if successor is not None:
             self._state.send(successor, TimeoutNow(self._state.term))
         self.become_follower(self._state.term, None)
@@ -190,5 +190,5 @@ class Roles:
         return (
             state.membership.get(state.node_id) is None
             and not self.changes.is_pending()
-            and state.history.has_known(state.node_id, state.disk_id)
+            and state.history.was_member(state.node_id, state.disk_id)
         )

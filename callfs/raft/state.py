@@ -26,8 +26,8 @@ class RaftState:
     def __init__(
         self, *, node_id: str, disk_id: str, saved: PersistedState, settings: Settings, random: RandomSource
     ) -> None:
-        check_saved(saved)
-        self.history = history_of(saved)
+        check_persisted_state(saved)
+        self.history = load_membership_history(saved)
         self.node_id = node_id
         self.disk_id = disk_id
         self.settings = settings
@@ -40,7 +40,7 @@ class RaftState:
         self.applied = saved.applied
         self.durability = Durability(self.log.last_index, (self.term, self.vote))
         if saved.log_is_stale:
-            self.durability.restarted(saved.point)
+            self.durability.restored(saved.point)
         self.role = Role.FOLLOWER
         self.leader: str | None = None
         self.removed = False
@@ -54,7 +54,7 @@ class RaftState:
         return self.history.current
 
     @property
-    def committed(self) -> Membership:
+    def committed_membership(self) -> Membership:
         """The latest membership known to be committed."""
         return self.history.at(self.commit)
 
@@ -64,7 +64,7 @@ class RaftState:
         return HardState(self.term, self.vote, self.commit)
 
     @property
-    def knows_own_term_committed(self) -> bool:
+    def committed_in_current_term(self) -> bool:
         """
         Whether an entry of the current term is committed. Only then does a leader know the commit index (thesis
         6.4).
@@ -94,7 +94,7 @@ class RaftState:
         self.history.append(entries)
         self.log.append(entries)
 
-    def append_own(self, kind: EntryKind, data: bytes) -> Position:
+    def append_as_leader(self, kind: EntryKind, data: bytes) -> Position:
         """Append one entry as the leader."""
         entry = Entry(self.log.last_index + 1, self.term, kind, data)
         self.append((entry,))
@@ -111,9 +111,9 @@ class RaftState:
         """Delete the entries from ``index`` on. None of them may be committed."""
         self.log.truncate(index)
         self.history.truncate(index)
-        self.durability.replaced(index)
+        self.durability.truncated(index)
 
-    def point_at(self, index: int) -> SnapshotMeta:
+    def snapshot_meta_at(self, index: int) -> SnapshotMeta:
         """
         Return the metadata for a snapshot whose last included entry is ``index``.
 
@@ -124,21 +124,21 @@ class RaftState:
             raise ValueError(f"entry {index} isn't in the log")
         return SnapshotMeta(index, term, self.history.at(index))
 
-    def cut(self, index: int) -> None:
+    def compact(self, index: int) -> None:
         """Discard the entries up to ``index``, which the state machine has durably applied."""
-        point = self.point_at(index)
-        self.log.cut(index)
-        self.history.cut(index)
-        self.durability.cut(point)
+        point = self.snapshot_meta_at(index)
+        self.log.compact(index)
+        self.history.compact(index)
+        self.durability.compacted(point)
 
-    def restart_log(self, point: SnapshotMeta) -> None:
+    def restore(self, point: SnapshotMeta) -> None:
         """Discard the whole log, and continue from a snapshot."""
-        self.log.restart(point.index, point.term)
+        self.log.reset(point.index, point.term)
         self.history = MembershipHistory(point.index, point.membership)
-        self.durability.restarted(point)
+        self.durability.restored(point)
 
 
-def history_of(saved: PersistedState) -> MembershipHistory:
+def load_membership_history(saved: PersistedState) -> MembershipHistory:
     """
     Build the membership history from the persisted state.
 
@@ -152,7 +152,7 @@ def history_of(saved: PersistedState) -> MembershipHistory:
     return history
 
 
-def check_saved(saved: PersistedState) -> None:
+def check_persisted_state(saved: PersistedState) -> None:
     """
     Check that the persisted state is consistent.
 

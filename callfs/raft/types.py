@@ -267,7 +267,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[PeerStatus, ...]
 
 
-def first_write(membership: Membership) -> Write:
+def bootstrap_write(membership: Membership) -> Write:
     """
     Return the first write of a new cluster: one entry that holds the initial membership.
 
@@ -282,7 +282,7 @@ def first_write(membership: Membership) -> Write:
     return Write(number=0, entries=(entry,), hard_state=HardState(1, None, 1))
 
 
-def with_state(saved: PersistedState, state: SnapshotMeta) -> PersistedState:
+def reconcile_with_state(saved: PersistedState, state: SnapshotMeta) -> PersistedState:
     """
     Reconcile the persisted log with the state machine's applied index.
 
@@ -297,12 +297,12 @@ def with_state(saved: PersistedState, state: SnapshotMeta) -> PersistedState:
         raise ValueError(f"the applied index is {state.index}, but the log begins after {saved.point.index}")
     if state.index == saved.point.index or _has_entry(saved.entries, state.index, state.term):
         return msgspec.structs.replace(saved, applied=state.index)
-    known = saved.hard_state
-    newer = state.term > known.term
+    stored = saved.hard_state
+    newer = state.term > stored.term
     return PersistedState(
         hard_state=HardState(state.term, None, state.index)
         if newer
-        else HardState(known.term, known.vote, state.index),
+        else HardState(stored.term, stored.vote, state.index),
         point=state,
         applied=state.index,
         log_is_stale=True,

@@ -13,9 +13,9 @@ from twisted.trial.unittest import TestCase
 from callfs.cluster.interfaces import SnapshotMeta, Step
 from callfs.cluster.log.file import LogFile, StoredLog
 from callfs.metadata.raft.state_files import StateDirectory, store_id_of, write_meta
-from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decoded
+from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decode_membership
 from callfs.raft.messages import Entry, EntryKind
-from callfs.raft.types import HardState, Write, first_write
+from callfs.raft.types import HardState, Write, bootstrap_write
 from tests.cli.test_cluster import as_node
 from tests.cli.test_node import run
 from tests.metadata.raft.binding import SingleLogBinding
@@ -38,7 +38,7 @@ def write_log(folder: Path) -> None:
     log.open(secrets.token_bytes)
     log.connection.execute("BEGIN")
     log.put_fact("cluster", OLD.cluster_id)
-    log.apply_write(first_write(OLD))
+    log.apply_write(bootstrap_write(OLD))
     commands = tuple(Entry(index, 2, EntryKind.COMMAND, b"%d" % index) for index in range(2, 21))
     log.apply_write(Write(number=1, entries=commands, hard_state=HardState(3, "n1", 15)))
     log.connection.execute("COMMIT")
@@ -96,7 +96,7 @@ class TestRecover:
         after = stored(folder)
         *kept, last = after.saved.entries
         assert tuple(kept) == before.saved.entries
-        membership = decoded(last.data)
+        membership = decode_membership(last.data)
         (member,) = membership.members
         assert (member.node_id, member.voter) == ("n3", True)
         assert (member.raft_address, member.api_endpoint) == ("10.0.0.3:7000", "http://n3.example:8443")
@@ -177,7 +177,7 @@ class TestTheStore(SingleLogBinding, TestCase):
         last = stored(folder).saved.entries[-1]
         assert await state.open() == SnapshotMeta(1, 1, OLD)
         steps = [Step(index, 2) for index in range(2, 21)]
-        await state.apply([*steps, Step(last.index, last.term, None, decoded(last.data))])
+        await state.apply([*steps, Step(last.index, last.term, None, decode_membership(last.data))])
         assert state.readers is not None
         found = await state.readers.inline(
             lambda connection: connection.execute("SELECT id FROM store").fetchone()[0]

@@ -21,7 +21,7 @@ from callfs.cluster.interfaces import (
     Step,
 )
 from callfs.errors import InsufficientStorage
-from callfs.raft.membership import encoded
+from callfs.raft.membership import encode_membership
 from callfs.raft.messages import Entry, EntryKind
 
 MEMBERS = Membership("cluster-1", ())
@@ -315,7 +315,7 @@ class TestPuttingOff(ApplierCase):
 
     def test_what_cannot_wait(self) -> None:
         """What the state says can't wait doesn't, nor do no-ops and memberships, nor what isn't understood."""
-        membership = Entry(1, 1, EntryKind.MEMBERSHIP, encoded(MEMBERS))
+        membership = Entry(1, 1, EntryKind.MEMBERSHIP, encode_membership(MEMBERS))
         for entry in (Entry(1, 1, EntryKind.NOOP, b""), membership):
             self.setUp()
             self.add_unawaited(entry)

@@ -10,7 +10,7 @@ from twisted.internet.defer import gatherResults
 from callfs.cluster.log.file import LogFile
 from callfs.ids import new_store_id
 from callfs.raft.membership import Member, Membership
-from callfs.raft.types import first_write
+from callfs.raft.types import bootstrap_write
 from tests.cluster.nodes import Cluster, Place, turns, until
 from tests.cluster.test_node import ClusterCase
 from tests.support.ports import free_port
@@ -42,7 +42,7 @@ def write_beginning(places: Sequence[Place], disks: dict[str, str], members: Seq
     """Let stopped nodes belong to a cluster, as forming it does."""
     cluster_id = new_store_id(secrets.token_bytes)
     voters = [Member(each.node_id, disks[each.node_id], each.address, "", True) for each in members]
-    write = first_write(Membership(cluster_id, tuple(voters)))
+    write = bootstrap_write(Membership(cluster_id, tuple(voters)))
     for place in places:
         log = LogFile(place.folder, place.node_id)
         log.open(secrets.token_bytes)

@@ -9,10 +9,10 @@ from callfs.cluster.rpc_handlers import propose_requests
 from callfs.cluster.rpc_messages import Place, Refused
 from callfs.raft.membership import Membership
 from callfs.raft.messages import AppendResponse
-from callfs.raft.types import Write, first_write
+from callfs.raft.types import Write, bootstrap_write
 from tests.raft.cores import SETTINGS, Node, candidate_wins, membership
 
-THREE = first_write(membership("a", "b", "c"))
+THREE = bootstrap_write(membership("a", "b", "c"))
 """They know version 1."""
 
 
@@ -64,7 +64,7 @@ def test_older_rules_have_ended_for_good() -> None:
     """Once all members know the newer ones, a command of an older version is refused; a client has no version."""
     three = membership("a", "b", "c")
     members = tuple(msgspec.structs.replace(member, version=2) for member in three.members)
-    node = leader(first_write(Membership(three.cluster_id, members)))
+    node = leader(bootstrap_write(Membership(three.cluster_id, members)))
     requests = [
         request(1),
         request(2, version=2),

@@ -9,7 +9,7 @@ from random import Random
 import msgspec
 
 from callfs.raft.core import Core
-from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decoded
+from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decode_membership
 from callfs.raft.messages import AppendResponse, Entry, EntryKind, Message, Sender, VoteResponse
 from callfs.raft.types import (
     HardState,
@@ -22,8 +22,8 @@ from callfs.raft.types import (
     SnapshotMeta,
     SoftState,
     Write,
-    first_write,
-    with_state,
+    bootstrap_write,
+    reconcile_with_state,
 )
 
 SETTINGS = Settings(election_ticks=10, heartbeat_ticks=2, keep_entries=2)
@@ -50,7 +50,7 @@ def membership(*voters: str, learners: Iterable[str] = ()) -> Membership:
     return Membership("cluster", tuple(sorted(members, key=lambda one: one.node_id)))
 
 
-THREE = first_write(membership("a", "b", "c"))
+THREE = bootstrap_write(membership("a", "b", "c"))
 """What the nodes of a cluster of three begin with."""
 
 
@@ -156,7 +156,7 @@ class Node:
             return saved
         known = [entry for entry in self.state if entry.kind is EntryKind.MEMBERSHIP]
         last = self.state[-1]
-        return with_state(saved, SnapshotMeta(last.index, last.term, decoded(known[-1].data)))
+        return reconcile_with_state(saved, SnapshotMeta(last.index, last.term, decode_membership(known[-1].data)))
 
     def run(self) -> list[tuple[str, Message]]:
         """Do everything there is to do; what went out meanwhile."""
@@ -254,7 +254,7 @@ class Network:
         fresh: Iterable[str] = (),
         settings: Settings = SETTINGS,
     ) -> None:
-        write = first_write(membership(*voters, learners=learners))
+        write = bootstrap_write(membership(*voters, learners=learners))
         self.nodes = {node: Node(node, write, settings=settings) for node in (*voters, *learners)}
         self.nodes |= {node: Node(node, settings=settings) for node in fresh}
         self.cut: set[tuple[str, str]] = set()

@@ -9,7 +9,7 @@ import msgspec
 from callfs.raft.core import Core
 from callfs.raft.membership import AddLearner, RemoveMember
 from callfs.raft.messages import Entry, Message, Sender
-from callfs.raft.types import Role, Settings, first_write
+from callfs.raft.types import Role, Settings, bootstrap_write
 from tests.raft.cores import Node, member, membership
 
 STORM = Settings(
@@ -31,7 +31,7 @@ class Storm:
 
     def __init__(self, seed: int, *, core_type: type[Core] = Core) -> None:
         self.random = Random(seed)
-        write = first_write(membership("a", "b", "c"))
+        write = bootstrap_write(membership("a", "b", "c"))
         self.nodes = {
             node_id: Node(
                 node_id, write if node_id in "abc" else None, settings=STORM, seed=seed, core_type=core_type

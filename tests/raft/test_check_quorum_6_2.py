@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.raft.messages import HeartbeatResponse, VoteRequest
-from callfs.raft.types import Refusal, Role, first_write
+from callfs.raft.types import Refusal, Role, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, membership
 
 
@@ -52,7 +52,7 @@ def test_an_answer_in_an_older_term_is_none() -> None:
 
 def test_a_lone_voter_leads_on() -> None:
     """It is its own majority."""
-    node = Node("a", first_write(membership("a")))
+    node = Node("a", bootstrap_write(membership("a")))
     node.core.campaign()
     node.tick(20 * SETTINGS.election_ticks)
     assert node.core.role is Role.LEADER

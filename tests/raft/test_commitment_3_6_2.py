@@ -5,10 +5,10 @@ from __future__ import annotations
 from callfs.raft.core import Core
 from callfs.raft.messages import Append, AppendResponse
 from callfs.raft.replication import Replication
-from callfs.raft.types import Role, Write, first_write
+from callfs.raft.types import Role, Write, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, entries, membership
 
-FIVE = first_write(membership("a", "b", "c", "d", "e"))
+FIVE = bootstrap_write(membership("a", "b", "c", "d", "e"))
 
 
 class CountingOldTerms(Replication):

@@ -7,7 +7,7 @@ import pytest
 
 from callfs.raft.membership import AddLearner
 from callfs.raft.messages import Append, AppendRejection, AppendResponse, Heartbeat, HeartbeatResponse
-from callfs.raft.types import SnapshotMeta, first_write
+from callfs.raft.types import SnapshotMeta, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, entries, member, membership
 
 ALL = membership("a", "b", "c")
@@ -54,7 +54,7 @@ def test_a_cut_goes_no_further_than_what_is_applied() -> None:
 def test_a_log_that_is_too_large_spares_nothing() -> None:
     """Memory goes before slow followers."""
     small = msgspec.structs.replace(SETTINGS, max_log_bytes=400, keep_entries=100)
-    node = Node("a", first_write(membership("a")), settings=small)
+    node = Node("a", bootstrap_write(membership("a")), settings=small)
     node.core.campaign()
     node.run()
     for _ in range(5):

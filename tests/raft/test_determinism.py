@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from callfs.raft.messages import Message
-from callfs.raft.types import Role, first_write
+from callfs.raft.types import Role, bootstrap_write
 from tests.raft.cores import SETTINGS, Node, candidate_wins, membership
 from tests.raft.storm import Storm
 
@@ -61,7 +61,7 @@ def wire_values() -> st.SearchStrategy[list[object]]:
 )
 def test_no_message_breaks_anything(role: Role, said: list[tuple[str, list[object]]]) -> None:
     """Whatever can be decoded can be said to any role, and nothing that was committed changes."""
-    node = Node("a", first_write(membership("a", "b", "c")), settings=replace(SETTINGS, keep_entries=0))
+    node = Node("a", bootstrap_write(membership("a", "b", "c")), settings=replace(SETTINGS, keep_entries=0))
     if role is Role.LEADER:
         candidate_wins(node, "b")
     elif role is not Role.FOLLOWER:

@@ -21,13 +21,13 @@ from callfs.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from callfs.raft.types import Role, first_write
+from callfs.raft.types import Role, bootstrap_write
 from tests.raft.cores import Node, candidate_wins, membership
 
 
 def node_as(role: Role) -> Node:
     """One of three, in that role, in term 5 (or with a rehearsal for it)."""
-    node = Node("a", first_write(membership("a", "b", "c")))
+    node = Node("a", bootstrap_write(membership("a", "b", "c")))
     node.hear("b", Heartbeat(5 if role in (Role.FOLLOWER, Role.PRE_CANDIDATE) else 4, 0, 0))
     if role is Role.LEADER:
         candidate_wins(node, "b")

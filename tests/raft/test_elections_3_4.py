@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from callfs.raft.messages import Append, EntryKind, Heartbeat, VoteRequest, VoteResponse
-from callfs.raft.types import Role, first_write
+from callfs.raft.types import Role, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, command, entries, membership
 
 
@@ -162,7 +162,7 @@ def test_a_candidate_asks_once_its_own_vote_is_durable() -> None:
 
 def test_a_candidate_counts_its_own_vote_once_durable() -> None:
     """A cluster of one isn't led before the disk has the vote."""
-    node = Node("a", first_write(membership("a")))
+    node = Node("a", bootstrap_write(membership("a")))
     node.holds_writes = True
     node.core.campaign()
     node.run()
@@ -183,7 +183,7 @@ def test_a_fresh_node_votes_but_never_campaigns() -> None:
 
 def test_a_learner_never_campaigns() -> None:
     """It has no vote of its own."""
-    node = Node("a", first_write(membership("b", "c", learners=["a"])))
+    node = Node("a", bootstrap_write(membership("b", "c", learners=["a"])))
     node.tick(20 * SETTINGS.election_ticks)
     assert node.core.role is Role.FOLLOWER
 

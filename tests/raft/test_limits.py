@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from callfs.raft.messages import Append, AppendResponse, HeartbeatResponse, TimeoutNow, VoteRequest, VoteResponse
-from callfs.raft.types import Position, ProposeResult, Refusal, Role, first_write
+from callfs.raft.types import Position, ProposeResult, Refusal, Role, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, entries, leader, membership
 
 
@@ -175,7 +175,7 @@ def test_when_all_disks_are_full_reads_go_on() -> None:
 
 def test_a_lone_voter_with_a_full_disk_serves_reads() -> None:
     """Nobody else could."""
-    node = Node("a", first_write(membership("a")))
+    node = Node("a", bootstrap_write(membership("a")))
     node.core.campaign()
     node.run()
     node.core.set_writable(False)

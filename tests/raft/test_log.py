@@ -49,7 +49,7 @@ class LogAgainstList(RuleBasedStateMachine):
         """The beginning goes."""
         position = data.draw(st.integers(0, len(self.entries) - 1))
         entry = self.entries[position]
-        self.log.cut(entry.index)
+        self.log.compact(entry.index)
         self.point = (entry.index, entry.term)
         del self.entries[: position + 1]
 
@@ -58,7 +58,7 @@ class LogAgainstList(RuleBasedStateMachine):
         """Everything goes."""
         index, term = self.last
         self.point = (index + gap, term + rise)
-        self.log.restart(*self.point)
+        self.log.reset(*self.point)
         self.entries = []
 
     @rule(data=st.data(), max_bytes=st.integers(0, 200))

@@ -18,9 +18,9 @@ from callfs.raft.membership import (
     Promote,
     RemoveMember,
     UpdateMember,
-    changed,
-    decoded,
-    encoded,
+    apply_change,
+    decode_membership,
+    encode_membership,
 )
 from callfs.raft.messages import (
     Append,
@@ -32,7 +32,7 @@ from callfs.raft.messages import (
     TimeoutNow,
     VoteRequest,
 )
-from callfs.raft.types import Position, Refusal, Role, SoftState, first_write
+from callfs.raft.types import Position, Refusal, Role, SoftState, bootstrap_write
 from tests.raft.cores import (
     SETTINGS,
     THREE,
@@ -77,13 +77,13 @@ TWO_OF_VERSION_2 = Membership(
 )
 def test_what_a_change_makes(before: Membership, change: MembershipChange, after: Membership | Refusal) -> None:
     """Each change of one server, and each reason to refuse it."""
-    assert changed(before, change) == after
+    assert apply_change(before, change) == after
 
 
 def test_an_update_changes_what_it_names() -> None:
     """Addresses and the version, the rest stays."""
     update = UpdateMember("b", "disk-b", raft_address="new:1", api_endpoint="https://new", version=3)
-    outcome = changed(AB, update)
+    outcome = apply_change(AB, update)
     assert isinstance(outcome, Membership)
     assert outcome.get("b") == Member("b", "disk-b", "new:1", "https://new", True, 3)
     assert outcome.get("a") == AB.get("a")
@@ -91,9 +91,9 @@ def test_an_update_changes_what_it_names() -> None:
 
 def test_members_can_take_each_others_place() -> None:
     """Addresses that were dealt out anew: each announces its own, also one that is still another's."""
-    first = changed(AB, UpdateMember("b", "disk-b", raft_address="a:7000"))
+    first = apply_change(AB, UpdateMember("b", "disk-b", raft_address="a:7000"))
     assert isinstance(first, Membership)
-    second = changed(first, UpdateMember("a", "disk-a", raft_address="b:7000"))
+    second = apply_change(first, UpdateMember("a", "disk-a", raft_address="b:7000"))
     assert isinstance(second, Membership)
     assert [second.get(name).raft_address for name in ("a", "b")] == ["b:7000", "a:7000"]  # type: ignore[union-attr]
 
@@ -120,25 +120,25 @@ def test_any_two_majorities_in_a_row_overlap(steps: list[tuple[int, str, int]]) 
                 change = RemoveMember(node_id)
             case _:
                 change = UpdateMember(node_id, f"disk-{node_id}", version=version)
-        outcome = changed(current, change)
+        outcome = apply_change(current, change)
         if isinstance(outcome, Membership):
             assert len(set(current.voters) ^ set(outcome.voters)) <= 1
             assert outcome.voters
             assert outcome.version >= current.version
             current = outcome
-    assert decoded(encoded(current)) == current
+    assert decode_membership(encode_membership(current)) == current
 
 
 def test_the_history_goes_back_and_forward() -> None:
     """The newest in the log is in force; a truncation brings the one before back, a cut keeps what is in force."""
     history = MembershipHistory(0, NO_MEMBERSHIP)
     kinds = [membership("a"), membership("a", "b"), membership("a", "b", "c")]
-    history.append(Entry(5 * n, 1, EntryKind.MEMBERSHIP, encoded(one)) for n, one in enumerate(kinds, 1))
+    history.append(Entry(5 * n, 1, EntryKind.MEMBERSHIP, encode_membership(one)) for n, one in enumerate(kinds, 1))
     assert (history.index, history.current) == (15, kinds[2])
     assert [history.at(index) for index in (4, 5, 12, 15)] == [NO_MEMBERSHIP, kinds[0], kinds[1], kinds[2]]
     history.truncate(15)
     assert (history.index, history.current) == (10, kinds[1])
-    history.cut(12)
+    history.compact(12)
     history.truncate(13)
     assert history.current == kinds[1]
     with pytest.raises(msgspec.DecodeError):
@@ -157,7 +157,7 @@ def test_a_change_is_in_force_at_once() -> None:
 def test_a_change_that_is_replaced_is_taken_back() -> None:
     """When the entry gives way, so does the membership."""
     node = Node("b", THREE)
-    four = Entry(2, 2, EntryKind.MEMBERSHIP, encoded(membership("a", "b", "c", "d")))
+    four = Entry(2, 2, EntryKind.MEMBERSHIP, encode_membership(membership("a", "b", "c", "d")))
     node.hear("a", Append(2, 1, 1, 1, (four,)))
     assert node.core.membership.get("d") is not None
     node.hear("c", Append(3, 1, 1, 1, entries(3)))
@@ -239,7 +239,7 @@ def test_a_learner_becomes_a_voter_once_it_is_near() -> None:
 
 def test_a_learner_does_not_count() -> None:
     """Neither for commits nor for keeping a leader."""
-    node = Node("a", first_write(membership("a", "b", "c", learners=["d"])))
+    node = Node("a", bootstrap_write(membership("a", "b", "c", learners=["d"])))
     candidate_wins(node, "b")
     node.hear("d", AppendResponse(2, 2))
     assert node.core.commit_index == 1
@@ -325,7 +325,7 @@ def test_it_does_not_count_itself() -> None:
 def test_a_removed_node_with_its_removal_in_the_log_is_told_too() -> None:
     """It can't know that the entry is committed, and would campaign for ever."""
     node = Node("c", THREE)
-    entry = Entry(2, 2, EntryKind.MEMBERSHIP, encoded(membership("a", "b")))
+    entry = Entry(2, 2, EntryKind.MEMBERSHIP, encode_membership(membership("a", "b")))
     node.hear("a", Append(2, 1, 1, 1, (entry,)))
     node.hear("a", Removed(2, 1))
     assert node.core.status().removed is False
@@ -354,7 +354,7 @@ def test_a_fresh_node_was_never_removed() -> None:
 def test_a_newcomer_that_is_cut_off_was_never_removed() -> None:
     """Nor one whose log so far has only memberships from before it joined."""
     node = Node("d")
-    entry = Entry(1, 1, EntryKind.MEMBERSHIP, encoded(membership("a", "b")))
+    entry = Entry(1, 1, EntryKind.MEMBERSHIP, encode_membership(membership("a", "b")))
     node.hear("a", Append(2, 0, 0, 1, (entry,)))
     node.tick(10 * SETTINGS.election_ticks)
     assert node.core.membership == membership("a", "b")

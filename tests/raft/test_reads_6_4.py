@@ -6,7 +6,7 @@ from callfs.raft.core import Core
 from callfs.raft.membership import RemoveMember
 from callfs.raft.messages import AppendResponse, Heartbeat, HeartbeatResponse, ReadIndexRequest, ReadIndexResponse
 from callfs.raft.read_index import Reads
-from callfs.raft.types import SafeRead, first_write
+from callfs.raft.types import SafeRead, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, leader, membership, sender
 
 
@@ -99,7 +99,7 @@ def test_the_same_for_a_followers_question() -> None:
 
 def test_a_lone_voter_confirms_itself() -> None:
     """Nobody else could have deposed it."""
-    node = Node("a", first_write(membership("a")))
+    node = Node("a", bootstrap_write(membership("a")))
     node.core.campaign()
     node.run()
     node.core.read(7)
@@ -109,7 +109,7 @@ def test_a_lone_voter_confirms_itself() -> None:
 
 def test_a_round_that_only_a_removed_node_could_answer() -> None:
     """Who becomes the only voter while a round is under way has confirmed it; later reads don't wait behind it."""
-    node = Node("a", first_write(membership("a", "b")))
+    node = Node("a", bootstrap_write(membership("a", "b")))
     candidate_wins(node, "b")
     node.hear("b", AppendResponse(2, 2))
     node.core.read(7)
@@ -235,7 +235,7 @@ def test_the_seam_breaks_exactly_that() -> None:
     """A core that serves reads from its own state, without asking, serves stale ones."""
 
     class Careless(Reads):
-        def ask(self, token: int) -> None:
+        def request(self, token: int) -> None:
             self.serve(token, 0)
 
     class Broken(Core):

@@ -17,7 +17,7 @@ from callfs.raft.messages import (
     HeartbeatResponse,
     Message,
 )
-from callfs.raft.types import Position, Settings, first_write
+from callfs.raft.types import Position, Settings, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, command, entries, membership, sender
 
 
@@ -47,7 +47,7 @@ def test_proposals_of_one_turn_go_out_together() -> None:
 
 def test_followers_that_lack_the_same_get_the_same() -> None:
     """One value for all of them, so that it is encoded once; not for one that lacks more."""
-    node = Node("a", first_write(membership("a", "b", "c", "d")))
+    node = Node("a", bootstrap_write(membership("a", "b", "c", "d")))
     candidate_wins(node, "b", "c")
     for follower in ("b", "c"):
         node.hear(follower, AppendResponse(2, 2))

@@ -9,7 +9,15 @@ import pytest
 from callfs.raft.core import Core
 from callfs.raft.membership import NO_MEMBERSHIP, Membership
 from callfs.raft.messages import Append, AppendResponse, Entry, EntryKind
-from callfs.raft.types import HardState, PersistedState, Role, SnapshotMeta, SoftState, first_write, with_state
+from callfs.raft.types import (
+    HardState,
+    PersistedState,
+    Role,
+    SnapshotMeta,
+    SoftState,
+    bootstrap_write,
+    reconcile_with_state,
+)
 from tests.raft.cores import SETTINGS, THREE, Node, command, entries, membership, sender
 
 POINT = SnapshotMeta(4, 2, membership("a", "b"))
@@ -47,7 +55,7 @@ def test_the_first_entry_is_the_cluster() -> None:
 def test_a_cluster_of_nobody_is_none(nothing: Membership) -> None:
     """It could never do anything."""
     with pytest.raises(ValueError, match="voter"):
-        first_write(nothing)
+        bootstrap_write(nothing)
 
 
 def test_what_is_missing_in_the_state_is_applied_again() -> None:
@@ -90,15 +98,15 @@ def test_a_contradiction_refuses_to_start(saved: PersistedState) -> None:
 def test_a_state_within_the_log() -> None:
     """Nothing changes but the applied index."""
     saved = PersistedState(hard_state=HardState(3, None, 5), point=POINT, entries=entries(2, 3, after=4), applied=4)
-    assert with_state(saved, SnapshotMeta(5, 2, POINT.membership)).applied == 5
-    assert with_state(saved, POINT) == saved
+    assert reconcile_with_state(saved, SnapshotMeta(5, 2, POINT.membership)).applied == 5
+    assert reconcile_with_state(saved, POINT) == saved
 
 
 @pytest.mark.parametrize("state", [SnapshotMeta(50, 3, POINT.membership), SnapshotMeta(6, 9, POINT.membership)])
 def test_a_state_ahead_of_the_log(state: SnapshotMeta) -> None:
     """It was installed right before a crash: the log gives way to it, and the storage is told so first."""
     saved = PersistedState(hard_state=HardState(3, "b", 5), point=POINT, entries=entries(2, 3, after=4), applied=4)
-    node = core(with_state(saved, state))
+    node = core(reconcile_with_state(saved, state))
     ready = node.ready()
     assert ready is not None
     assert ready.write is not None
@@ -116,6 +124,6 @@ def test_a_state_ahead_of_the_log(state: SnapshotMeta) -> None:
 def test_a_state_before_the_log_refuses_to_start() -> None:
     """Entries between are gone."""
     with pytest.raises(ValueError, match="3"):
-        with_state(
+        reconcile_with_state(
             PersistedState(hard_state=HardState(3, None, 4), point=POINT), SnapshotMeta(3, 2, POINT.membership)
         )

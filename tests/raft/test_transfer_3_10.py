@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from callfs.raft.messages import AppendResponse, HeartbeatResponse, TimeoutNow, VoteRequest
-from callfs.raft.types import Position, Refusal, Role, first_write
+from callfs.raft.types import Position, Refusal, Role, bootstrap_write
 from tests.raft.cores import SETTINGS, Network, Node, candidate_wins, membership
 
-THREE = first_write(membership("a", "b", "c", learners=["d"]))
+THREE = bootstrap_write(membership("a", "b", "c", learners=["d"]))
 
 
 def leader() -> Node:
@@ -89,7 +89,7 @@ def test_refusals() -> None:
         node.hear("b", HeartbeatResponse(2, 1))
         node.tick()
     assert node.core.transfer_leadership("c") is Refusal.UNREACHABLE
-    alone = Node("a", first_write(membership("a")))
+    alone = Node("a", bootstrap_write(membership("a")))
     alone.core.campaign()
     alone.run()
     assert alone.core.transfer_leadership(None) is Refusal.UNREACHABLE

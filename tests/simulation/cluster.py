@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from callfs.raft.membership import AddLearner, Member, Membership, MembershipChange, RemoveMember, UpdateMember
 from callfs.raft.messages import Sender
-from callfs.raft.types import first_write
+from callfs.raft.types import bootstrap_write
 from tests.simulation.clients import Answered
 from tests.simulation.history import Request
 from tests.simulation.invariants import Violation
@@ -51,7 +51,7 @@ class Cluster:
         self._wanted: MembershipChange | None = None
         self._last_change = 0
         self._rejoining: str | None = None
-        first_entry = first_write(initial_membership(size))
+        first_entry = bootstrap_write(initial_membership(size))
         for number in range(1, size + spares + 1):
             contents = Contents(f"d{number}")
             if number <= size:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 
-from callfs.raft.membership import decoded
+from callfs.raft.membership import decode_membership
 from callfs.raft.messages import Entry, EntryKind
 
 
@@ -136,7 +136,7 @@ class Invariants:
     def _follows_version(self, disk: str, entry: Entry) -> None:
         """The version that all members know never falls: commands of older ones have ended by then."""
         if entry.kind is EntryKind.MEMBERSHIP:
-            version = decoded(entry.data).version
+            version = decode_membership(entry.data).version
             if version < self._version:
                 raise Violation("versions only grow", f"{disk} committed {entry}; it was {self._version}")
             self._version = version

@@ -71,7 +71,7 @@ class CountingCore(Core):
 class LocalReads(Reads):
     """Reads this node's copy as it is."""
 
-    def ask(self, token: int) -> None:
+    def request(self, token: int) -> None:
         """Serve it at once."""
         self._safe.append((0, [PendingRead(token, 0)]))
 
@@ -85,7 +85,7 @@ class LocalReadsCore(Core):
 class ShortLogElection(Election):
     """Votes for candidates with shorter logs than its own."""
 
-    def grants(self, sender: Sender, request: VoteRequest) -> bool:
+    def should_grant(self, sender: Sender, request: VoteRequest) -> bool:
         """Whoever asks first."""
         return request.pre_vote or self._state.vote in (None, sender.node_id)
 

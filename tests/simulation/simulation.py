@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from callfs.raft.core import Core
-from callfs.raft.types import Settings, first_write
+from callfs.raft.types import Settings, bootstrap_write
 from tests.simulation.clients import LONE_PATHS, MOVING_PATHS, BusyClient, Record
 from tests.simulation.cluster import Cluster, initial_membership
 from tests.simulation.faults import Faults
@@ -73,7 +73,7 @@ class Simulation:
         self._rng = random.Random(name)
         network = Network(self.schedule, random.Random(f"network {name}"), self._deliver)
         size = self.scenario.size
-        first_entry = first_write(initial_membership(size)).entries[0]
+        first_entry = bootstrap_write(initial_membership(size)).entries[0]
         self.invariants = Invariants(first_entry, [f"n{number}/d{number}" for number in range(1, size + 1)])
         world = World(
             schedule=self.schedule,

@@ -6,7 +6,7 @@ import msgspec
 
 from callfs.raft.membership import NO_MEMBERSHIP, Membership
 from callfs.raft.messages import Entry, EntryKind
-from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write, with_state
+from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write, reconcile_with_state
 from tests.simulation.machine import Machine
 
 
@@ -57,7 +57,7 @@ class Contents:
     def saved(self, state: Machine) -> PersistedState:
         """What a core starts from, with a copy of the state machine as it was found."""
         saved = PersistedState(hard_state=self.hard_state, point=self.point, entries=tuple(self.entries))
-        return with_state(saved, state.meta)
+        return reconcile_with_state(saved, state.meta)
 
     def membership(self) -> Membership:
         """The membership in the durable log."""

@@ -20,9 +20,9 @@ import msgspec
 
 from callfs.cluster.log.file import FILE_NAME, DiskIdentity, LogFile, LogUnusable, StoredLog
 from callfs.ids import TokenBytes, new_store_id
-from callfs.raft.membership import Member, Membership, decoded, encoded
+from callfs.raft.membership import Member, Membership, decode_membership, encode_membership
 from callfs.raft.messages import Entry, EntryKind
-from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write, with_state
+from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write, reconcile_with_state
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 
 
@@ -133,7 +133,7 @@ class Recovery:
     def _reconcile(self, saved: PersistedState) -> PersistedState:
         """Return the persisted state that the node would start from."""
         try:
-            return with_state(saved, self._state)
+            return reconcile_with_state(saved, self._state)
         except ValueError as error:
             raise NothingToRecover(
                 f"the state of this node is older than its log ({error}), so entries are permanently missing: "
@@ -169,7 +169,7 @@ def _newest_membership(saved: PersistedState) -> Membership:
     for entry in reversed(saved.entries):
         if entry.kind is EntryKind.MEMBERSHIP:
             try:
-                return decoded(entry.data)
+                return decode_membership(entry.data)
             except (msgspec.DecodeError, msgspec.ValidationError) as error:
                 raise NothingToRecover(
                     f"entry {entry.index} of the log contains a malformed membership: {error}"
@@ -184,6 +184,6 @@ def _recovery_write(survivor: Survivor, saved: PersistedState, membership: Membe
         number=0,
         discard_log=saved.log_is_stale,
         point=saved.point if saved.log_is_stale else None,
-        entries=(Entry(index, term, EntryKind.MEMBERSHIP, encoded(membership)),),
+        entries=(Entry(index, term, EntryKind.MEMBERSHIP, encode_membership(membership)),),
         hard_state=HardState(term, None, index),
     )

@@ -11,9 +11,9 @@ from twisted.trial.unittest import TestCase
 from callfs.cluster.interfaces import ChangeRefused
 from callfs.cluster.log.file import FILE_NAME, LogFile, LogUnusable, StoredLog
 from callfs.cluster.log.lost_majority import NothingToRecover, Recovery
-from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decoded, encoded
+from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decode_membership, encode_membership
 from callfs.raft.messages import Entry, EntryKind
-from callfs.raft.types import HardState, SnapshotMeta, Write, first_write
+from callfs.raft.types import HardState, SnapshotMeta, Write, bootstrap_write
 from tests.cluster.nodes import Place, propose_all, temporary_folder, turns
 from tests.cluster.test_node import ClusterCase, failure
 
@@ -173,7 +173,9 @@ class RecoveredLogTests(LogCase):
     def test_what_nobody_knows_the_fate_of_is_kept(self) -> None:
         """All entries count as committed, those that the node didn't know committed included, in a newer term."""
         before = self.write(
-            first_write(self.membership), self.commands(2, 9, 1), Write(number=2, hard_state=HardState(7, "n2", 4))
+            bootstrap_write(self.membership),
+            self.commands(2, 9, 1),
+            Write(number=2, hard_state=HardState(7, "n2", 4)),
         )
         survivor = self.recovery().examine()
         assert (survivor.last_index, survivor.committed, survivor.log_lost, survivor.outdated) == (
@@ -195,18 +197,18 @@ class RecoveredLogTests(LogCase):
 
     def recovery_membership(self, entry: Entry) -> Membership:
         """What an entry says."""
-        return decoded(entry.data)
+        return decode_membership(entry.data)
 
     def test_the_address_of_today_counts(self) -> None:
         """The new membership has the addresses that were given, not those of the old one."""
-        self.write(first_write(self.membership))
+        self.write(bootstrap_write(self.membership))
         self.recovery().execute(raft_address="10.0.0.9:7000", api_endpoint="http://new", version=1)
         (member,) = self.recovery_membership(self.stored().saved.entries[-1]).members
         assert (member.raft_address, member.api_endpoint) == ("10.0.0.9:7000", "http://new")
 
     def test_a_state_ahead_of_the_log(self) -> None:
         """A state that was installed just before the end takes the place of the whole log."""
-        self.write(first_write(self.membership), self.commands(2, 3, 1))
+        self.write(bootstrap_write(self.membership), self.commands(2, 3, 1))
         state = SnapshotMeta(50, 4, self.membership)
         survivor = self.recovery(state).examine()
         assert (survivor.last_index, survivor.outdated) == (50, True)
@@ -226,7 +228,7 @@ class RecoveredLogTests(LogCase):
 
     def test_all_or_nothing(self) -> None:
         """What fails before the end has changed nothing at all."""
-        before = self.write(first_write(self.membership), self.commands(2, 5, 1))
+        before = self.write(bootstrap_write(self.membership), self.commands(2, 5, 1))
 
         def fail(step: str) -> None:
             raise OSError(f"the power failed at {step}")
@@ -237,7 +239,7 @@ class RecoveredLogTests(LogCase):
 
     def test_twice(self) -> None:
         """A second time there is nothing to do, and nothing is done."""
-        self.write(first_write(self.membership))
+        self.write(bootstrap_write(self.membership))
         after = self.recovered()
         with pytest.raises(NothingToRecover, match="only voter of its cluster already"):
             self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="", version=1)
@@ -263,15 +265,15 @@ class RefusedTests(LogCase):
 
     def test_another_node(self) -> None:
         """The log says whose it is."""
-        self.write(first_write(self.membership))
+        self.write(bootstrap_write(self.membership))
         with pytest.raises(LogUnusable, match=r"raft\.node_id right"):
             Recovery(self.folder, "n7", NOTHING, secrets.token_bytes).examine()
 
     def test_a_membership_that_cannot_be_read(self) -> None:
         """A damaged entry ends it."""
         self.write(
-            first_write(self.membership),
-            Write(number=1, entries=(Entry(2, 1, EntryKind.MEMBERSHIP, encoded(self.membership)[:-4]),)),
+            bootstrap_write(self.membership),
+            Write(number=1, entries=(Entry(2, 1, EntryKind.MEMBERSHIP, encode_membership(self.membership)[:-4]),)),
         )
         with pytest.raises(NothingToRecover, match="entry 2 of the log holds no membership"):
             self.recovery().examine()
@@ -279,5 +281,5 @@ class RefusedTests(LogCase):
     def test_a_node_that_was_removed_says_so(self) -> None:
         """It may be all that is left, but isn't counted as a member."""
         others = Membership(self.membership.cluster_id, self.membership.members[1:])
-        self.write(first_write(others))
+        self.write(bootstrap_write(others))
         assert not self.recovery().examine().is_voter

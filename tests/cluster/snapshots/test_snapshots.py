@@ -224,7 +224,7 @@ class SendingTests(SynchronousTestCase):
         self.taken.append(MemorySnapshot(META, STATE))
         return succeed(self.taken[-1])
 
-    def ask(self, node_id: str, payload: bytes, seconds: float) -> Deferred[bytes]:
+    def request(self, node_id: str, payload: bytes, seconds: float) -> Deferred[bytes]:
         """A peer that takes every piece, unless it is broken."""
         asking = decode_rpc_request(payload)
         self.asked.append(asking)
