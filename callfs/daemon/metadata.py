@@ -185,7 +185,7 @@ def build_locks(
         locks = shared
     elif dlm.type == "redis":
         from callfs.locks.redis.service import RedisLocks
-        from callfs.redis.access import UnusableAuthorities
+        from callfs.redis.access import UnusableCAFile
 
         try:
             locks = RedisLocks(
@@ -196,7 +196,7 @@ def build_locks(
                 key_prefix=config.metadata_store.redis_key_prefix,
                 observer=metrics,
             )
-        except UnusableAuthorities as error:
+        except UnusableCAFile as error:
             raise CannotTakePart(f"dlm.redis_ca_file can't be used: {error}") from error
     elif dlm.type == "raft" and membership is not None:
         from callfs.locks.raft.service import ReplicatedLocks

@@ -17,7 +17,7 @@ DEFAULT_PORT = 6379
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
-class UnusableAuthorities(Exception):
+class UnusableCAFile(Exception):
     """The CA file cannot be used. The message is meant for the operator."""
 
 
@@ -52,11 +52,11 @@ class RedisAccess:
         endpoint = HostnameEndpoint(reactor, host, port, timeout=connect_seconds)
         if not self.tls:
             return endpoint
-        trust = platformTrust() if self.ca_file is None else _trust_in(self.ca_file)
+        trust = platformTrust() if self.ca_file is None else _load_trust_root(self.ca_file)
         wrapped: IStreamClientEndpoint = wrapClientTLS(optionsForClientTLS(host, trustRoot=trust), endpoint)
         return wrapped
 
-    def login(self) -> tuple[str, ...]:
+    def auth_command(self) -> tuple[str, ...]:
         """Return the ``AUTH`` command, or an empty tuple if there are no credentials."""
         if self.username is not None:
             # A user with ``nopass`` accepts any password.
@@ -81,11 +81,11 @@ def split_address(address: str) -> tuple[str, int]:
     return host or "localhost", int(port or DEFAULT_PORT)
 
 
-def _trust_in(path: Path) -> Any:
+def _load_trust_root(path: Path) -> Any:
     try:
         certificates = [Certificate.loadPEM(pem) for pem in _PEM_CERTIFICATE.findall(path.read_bytes())]
     except (OSError, crypto.Error):
         certificates = []
     if not certificates:
-        raise UnusableAuthorities(f"{path} has no usable certificates: it should be a PEM file of the server's CA")
+        raise UnusableCAFile(f"{path} has no usable certificates: it should be a PEM file of the server's CA")
     return trustRootFromCertificates(certificates)

@@ -6,8 +6,8 @@ import re
 
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, MetadataUnavailable
 
-_PASSING = frozenset(["LOADING", "BUSY", "TRYAGAIN", "MASTERDOWN"])
-_MOVED_AWAY = frozenset(["READONLY", "MOVED", "ASK", "CLUSTERDOWN"])
+_TRANSIENT_CODES = frozenset(["LOADING", "BUSY", "TRYAGAIN", "MASTERDOWN"])
+_WRONG_SERVER_CODES = frozenset(["READONLY", "MOVED", "ASK", "CLUSTERDOWN"])
 _CODE = re.compile(r"[A-Z]{3,}")
 _WRAPPED = re.compile(r"^Error running script .*?: -?(?P<inner>[A-Z]{3,} .*)$", re.DOTALL)
 
@@ -42,24 +42,24 @@ class Refused(RedisFault):
         super().__init__(self.text)
 
     @property
-    def is_passing(self) -> bool:
+    def is_transient(self) -> bool:
         """
         Whether the condition is transient, for example because the server is loading data or running a long script.
         """
-        return self.code in _PASSING
+        return self.code in _TRANSIENT_CODES
 
     @property
-    def is_elsewhere(self) -> bool:
+    def is_wrong_server(self) -> bool:
         """Whether this server is not (or no longer) the one that accepts writes, so that reconnecting may help."""
-        return self.code in _MOVED_AWAY
+        return self.code in _WRONG_SERVER_CODES
 
     @property
-    def is_known(self) -> bool:
+    def is_server_state(self) -> bool:
         """Whether the error reflects the server's state rather than a mistake in the request."""
         return _CODE.fullmatch(self.code) is not None and self.code not in ("ERR", "WRONGTYPE", "NOSCRIPT")
 
 
-def translated(fault: RedisFault) -> CallFSError:
+def translate_fault(fault: RedisFault) -> CallFSError:
     """
     Translate a fault for the caller, given that nothing was changed. The result contains no address or script.
 
@@ -74,7 +74,7 @@ def translated(fault: RedisFault) -> CallFSError:
         return MetadataUnavailable(
             "the Redis server doesn't have this store's data; contact the operator", retry_after_seconds=60
         )
-    if fault.is_known:
+    if fault.is_server_state:
         return MetadataUnavailable(
             f"the Redis server is temporarily rejecting requests ({fault.code}); nothing was changed"
         )

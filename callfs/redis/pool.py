@@ -19,14 +19,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.redis.access import RedisAccess
-from callfs.redis.connection import Argument, Connection, Connections, retry_seconds
+from callfs.redis.connection import Argument, Connection, ConnectionFactory, retry_seconds
 from callfs.redis.errors import NotAsked, Refused, Unanswered
 from callfs.runtime.deferreds import returns_deferred
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.outage import OutageLog
 
-_PASSING_SECONDS = 0.05
-_AGAIN_SECONDS = 0.01
+_BUSY_RETRY_SECONDS = 0.05
+_UNANSWERED_RETRY_SECONDS = 0.01
 
 
 @dataclass(frozen=True)
@@ -83,23 +83,23 @@ class RedisPool:
         self._waiters: list[Deferred[None]] = []
         self._all: set[Connection] = set()
         self._rejections = 0
-        self._refusal: Refused | None = None
-        self._complaint = ""
+        self._last_rejection: Refused | None = None
+        self._last_actionable_message = ""
         self._outage = OutageLog(
             self._log, self._server, self.clock, "redis_unavailable", "redis_available", component=component
         )
         endpoint = access.endpoint(reactor, op_timeout_seconds)
-        factory = Connections(self.clock, self._made, self._lost)
+        factory = ConnectionFactory(self.clock, self._on_connected, self._on_lost)
         self._services = [
             ClientService(endpoint, factory, retryPolicy=self._retry_seconds, clock=reactor) for _ in range(size)
         ]
 
     @property
-    def refusal(self) -> Refused | None:
+    def last_rejection(self) -> Refused | None:
         """
         The error with which the server rejected the latest connection. It is cleared when a connection succeeds.
         """
-        return self._refusal
+        return self._last_rejection
 
     @property
     def is_connected(self) -> bool:
@@ -114,7 +114,7 @@ class RedisPool:
     @returns_deferred
     async def stop(self) -> None:
         """Close all connections. Commands that are waiting for a connection fail with :class:`NotAsked`."""
-        self._tell_waiters(NotAsked("the pool is closed"))
+        self._notify_waiters(NotAsked("the pool is closed"))
         stopped = [service.stopService() for service in self._services]
         for connection in self._all:
             # Abort rather than close, because an unresponsive server would never drain the write buffer.
@@ -125,7 +125,7 @@ class RedisPool:
         """Return the deadline for a request that starts now, in seconds on the clock."""
         return self.clock.seconds() + self.op_timeout_seconds
 
-    async def ask(self, *request: Argument, deadline: float) -> Any:
+    async def send_request(self, *request: Argument, deadline: float) -> Any:
         """
         Wait for a connection, then send one request and return its reply.
 
@@ -134,14 +134,14 @@ class RedisPool:
         """
         connection = await self._connection(deadline)
         try:
-            return await connection.ask(request, deadline - self.clock.seconds())
+            return await connection.send_request(request, deadline - self.clock.seconds())
         except Unanswered:
             if connection.silent_seconds() >= self.op_timeout_seconds * 0.9 and connection in self._ready:
                 self._report("silent", f"closing a connection to {self._server}: timed out waiting for a reply")
                 connection.transport.abortConnection()
             raise
         except Refused as refusal:
-            if refusal.is_elsewhere:
+            if refusal.is_wrong_server:
                 connection.transport.loseConnection()
             raise
 
@@ -154,16 +154,18 @@ class RedisPool:
         request = ("EVALSHA", script.digest, len(keys), *keys, *arguments)
         while True:
             try:
-                return await self.ask(*request, deadline=deadline)
+                return await self.send_request(*request, deadline=deadline)
             except Refused as refusal:
                 if refusal.code == "NOSCRIPT":
-                    await self.ask("SCRIPT", "LOAD", script.body, deadline=deadline)
-                elif not refusal.is_passing or self.clock.seconds() + _PASSING_SECONDS >= deadline:
+                    await self.send_request("SCRIPT", "LOAD", script.body, deadline=deadline)
+                elif not refusal.is_transient or self.clock.seconds() + _BUSY_RETRY_SECONDS >= deadline:
                     raise
                 else:
-                    await self.pause(_PASSING_SECONDS)
+                    await self.pause(_BUSY_RETRY_SECONDS)
 
-    async def run_again(self, script: Script, keys: tuple[str, ...], *arguments: Argument, deadline: float) -> Any:
+    async def run_idempotent(
+        self, script: Script, keys: tuple[str, ...], *arguments: Argument, deadline: float
+    ) -> Any:
         """
         Run an idempotent script, retrying if the connection breaks.
 
@@ -173,9 +175,9 @@ class RedisPool:
             try:
                 return await self.run(script, keys, *arguments, deadline=deadline)
             except Unanswered:
-                if self.clock.seconds() + _AGAIN_SECONDS >= deadline:
+                if self.clock.seconds() + _UNANSWERED_RETRY_SECONDS >= deadline:
                     raise
-                await self.pause(_AGAIN_SECONDS)
+                await self.pause(_UNANSWERED_RETRY_SECONDS)
 
     def pause(self, seconds: float) -> Deferred[None]:
         """Return a Deferred that fires after ``seconds``."""
@@ -185,30 +187,32 @@ class RedisPool:
 
     async def _connection(self, deadline: float) -> Connection:
         while not self._ready:
-            await self._some_connection(deadline)
-        return min(self._ready, key=lambda connection: connection.waiting)
+            await self._wait_for_connection(deadline)
+        return min(self._ready, key=lambda connection: connection.pending_replies)
 
-    def _some_connection(self, deadline: float) -> Deferred[None]:
+    def _wait_for_connection(self, deadline: float) -> Deferred[None]:
         waiter: Deferred[None] = Deferred()
         self._waiters.append(waiter)
 
-        def give_up() -> None:
+        def on_timeout() -> None:
             waiter.errback(
-                NotAsked("timed out waiting for a connection") if self._refusal is None else self._refusal
+                NotAsked("timed out waiting for a connection")
+                if self._last_rejection is None
+                else self._last_rejection
             )
 
-        timer = self.clock.callLater(max(deadline - self.clock.seconds(), 0.0), give_up)
+        timer = self.clock.callLater(max(deadline - self.clock.seconds(), 0.0), on_timeout)
 
-        def over(result: Failure | None) -> Failure | None:
+        def clean_up(result: Failure | None) -> Failure | None:
             if waiter in self._waiters:
                 self._waiters.remove(waiter)
             if timer.active():
                 timer.cancel()
             return result
 
-        return waiter.addBoth(over)
+        return waiter.addBoth(clean_up)
 
-    def _made(self, connection: Connection) -> None:
+    def _on_connected(self, connection: Connection) -> None:
         self._all.add(connection)
         Deferred.fromCoroutine(self._prepare(connection))
 
@@ -220,20 +224,20 @@ class RedisPool:
         stopped while the hook is running.
         """
         try:
-            if login := self._access.login():
-                await connection.ask(login, self.op_timeout_seconds)
+            if login := self._access.auth_command():
+                await connection.send_request(login, self.op_timeout_seconds)
             if self._db:
-                await connection.ask(("SELECT", self._db), self.op_timeout_seconds)
-            await self._greet(connection)
+                await connection.send_request(("SELECT", self._db), self.op_timeout_seconds)
+            await self._ping(connection)
         except (Refused, Unanswered) as fault:
-            self._rejected(fault, connection.tls_error)
+            self._on_rejected(fault, connection.tls_error)
             connection.transport.abortConnection()
             return
         if connection in self._all:
-            self._rejections, self._refusal, self._complaint = 0, None, ""
+            self._rejections, self._last_rejection, self._last_actionable_message = 0, None, ""
             self._ready.append(connection)
             self._outage.end()
-            self._tell_waiters(None)
+            self._notify_waiters(None)
 
     def _retry_seconds(self, attempt: int) -> float:
         """
@@ -245,17 +249,17 @@ class RedisPool:
             self._report("unreachable", f"cannot connect to {self._server}; retrying")
         return retry_seconds(max(attempt, self._rejections))
 
-    async def _greet(self, connection: Connection) -> None:
+    async def _ping(self, connection: Connection) -> None:
         """
         Send a ``PING``, because a server demands a password only in reply to a command. Accept a loading server.
         """
         try:
-            await connection.ask(("PING",), self.op_timeout_seconds)
+            await connection.send_request(("PING",), self.op_timeout_seconds)
         except Refused as refusal:
-            if not refusal.is_passing and refusal.code != "MISCONF":
+            if not refusal.is_transient and refusal.code != "MISCONF":
                 raise
 
-    def _rejected(self, fault: Refused | Unanswered, tls_error: str) -> None:
+    def _on_rejected(self, fault: Refused | Unanswered, tls_error: str) -> None:
         """
         Report a new connection that cannot be used.
 
@@ -263,31 +267,33 @@ class RedisPool:
         connection.
         """
         self._rejections += 1
-        self._refusal = fault if isinstance(fault, Refused) else None
+        self._last_rejection = fault if isinstance(fault, Refused) else None
         text = f"TLS failed: {tls_error}" if tls_error else self._access.redacted(str(fault))
         if self._access.tls and not tls_error and isinstance(fault, Unanswered):
             text += ". Does the server use TLS on this port, as redis_tls specifies?"
         kind = fault.code if isinstance(fault, Refused) else "silent"
         self._report(
-            kind, f"{self._server} did not accept a connection: {text}", is_news=bool(self._refusal or tls_error)
+            kind,
+            f"{self._server} did not accept a connection: {text}",
+            actionable=bool(self._last_rejection or tls_error),
         )
         if isinstance(fault, Refused) and not self._ready:
-            self._tell_waiters(fault)
+            self._notify_waiters(fault)
 
-    def _lost(self, connection: Connection) -> None:
+    def _on_lost(self, connection: Connection) -> None:
         self._all.discard(connection)
         if connection in self._ready:
             self._ready.remove(connection)
             if not self._ready and self._services[0].running:
                 self._report("disconnected", f"all connections to {self._server} were lost; reconnecting")
 
-    def _tell_waiters(self, outcome: Exception | None) -> None:
+    def _notify_waiters(self, outcome: Exception | None) -> None:
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.called:
                 waiter.callback(None if outcome is None else Failure(outcome))
 
-    def _report(self, kind: str, sentence: str, is_news: bool = False) -> None:
+    def _report(self, kind: str, message: str, actionable: bool = False) -> None:
         """
         Count a fault, and log once per outage that the server is unavailable.
 
@@ -295,6 +301,10 @@ class RedisPool:
             This is for rejected connections, which the operator can fix.
         """
         self._observer.error(self.component, kind)
-        if not self._outage.begin("{sentence}", sentence=sentence) and is_news and sentence != self._complaint:
-            self._log.error("{sentence}", sentence=sentence, event="redis_unavailable", component=self.component)
-        self._complaint = sentence if is_news else self._complaint
+        if (
+            not self._outage.begin("{sentence}", sentence=message)
+            and actionable
+            and message != self._last_actionable_message
+        ):
+            self._log.error("{sentence}", sentence=message, event="redis_unavailable", component=self.component)
+        self._last_actionable_message = message if actionable else self._last_actionable_message

@@ -16,7 +16,7 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import MetadataUnavailable
 from callfs.locks.redis.service import RedisLocks
 from callfs.metadata.interfaces import StoreUnusable
-from callfs.redis.access import RedisAccess, UnusableAuthorities
+from callfs.redis.access import RedisAccess, UnusableCAFile
 from tests.cluster.transport.certificates import Authority
 from tests.contract.metadata_base import failure
 from tests.metadata.redis.binding import OwnServerBinding
@@ -93,7 +93,7 @@ class AccessTests(OwnServerBinding, TestCase):
         path.write_text("nothing")
         refusal = await failure(self.redis_store("test:", tls=True, ca_file=path).open(), StoreUnusable)
         assert str(path) in str(refusal)
-        with pytest.raises(UnusableAuthorities):
+        with pytest.raises(UnusableCAFile):
             self.locks(RedisAccess(self.server.address, tls=True, ca_file=path))
 
     async def test_an_outage_in_the_log(self) -> None:

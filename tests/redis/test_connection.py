@@ -11,7 +11,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
-from callfs.redis.connection import Connection, Connections
+from callfs.redis.connection import Connection, ConnectionFactory
 from callfs.redis.errors import Unanswered
 
 reactor: Any = global_reactor
@@ -26,7 +26,7 @@ class RedisTests(TestCase):
         self.addCleanup(listening.close)
         endpoint = TCP4ClientEndpoint(reactor, "127.0.0.1", listening.getsockname()[1])
         self.connection: Any = await endpoint.connect(
-            Connections(reactor, lambda _: None, lambda _: self.lost.callback(None))
+            ConnectionFactory(reactor, lambda _: None, lambda _: self.lost.callback(None))
         )
         assert isinstance(self.connection, Connection)
         self.server, _ = listening.accept()
@@ -45,14 +45,14 @@ class RedisTests(TestCase):
 
     async def test_a_request_alone(self) -> None:
         """It leaves with the call, though the reactor doesn't get a turn: before whatever is answered next."""
-        reply = self.connection.ask(("PING",), 10.0)
+        reply = self.connection.send_request(("PING",), 10.0)
         assert self.server.recv(100) == b"*1\r\n$4\r\nPING\r\n"
         self.server.sendall(b"+PONG\r\n")
         assert await reply == "PONG"
 
     async def test_requests_together(self) -> None:
         """Those that come while one is on its way share a packet, after it."""
-        replies = [self.connection.ask(("ECHO", number), 10.0) for number in range(3)]
+        replies = [self.connection.send_request(("ECHO", number), 10.0) for number in range(3)]
         assert self.server.recv(100) == b"*2\r\n$4\r\nECHO\r\n$1\r\n0\r\n"
         self.server.sendall(b"+0\r\n")
         assert await replies[0] == "0"
@@ -65,5 +65,5 @@ class RedisTests(TestCase):
         """Its end is found by the reactor, as ever."""
         self.server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         self.server.close()
-        asked = self.connection.ask(("PING",), 10.0)
+        asked = self.connection.send_request(("PING",), 10.0)
         await self.assertFailure(asked, Unanswered)

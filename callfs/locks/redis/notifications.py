@@ -33,7 +33,7 @@ class _Subscriber(SubscriberProtocol):
         keep_alive(self.transport)
         result = super().connectionMade()
         requests: list[Deferred[Any]] = []
-        if login := self._access.login():
+        if login := self._access.auth_command():
             requests.append(self.execute_command(*login))  # type: ignore[no-untyped-call]
         requests.append(self.subscribe([self._channel]))  # type: ignore[no-untyped-call]
         for request in requests:

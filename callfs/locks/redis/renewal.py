@@ -55,7 +55,7 @@ class LeaseRenewal:
         sent_at = self._clock.seconds()
         args = [arg for lease in leases for arg in (lease.key, lease.token)]
         try:
-            reply = await self._pool.run_again(
+            reply = await self._pool.run_idempotent(
                 RENEW, self._keys, int(self._lease_seconds * 1000), *args, deadline=self._pool.deadline()
             )
         except RedisFault:

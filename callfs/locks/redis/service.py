@@ -168,7 +168,7 @@ class RedisLocks:
     async def check(self) -> None:
         self.start()
         try:
-            await self._pool.ask("PING", deadline=self._pool.deadline())
+            await self._pool.send_request("PING", deadline=self._pool.deadline())
         except RedisFault as fault:
             raise _unavailable() from fault
 
@@ -248,7 +248,7 @@ class RedisLocks:
         if deadline is not None:
             seconds = min(seconds, max(deadline - self._clock.seconds(), _MIN_REQUEST_TIMEOUT_SECONDS))
         try:
-            reply = await self._pool.run_again(
+            reply = await self._pool.run_idempotent(
                 ACQUIRE,
                 self._keys,
                 key,
@@ -337,7 +337,7 @@ class RedisLocks:
 
     async def _send_releases(self, tokens: dict[str, str]) -> None:
         args = [arg for token, key in tokens.items() for arg in (key, token)]
-        await self._pool.run_again(RELEASE, self._keys, self._channel, *args, deadline=self._pool.deadline())
+        await self._pool.run_idempotent(RELEASE, self._keys, self._channel, *args, deadline=self._pool.deadline())
 
     def _tick(self) -> None:
         """Renew the held leases and send the pending releases. Called periodically."""

@@ -165,7 +165,7 @@ class CommandExecutor:
     async def _view(self, queries: tuple[FactQuery, ...], token: str, deadline: float) -> _View | None:
         args = (arg for query in queries for arg in query)
         try:
-            reply = await self._pool.run_again(
+            reply = await self._pool.run_idempotent(
                 FACTS, self._keys, self._store_id, token, _TURN_MILLISECONDS, *args, deadline=deadline
             )
         except RedisFault as fault:
@@ -177,7 +177,7 @@ class CommandExecutor:
         """End an exclusive turn that changes nothing, so that other commands need not wait for it to expire."""
         if token:
             with suppress(RedisFault):
-                await self._pool.run_again(END_TURN, self._keys, self._store_id, token, deadline=deadline)
+                await self._pool.run_idempotent(END_TURN, self._keys, self._store_id, token, deadline=deadline)
 
     async def _apply_effects(
         self, view: _View, used: tuple[FactQuery, ...], effects: tuple[ScriptArgs, ...], token: str, deadline: float
@@ -215,7 +215,7 @@ class CommandExecutor:
         :param reliable_until: the time on the server's clock after which a missing reply may have expired.
         """
         try:
-            reply: bytes = await self._pool.run_again(
+            reply: bytes = await self._pool.run_idempotent(
                 OUTCOME, self._keys, self._store_id, command_id, reliable_until, deadline=deadline
             )
         except RedisFault as fault:

@@ -40,7 +40,7 @@ async def open_store(
     try:
         await check_server(pool, deadline)
         args = (new_id, FORMAT, UPGRADED_MARKER, inode_record(ROOT_INODE))
-        found = decode_reply(await pool.run_again(OPEN, (key,), *args, deadline=deadline))
+        found = decode_reply(await pool.run_idempotent(OPEN, (key,), *args, deadline=deadline))
         if not found:
             if expected_id is not None:
                 raise WrongStore(
@@ -94,7 +94,7 @@ def _open_error(error: Refused) -> Exception:
             "the memory of the Redis server is full, and an upgrade temporarily needs twice the size of the "
             "metadata: raise the limit with redis-cli CONFIG SET maxmemory"
         )
-    if error.is_known:
+    if error.is_server_state:
         return MetadataUnavailable(
             f"the Redis server of the metadata store is temporarily rejecting requests ({error.code})"
         )

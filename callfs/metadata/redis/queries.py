@@ -57,7 +57,7 @@ class RedisQueries:
 
     async def _run_script(self, script: Script, *args: Argument) -> bytes:
         try:
-            reply: bytes = await self._pool.run_again(
+            reply: bytes = await self._pool.run_idempotent(
                 script, self._keys, self._store_id, *args, deadline=self._pool.deadline()
             )
         except RedisFault as fault:

@@ -50,7 +50,7 @@ async def _server_info(pool: RedisPool, deadline: float) -> Mapping[str, str]:
     """
     Return the fields of ``INFO``, which is available even where ``CONFIG`` is not, as on most managed servers.
     """
-    reply: bytes = await pool.ask("INFO", deadline=deadline)
+    reply: bytes = await pool.send_request("INFO", deadline=deadline)
     lines = (line.partition(":") for line in reply.decode("utf-8", "replace").splitlines())
     return {name: value for name, colon, value in lines if colon}
 
@@ -115,7 +115,7 @@ async def warn_of_weak_persistence(pool: RedisPool) -> None:
 
 async def _setting(pool: RedisPool, name: str) -> str:
     try:
-        reply = await pool.ask("CONFIG", "GET", name, deadline=pool.deadline())
+        reply = await pool.send_request("CONFIG", "GET", name, deadline=pool.deadline())
     except Refused:
         return _UNKNOWN
     return reply[1].decode() if len(reply) == 2 else _UNKNOWN

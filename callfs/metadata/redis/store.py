@@ -26,8 +26,8 @@ from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.open import open_store
 from callfs.metadata.redis.queries import RedisQueries
 from callfs.metadata.redis.server_settings import LOST_DATA_ADVICE, warn_of_weak_persistence
-from callfs.redis.access import RedisAccess, UnusableAuthorities
-from callfs.redis.errors import RedisFault, Refused, translated
+from callfs.redis.access import RedisAccess, UnusableCAFile
+from callfs.redis.errors import RedisFault, Refused, translate_fault
 from callfs.redis.pool import RedisPool
 from callfs.runtime.deferreds import returns_deferred
 from callfs.telemetry.metrics import Metrics
@@ -117,7 +117,7 @@ class RedisStore(StoreReads):
         """
         try:
             pool = self._new_pool()
-        except UnusableAuthorities as error:
+        except UnusableCAFile as error:
             raise StoreUnusable(f"metadata_store.redis_ca_file can't be used: {error}") from error
         pool.start()
         try:
@@ -194,7 +194,7 @@ class RedisStore(StoreReads):
 
     def _report_fault(self, fault: RedisFault) -> CallFSError:
         """Report a fault that changed nothing, and return the error for the caller."""
-        error = translated(fault)
+        error = translate_fault(fault)
         kind = fault.code if isinstance(fault, Refused) else "timeout"
         self._observer.error("metadata", kind)
         if isinstance(error, InternalError):

@@ -47,7 +47,7 @@ async def upgrade(pool: RedisPool, key: str, store_id: str) -> None:
     """
 
     async def run_step(step: str, *args: Argument) -> list[bytes]:
-        reply = await pool.run_again(UPGRADE, (key,), store_id, step, *args, deadline=pool.deadline())
+        reply = await pool.run_idempotent(UPGRADE, (key,), store_id, step, *args, deadline=pool.deadline())
         return decode_reply(reply)
 
     while await run_step("finish") != [b"finished"]:
