@@ -14,7 +14,7 @@ from callfs.config.loader import LoadedConfig, load
 from callfs.config.sources import ConfigurationError
 from callfs.daemon.workers.fork_server import prefork
 from callfs.errors import StartupError
-from callfs.runtime.imports import kept_for_good
+from callfs.runtime.imports import frozen_imports
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import observer_on, standard_output
 
@@ -52,7 +52,7 @@ def makeService(options: Options) -> IService:
         twistd.get(name) == default for name, default in _PROCESS_OPTION_DEFAULTS.items()
     )
     fork_server = prefork(loaded.config) if is_process_unchanged else None
-    with kept_for_good():
+    with frozen_imports():
         from twisted.internet import reactor
 
         from callfs.daemon.twistd import TwistdNode

@@ -19,7 +19,7 @@ from callfs.config.schema import Config
 from callfs.metadata.raft.codec import COMMAND_VERSION
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, current_state, read_meta
 from callfs.raft.membership import NO_MEMBERSHIP
-from callfs.runtime.file_owner import owner_kept
+from callfs.runtime.file_owner import preserve_ownership
 
 FAILURE_STATUS = 1
 _BUSY_TIMEOUT_SECONDS = 10.0
@@ -49,7 +49,7 @@ def recover(confirmed: bool) -> None:
     """
     config: Config = load_configuration(config_path()).config
     try:
-        with owner_kept(config.data_paths()):
+        with preserve_ownership(config.data_paths()):
             done = _recover(config, confirmed)
     except (NothingToRecover, LogUnusable, StateUnusable) as error:
         click.echo(f"callfs cluster recover: {error}", err=True)

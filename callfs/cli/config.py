@@ -18,7 +18,7 @@ from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO
 from callfs.config.sources import DEFAULT
 from callfs.runtime.cores import usable_cores
-from callfs.runtime.durable_files import sync_folder
+from callfs.runtime.durable_files import sync_directory
 
 _TEMPLATE = """\
 # All other settings use their defaults; 'callfs config show' lists them.
@@ -120,7 +120,7 @@ def write_new(target: Path, content: str, mode: int = 0o600) -> None:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        sync_folder(str(target.resolve().parent))
+        sync_directory(str(target.resolve().parent))
     except BaseException:
         # A partial file would block the next attempt.
         with suppress(OSError):

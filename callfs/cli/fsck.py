@@ -36,7 +36,7 @@ from callfs.fs.maintenance.fsck import (
 from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.fs.placement import LOCAL_BACKEND, S3_BACKEND
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.runtime.file_owner import owner_kept
+from callfs.runtime.file_owner import preserve_ownership
 from callfs.telemetry.metrics import Metrics
 
 FAILURE_STATUS = 1
@@ -245,7 +245,7 @@ def fsck(
         rebuild(loaded.config)
     config: Config = loaded.config
     exit_on_signals("fsck")
-    with owner_kept(config.data_paths() if options.modifies else ()):
+    with preserve_ownership(config.data_paths() if options.modifies else ()):
         react(lambda reactor: Deferred.fromCoroutine(_run_and_exit(_run(reactor, config, options))))
 
 

@@ -31,7 +31,7 @@ from callfs.metadata.export_reader import ExportReader, ExportUnreadable
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.raft.state_files import current_state, read_meta
 from callfs.metadata.sqlite.database_file import DatabaseFile
-from callfs.runtime.file_owner import owner_kept
+from callfs.runtime.file_owner import preserve_ownership
 
 FAILURE_STATUS = 1
 _BUSY_TIMEOUT_SECONDS = 10.0
@@ -229,7 +229,7 @@ def run_with_store(command: str, job: Job, read_only: bool) -> None:
     """
     config: Config = load_configuration(config_path()).config
     exit_on_signals(command)
-    with owner_kept(() if read_only else config.data_paths()):
+    with preserve_ownership(() if read_only else config.data_paths()):
         react(lambda reactor: Deferred.fromCoroutine(_run_job(command, reactor, config, job, read_only)))
 
 

@@ -14,7 +14,7 @@ from typing import BinaryIO
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.metadata.export_format import Record, batch_records
 from callfs.metadata.export_reader import MAX_LINE_BYTES, ExportReader
-from callfs.runtime.durable_files import sync_folder
+from callfs.runtime.durable_files import sync_directory
 
 STDIO = "-"
 """The file name that stands for standard input or output."""
@@ -37,7 +37,7 @@ def open_output(name: str) -> Iterator[BinaryIO]:
             yield file
             file.flush()
             os.fsync(file.fileno())
-        sync_folder(str(Path(name).resolve().parent))
+        sync_directory(str(Path(name).resolve().parent))
     except BaseException:
         with suppress(OSError):
             os.unlink(name)

@@ -15,7 +15,7 @@ from callfs.config.loader import load
 from callfs.daemon.workers.fork_server import prefork
 from callfs.errors import StartupError
 from callfs.runtime.failpoints import Failpoint, no_failpoint
-from callfs.runtime.imports import kept_for_good
+from callfs.runtime.imports import frozen_imports
 from callfs.telemetry.log_stream import standard_output
 
 FAILURE_STATUS = 1
@@ -48,7 +48,7 @@ def run_server(
     """
     loaded = load_configuration(path, warn=False)
     fork_server = prefork(loaded.config)
-    with kept_for_good():
+    with frozen_imports():
         from twisted.internet import reactor
 
         from callfs.daemon.service import NodeService

@@ -15,8 +15,8 @@ from twisted.python.failure import Failure
 from callfs.cluster.interfaces import StateUnusable
 from callfs.errors import CannotTakePart, InsufficientStorage
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.disk_space import SpaceReserve, free_bytes, free_space
-from callfs.runtime.sqlite_space import write_obstacle
+from callfs.runtime.disk_space import SpaceReserve, describe_free_space, free_bytes
+from callfs.runtime.sqlite_space import diagnose_directory
 
 T = TypeVar("T")
 
@@ -120,7 +120,7 @@ class FreeSpaceMonitor:
             try:
                 return await attempt()
             except (CannotTakePart, InsufficientStorage) as error:
-                obstacle = await self._in_thread(write_obstacle, self._directory)
+                obstacle = await self._in_thread(diagnose_directory, self._directory)
                 if obstacle is None and isinstance(error, CannotTakePart):
                     raise
                 obstacle = obstacle or str(error)
@@ -200,7 +200,7 @@ class FreeSpaceMonitor:
     # The methods below run in a thread.
 
     def _make_writable(self) -> None:
-        while write_obstacle(self._directory) is not None and self._release():
+        while diagnose_directory(self._directory) is not None and self._release():
             pass
 
     def _release(self) -> bool:
@@ -208,10 +208,12 @@ class FreeSpaceMonitor:
 
     def _refill_reserve(self) -> str | None:
         """Allocate the reserve. Return the reason if the disk is too full, otherwise ``None``."""
-        self._reserve_incomplete = self._reserve is not None and not self._reserve.hold(leave_bytes=_MIN_FREE_BYTES)
+        self._reserve_incomplete = self._reserve is not None and not self._reserve.refill(
+            leave_bytes=_MIN_FREE_BYTES
+        )
         if not self._reserve_incomplete:
             return None
-        obstacle = write_obstacle(self._directory)
+        obstacle = diagnose_directory(self._directory)
         if obstacle is None and free_bytes(self._directory) <= _MIN_FREE_BYTES:
-            return f"the disk of {self._directory} is nearly full ({free_space(self._directory)})"
+            return f"the disk of {self._directory} is nearly full ({describe_free_space(self._directory)})"
         return obstacle

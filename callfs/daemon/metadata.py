@@ -25,7 +25,7 @@ from callfs.locks.local import LocalLocks
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.store import SqliteStore
-from callfs.runtime.disk_space import RoomGauge
+from callfs.runtime.disk_space import FreeSpaceGauge
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.telemetry.metrics import Metrics
 
@@ -135,11 +135,11 @@ def inline_space_check(
     path = config.metadata_path
     if path is None:
         return always_true
-    gauge = RoomGauge(path, config.server.min_free_bytes, now_seconds)
+    gauge = FreeSpaceGauge(path, config.server.min_free_bytes, now_seconds)
     if isinstance(store, SqliteStore):
-        return lambda: gauge.has_room() or store.has_free_pages()
+        return lambda: gauge.has_space() or store.has_free_pages()
     # A Raft cluster stores inline content only once every node supports it.
-    return lambda: store.supports_inline_content and gauge.has_room()
+    return lambda: store.supports_inline_content and gauge.has_space()
 
 
 def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:

@@ -26,7 +26,7 @@ from callfs.paths import depth
 from callfs.runtime.deferreds import BackgroundTasks, is_settled, release_if_cancelled
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.threads import CallingThread
+from callfs.runtime.threads import SynchronousRunner
 from callfs.telemetry.metrics import Metrics
 
 _HOUR_SECONDS = 3600.0
@@ -206,7 +206,7 @@ class StorageContext:
     metrics: Metrics
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
-    jobs: JobRunner = field(default_factory=CallingThread)
+    jobs: JobRunner = field(default_factory=SynchronousRunner)
     s3_upload_slots: Semaphore = field(default_factory=lambda: DeferredSemaphore(MAX_S3_CODED_UPLOADS))
     damage_reports: DamageReports = field(default_factory=DamageReports)
     on_replication_queued: Callable[[], None] = do_nothing

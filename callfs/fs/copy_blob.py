@@ -19,7 +19,7 @@ from callfs.ids import new_blob_id
 from callfs.model import BlobRef, ErasurePlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.written_file import next_blob_is_for
+from callfs.runtime.written_file import set_written_path
 from callfs.telemetry.metrics import Metrics
 
 _log = Logger()
@@ -142,7 +142,7 @@ async def _copy_from(
     context: StorageContext, path: str, reader: IBlobReader, source: BlobRef, target: Placement
 ) -> NewContent:
     blob_id = new_blob_id(context.now(), context.token_bytes)
-    next_blob_is_for(None if isinstance(target, ErasurePlacement) else path)
+    set_written_path(None if isinstance(target, ErasurePlacement) else path)
     staged = await begin_blob(context, blob_id, target, source.size)
     try:
         offset = 0

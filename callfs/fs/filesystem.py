@@ -31,7 +31,7 @@ from callfs.metadata.decisions.write_locks import Locked, WriteLock
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import NO_PRECONDITIONS, BlobPlacement, Inode, Preconditions, Principal, Shard
 from callfs.runtime.failpoints import Failpoint, no_failpoint
-from callfs.runtime.threads import CallingThread
+from callfs.runtime.threads import SynchronousRunner
 from callfs.telemetry.metrics import Metrics
 
 
@@ -140,7 +140,7 @@ class Filesystem:
             on_replication_queued=on_replication_queued,
             has_inline_space=has_inline_space,
             failpoint=failpoint,
-            jobs=jobs or CallingThread(),
+            jobs=jobs or SynchronousRunner(),
             s3_upload_slots=s3_upload_slots or DeferredSemaphore(MAX_S3_CODED_UPLOADS),
         )
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
@@ -153,7 +153,7 @@ class Filesystem:
 
         Call this during shutdown, after the last request and before closing the store, backends and lock service.
         """
-        await self._context.background.ended()
+        await self._context.background.wait_idle()
 
     def replace_link_secrets(self, link_secrets: Sequence[bytes]) -> None:
         """

@@ -49,7 +49,7 @@ from callfs.fs.write_checks import check_create, check_put, check_upload, too_la
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.model import INLINE, NO_PRECONDITIONS, BlobRef, ErasurePlacement, Placement, Principal, ReplicationTask
-from callfs.runtime.written_file import next_blob_is_for
+from callfs.runtime.written_file import set_written_path
 
 
 def create_file(
@@ -231,7 +231,7 @@ class _Write(msgspec.Struct, frozen=True):
 
     def store(self, placement: Placement) -> Awaitable[Written]:
         """Store the content in a location, and also in the replica's location if replication is synchronous."""
-        next_blob_is_for(None if isinstance(placement, ErasurePlacement) else self.path)
+        set_written_path(None if isinstance(placement, ErasurePlacement) else self.path)
         context, body = self.context, self.upload.body
         if placement == INLINE:
             return (

@@ -11,7 +11,7 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError, MetadataUnavailable, ResourceLocked
 from callfs.locks.interfaces import ILease, ILockService
-from callfs.runtime.other_processes import Answers, Ask
+from callfs.runtime.other_processes import IpcCall, IpcHandlers
 
 
 class _Wanted(msgspec.Struct, frozen=True, array_like=True):
@@ -55,7 +55,7 @@ class WorkerLockHandler:
         self._locks = locks
         self._acquiring: dict[int, Deferred[tuple[ILease, ...]]] = {}
         self._held: dict[int, dict[str, ILease]] = {}
-        self.handlers: Answers = {
+        self.handlers: IpcHandlers = {
             "lock": self._acquire,
             "unlock": self._release,
             "leave_lock": self._cancel,
@@ -113,7 +113,7 @@ class WorkerLockHandler:
 class _Lease:
     """A lock that the main process's service holds on behalf of this worker."""
 
-    def __init__(self, call: Ask, number: int, key: str, fencing: int) -> None:
+    def __init__(self, call: IpcCall, number: int, key: str, fencing: int) -> None:
         self.key = key
         self.fencing = fencing
         self._call = call
@@ -135,7 +135,7 @@ class SharedLocks:
     :param call: sends a request to the main process.
     """
 
-    def __init__(self, call: Ask) -> None:
+    def __init__(self, call: IpcCall) -> None:
         self._call = call
         self._numbers = count(1)
         self._acquiring: dict[int, Deferred[tuple[ILease, ...]]] = {}

@@ -8,20 +8,20 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
-_OWN = Path("/proc/self")
+_PROC_SELF = Path("/proc/self")
 
 
-def usable_cores(process: Path = _OWN) -> int:
+def usable_cores(process: Path = _PROC_SELF) -> int:
     """
     Return the number of whole cores available to this process, at least 1.
 
     :param process: the process's directory in ``/proc``, which lists its cgroups and their mount points.
     """
-    limits = [_limit_of(group) for group in _groups(process)]
+    limits = [_cpu_limit(group) for group in _cgroups(process)]
     return max(1, int(min([len(os.sched_getaffinity(0)), *limits])))
 
 
-def _groups(process: Path) -> Iterator[Path]:
+def _cgroups(process: Path) -> Iterator[Path]:
     """Yield the directories of the cgroups that limit a process's CPU time: its own and their ancestors."""
     try:
         groups, mounts = ((process / name).read_text().splitlines() for name in ("cgroup", "mountinfo"))
@@ -34,15 +34,19 @@ def _groups(process: Path) -> Iterator[Path]:
             paths["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
     for line in mounts:
         mount, _, rest = line.partition(" - ")
-        root, place = mount.split(" ")[3:5]
+        root, mount_point = mount.split(" ")[3:5]
         kind, _, options = rest.split(" ", 2)
         if kind in paths and (kind == "cgroup2" or "cpu" in options.split(",")):
             # In a container, the path may be the host's, with only the innermost cgroup mounted.
             inside = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else PurePosixPath()
-            yield from (Path(place, folder) for folder in (inside, *inside.parents) if ".." not in folder.parts)
+            yield from (
+                Path(mount_point, directory)
+                for directory in (inside, *inside.parents)
+                if ".." not in directory.parts
+            )
 
 
-def _limit_of(group: Path) -> float:
+def _cpu_limit(group: Path) -> float:
     """Return a cgroup's CPU limit in cores. Supports cgroup v1 and v2."""
     for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
         with suppress(OSError, ValueError):

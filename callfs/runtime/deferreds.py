@@ -43,11 +43,11 @@ class Task(Generic[T]):
     :param on_done: called with the coroutine's return value or a Failure.
     """
 
-    __slots__ = ("_awaited", "_context", "_ended", "_work")
+    __slots__ = ("_awaited", "_context", "_on_done", "_work")
 
-    def __init__(self, work: Coroutine[Deferred[Any], Any, T], ended: Callable[[T | Failure], object]) -> None:
+    def __init__(self, work: Coroutine[Deferred[Any], Any, T], on_done: Callable[[T | Failure], object]) -> None:
         self._work: Any = work
-        self._ended = ended
+        self._on_done = on_done
         self._context = copy_context()
         self._awaited: Deferred[Any] | None = None
         self._resume(None)
@@ -79,8 +79,8 @@ class Task(Generic[T]):
             return
         # The owner of this task often owns the callback too. Break that reference cycle, which only the garbage
         # collector could free.
-        ended, self._ended = self._ended, _dropped
-        ended(outcome)
+        on_done, self._on_done = self._on_done, _ignore
+        on_done(outcome)
 
 
 def is_settled(deferred: Deferred[Any]) -> bool:
@@ -93,14 +93,14 @@ def is_settled(deferred: Deferred[Any]) -> bool:
     return deferred.called and not deferred.paused
 
 
-def _dropped(_outcome: object) -> None:
+def _ignore(_outcome: object) -> None:
     """Ignore an outcome that arrived after cancellation."""
 
 
 def shielded(
     deferred: Deferred[T],
-    late: Callable[[T], object] = _dropped,
-    failed_late: Callable[[Failure], object] = _dropped,
+    on_late_result: Callable[[T], object] = _ignore,
+    on_late_failure: Callable[[Failure], object] = _ignore,
 ) -> Deferred[T]:
     """
     Return a Deferred with the same result, whose cancellation does not propagate to ``deferred``.
@@ -116,13 +116,13 @@ def shielded(
 
     def succeeded(result: T) -> object:
         if outer.called:
-            return late(result)
+            return on_late_result(result)
         outer.callback(result)
         return None
 
     def failed(failure: Failure) -> object:
         if outer.called:
-            return failed_late(failure)
+            return on_late_failure(failure)
         outer.errback(failure)
         return None
 
@@ -140,7 +140,7 @@ class Signal:
 
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires on the next call to :meth:`fire`."""
-        waiter: Deferred[None] = Deferred(self._forget)
+        waiter: Deferred[None] = Deferred(self._remove_waiter)
         self._waiters.append(waiter)
         return waiter
 
@@ -152,7 +152,7 @@ class Signal:
                 if not waiter.called:
                     waiter.callback(None)
 
-    def _forget(self, waiter: Deferred[None]) -> None:
+    def _remove_waiter(self, waiter: Deferred[None]) -> None:
         if waiter in self._waiters:
             self._waiters.remove(waiter)
 
@@ -177,7 +177,7 @@ def with_timeout(
 _log = Logger()
 
 
-def release_if_cancelled(deferred: Deferred[T], give_back: Callable[[T], Deferred[None] | None]) -> Deferred[T]:
+def release_if_cancelled(deferred: Deferred[T], release: Callable[[T], Deferred[None] | None]) -> Deferred[T]:
     """
     Return a Deferred with the same result, whose cancellation neither interrupts the work nor leaks the result.
 
@@ -191,12 +191,12 @@ def release_if_cancelled(deferred: Deferred[T], give_back: Callable[[T], Deferre
     if is_settled(deferred):
         return deferred
 
-    def not_given_back(failure: Failure) -> None:
+    def release_failed(failure: Failure) -> None:
         log_failed(_log, "could not release the result of a cancelled operation", failure, event="late_result")
 
-    claim = shielded(deferred, late=give_back)
-    deferred.addErrback(not_given_back)
-    return claim
+    outer = shielded(deferred, on_late_result=release)
+    deferred.addErrback(release_failed)
+    return outer
 
 
 def _log_unattended(failure: Failure) -> None:
@@ -210,7 +210,7 @@ class BackgroundTasks:
     """
 
     def __init__(self) -> None:
-        self._under_way = 0
+        self._in_flight = 0
         self._idle = Signal()
 
     def shield(self, work: Deferred[T]) -> Deferred[T]:
@@ -219,30 +219,30 @@ class BackgroundTasks:
 
         :param work: the work in flight. It must clean up after itself if it fails.
         """
-        self._under_way += 1
+        self._in_flight += 1
         outer: Deferred[T] = Deferred()
-        work.addBoth(functools.partial(self._over, outer))
+        work.addBoth(functools.partial(self._on_result, outer))
         return outer
 
     def run(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
         """Start a coroutine, and :meth:`shield` it."""
-        self._under_way += 1
+        self._in_flight += 1
         outer: Deferred[T] = Deferred()
-        Task(work, functools.partial(self._over, outer))
+        Task(work, functools.partial(self._on_result, outer))
         return outer
 
-    def ended(self) -> Deferred[None]:
+    def wait_idle(self) -> Deferred[None]:
         """Return a Deferred that fires when no work is in flight."""
-        return self._idle.wait() if self._under_way else succeed(None)
+        return self._idle.wait() if self._in_flight else succeed(None)
 
-    def _over(self, outer: Deferred[T], result: T | Failure) -> None:
+    def _on_result(self, outer: Deferred[T], result: T | Failure) -> None:
         """Deliver a result. One callback handles both success and failure, because every write takes this path."""
         if not outer.called:
             outer.callback(result)  # a Failure runs the errbacks
         elif isinstance(result, Failure):
             _log_unattended(result)
-        self._under_way -= 1
-        if not self._under_way:
+        self._in_flight -= 1
+        if not self._in_flight:
             self._idle.fire()
 
 
@@ -250,7 +250,7 @@ class TaskGroup:
     """A group of coroutines that are cancelled together. Each must tolerate cancellation at any ``await``."""
 
     def __init__(self) -> None:
-        self._all: set[Deferred[Any]] = set()
+        self._running: set[Deferred[Any]] = set()
         self._stopped = False
 
     def run(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
@@ -258,13 +258,13 @@ class TaskGroup:
         running = Deferred.fromCoroutine(work)
         if running.called:
             return running
-        self._all.add(running)
+        self._running.add(running)
 
-        def ended(result: Any) -> Any:
-            self._all.discard(running)
+        def on_done(result: Any) -> Any:
+            self._running.discard(running)
             return result
 
-        running.addBoth(ended)
+        running.addBoth(on_done)
         if self._stopped:
             running.cancel()
         return running
@@ -272,7 +272,7 @@ class TaskGroup:
     def stop(self) -> None:
         """Cancel all running coroutines."""
         self._stopped = True
-        for running in list(self._all):
+        for running in list(self._running):
             running.cancel()
 
 
@@ -280,7 +280,7 @@ MAX_CONCURRENT = 4
 """Maximum concurrency of background work, which must leave threads free for requests."""
 
 
-async def succeeded(things: Sequence[T], act: Callable[[T], Deferred[bool]]) -> list[T]:
+async def run_in_batches(items: Sequence[T], action: Callable[[T], Deferred[bool]]) -> list[T]:
     """
     Call ``action`` on each item, :data:`MAX_CONCURRENT` at a time.
 
@@ -288,8 +288,8 @@ async def succeeded(things: Sequence[T], act: Callable[[T], Deferred[bool]]) -> 
     :return: the items for which the action succeeded.
     """
     done: list[T] = []
-    for start in range(0, len(things), MAX_CONCURRENT):
-        wave = things[start : start + MAX_CONCURRENT]
-        outcomes = await gatherResults([act(thing) for thing in wave], consumeErrors=True)
-        done += [thing for thing, outcome in zip(wave, outcomes, strict=True) if outcome]
+    for start in range(0, len(items), MAX_CONCURRENT):
+        batch = items[start : start + MAX_CONCURRENT]
+        outcomes = await gatherResults([action(item) for item in batch], consumeErrors=True)
+        done += [item for item, outcome in zip(batch, outcomes, strict=True) if outcome]
     return done

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from enum import Enum
 from pathlib import Path
 
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
+_DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 _PROBE_BYTES = 64 * 1024
 """Size of a probe write. It exceeds the largest step by which SQLite extends a file, which is 32 KiB."""
 
-_ROOMY_BYTES = 64 << 20
+_QUOTA_THRESHOLD_BYTES = 64 << 20
 """If a write fails for lack of space while more than this is free, the cause is a quota."""
 
 _GAUGE_SECONDS = 1.0
@@ -30,51 +30,51 @@ class DiskState(Enum):
     BROKEN = "broken"
 
 
-def means_full(error: OSError) -> bool:
+def is_disk_full_error(error: OSError) -> bool:
     """Return whether the error means that the disk is full or a quota is exhausted."""
-    return error.errno in _FULL
+    return error.errno in _DISK_FULL_ERRNOS
 
 
-def disk_state(folder: Path) -> DiskState:
+def disk_state(directory: Path) -> DiskState:
     """
     Probe a disk by writing and removing a small file, to diagnose an error that does not state its cause.
 
     SQLite, for example, reports an exhausted quota and a read-only file system the same way as a broken disk.
     """
     try:
-        with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
             written = 0
             while written < _PROBE_BYTES:
                 written += file.write(os.urandom(_PROBE_BYTES - written)) or 0
             os.fsync(file.fileno())
     except OSError as error:
-        if means_full(error):
+        if is_disk_full_error(error):
             return DiskState.FULL
         return DiskState.READ_ONLY if error.errno == errno.EROFS else DiskState.BROKEN
     return DiskState.WRITABLE
 
 
-def free_bytes(folder: Path) -> int:
+def free_bytes(directory: Path) -> int:
     """Return the bytes available to non-root users on the disk of ``directory``, ignoring quotas."""
-    status = os.statvfs(folder)
+    status = os.statvfs(directory)
     return status.f_bavail * status.f_frsize
 
 
-def free_space(folder: Path) -> str:
+def describe_free_space(directory: Path) -> str:
     """
     Describe the free space for a disk-full message, such as ``12.5 MiB free``. Mention a quota if plenty is free.
     """
-    size: float = free_bytes(folder)
-    is_quota = size > _ROOMY_BYTES
+    size: float = free_bytes(directory)
+    is_quota = size > _QUOTA_THRESHOLD_BYTES
     unit = 0
     while size >= _KIBIBYTE and unit < len(_UNITS) - 1:
         size /= _KIBIBYTE
         unit += 1
-    words = f"{size:.1f}".removesuffix(".0") + f" {_UNITS[unit]} free"
-    return f"{words} on the disk, so a quota is used up" if is_quota else words
+    text = f"{size:.1f}".removesuffix(".0") + f" {_UNITS[unit]} free"
+    return f"{text} on the disk, so a quota is used up" if is_quota else text
 
 
-class RoomGauge:
+class FreeSpaceGauge:
     """
     Reports whether a disk has free space, based on a measurement that is at most one second old.
 
@@ -89,19 +89,19 @@ class RoomGauge:
         self._path = path
         self._min_free_bytes = min_free_bytes
         self._now_seconds = now_seconds
-        self._asked_at: float | None = None
-        self._has_room = False
+        self._checked_at: float | None = None
+        self._has_space = False
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Return whether the disk has free space. Return false if the disk cannot be queried."""
         now = self._now_seconds()
-        if self._asked_at is None or now - self._asked_at >= _GAUGE_SECONDS:
-            self._asked_at = now
+        if self._checked_at is None or now - self._checked_at >= _GAUGE_SECONDS:
+            self._checked_at = now
             try:
-                self._has_room = free_bytes(self._path) > self._min_free_bytes
+                self._has_space = free_bytes(self._path) > self._min_free_bytes
             except OSError:
-                self._has_room = False
-        return self._has_room
+                self._has_space = False
+        return self._has_space
 
 
 class SpaceReserve:
@@ -129,11 +129,11 @@ class SpaceReserve:
             return 0
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the reserve has its full size."""
         return self.held_bytes >= self._size_bytes
 
-    def hold(self, leave_bytes: int | None = None) -> bool:
+    def refill(self, leave_bytes: int | None = None) -> bool:
         """
         Grow the reserve toward its full size, as far as free space allows.
 

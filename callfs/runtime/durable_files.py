@@ -7,17 +7,17 @@ import errno
 import os
 from pathlib import Path
 
-_FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def sync_folder(path: str) -> None:
+def sync_directory(path: str) -> None:
     """
     Sync a directory's entries to stable storage.
 
     :raises OSError: the directory cannot be opened, it is a symlink, or the disk failed. If the file system does
         not support directory fsync, the message names the file system.
     """
-    fd = os.open(path, _FOLDER_FLAGS)
+    fd = os.open(path, _DIRECTORY_FLAGS)
     try:
         os.fsync(fd)
     except OSError as error:
@@ -39,14 +39,14 @@ def file_system_type(path: str) -> str:
         for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
             mount, _, source = line.partition(" - ")
             # Spaces in names are escaped as \040.
-            place = mount.split()[4].encode("latin-1", "replace").decode("unicode_escape")
+            mount_point = mount.split()[4].encode("latin-1", "replace").decode("unicode_escape")
             # If several mounts share a mount point, the last one is visible.
-            if len(place) >= longest and (path + "/").startswith(place.rstrip("/") + "/"):
-                found, longest = source.split()[0], len(place)
+            if len(mount_point) >= longest and (path + "/").startswith(mount_point.rstrip("/") + "/"):
+                found, longest = source.split()[0], len(mount_point)
     return found
 
 
-def make_folder(path: str) -> bool:
+def make_directory(path: str) -> bool:
     """
     Create a directory with mode 0700, regardless of the umask. An existing directory is left unchanged.
 
@@ -60,7 +60,7 @@ def make_folder(path: str) -> bool:
     return True
 
 
-def make_folders(folder: Path) -> None:
+def make_directories(directory: Path) -> None:
     """
     Create a directory and its parents durably.
 
@@ -68,11 +68,11 @@ def make_folders(folder: Path) -> None:
 
     :raises OSError: the file system reported an error.
     """
-    folder = folder.absolute()
-    missing = [path for path in folder.parents if not path.exists()]
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for path in (folder, *missing):
-        sync_folder(os.path.realpath(path.parent))
+    directory = directory.absolute()
+    missing = [path for path in directory.parents if not path.exists()]
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for path in (directory, *missing):
+        sync_directory(os.path.realpath(path.parent))
 
 
 def sync_path(path: Path) -> None:
@@ -100,4 +100,4 @@ def replace_durably(path: Path, data: bytes) -> None:
         file.flush()
         os.fsync(fd)
     os.rename(temporary, path)
-    sync_folder(str(path.parent))
+    sync_directory(str(path.parent))

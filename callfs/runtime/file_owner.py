@@ -35,7 +35,7 @@ def foreign_owner_warning(paths: Iterable[Path], user_id: int | None = None) -> 
     return None
 
 
-def give_owner(path: Path, like: Path) -> None:
+def copy_owner(path: Path, like: Path) -> None:
     """If running as root, give ``path`` the same owner and group as ``like``."""
     if os.geteuid() == 0:
         owner = like.stat()
@@ -43,7 +43,7 @@ def give_owner(path: Path, like: Path) -> None:
 
 
 @contextmanager
-def owner_kept(paths: Iterable[Path]) -> Iterator[None]:
+def preserve_ownership(paths: Iterable[Path]) -> Iterator[None]:
     """
     Transfer the files that root creates in the ``with`` block to the owner of the existing files.
 
@@ -52,12 +52,12 @@ def owner_kept(paths: Iterable[Path]) -> Iterator[None]:
     """
     with ExitStack() as stack:
         for path in paths if os.geteuid() == 0 else ():
-            stack.enter_context(_handed_over(Path(os.path.realpath(path))))
+            stack.enter_context(_chown_on_exit(Path(os.path.realpath(path))))
         yield
 
 
 @contextmanager
-def _handed_over(path: Path) -> Iterator[None]:
+def _chown_on_exit(path: Path) -> Iterator[None]:
     """
     On exit, transfer root's files under ``path`` to the owner of the nearest existing directory.
 
@@ -65,39 +65,39 @@ def _handed_over(path: Path) -> Iterator[None]:
     new entries whose names start with its name.
     """
     nearest = next(each for each in (path, *path.parents) if each.is_dir())
-    is_roots = path.exists() and path.stat().st_uid == 0
+    is_owned_by_root = path.exists() and path.stat().st_uid == 0
     # Read both the owner and the entries through this descriptor, because the user could swap in symlinks.
-    folder = os.open(nearest, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    directory = os.open(nearest, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        owner = os.fstat(folder)
+        owner = os.fstat(directory)
         prefix = "" if nearest == path else path.relative_to(nearest).parts[0]
         # The file itself belongs to the user now, but root may replace it.
-        before = set(os.listdir(folder) if prefix else ()) - {prefix}
+        before = set(os.listdir(directory) if prefix else ()) - {prefix}
         try:
             yield
         finally:
-            if owner.st_uid != 0 and not is_roots:
-                names = [name for name in os.listdir(folder) if name.startswith(prefix) and name not in before]
-                _give_trees(folder, names, owner)
+            if owner.st_uid != 0 and not is_owned_by_root:
+                names = [name for name in os.listdir(directory) if name.startswith(prefix) and name not in before]
+                _chown_trees(directory, names, owner)
     finally:
-        os.close(folder)
+        os.close(directory)
 
 
-def _give_trees(folder: int, names: list[str], owner: os.stat_result) -> None:
-    _give(folder, names, owner)
+def _chown_trees(directory: int, names: list[str], owner: os.stat_result) -> None:
+    _chown_entries(directory, names, owner)
     for name in names:
         with suppress(FileNotFoundError):
-            if stat.S_ISDIR(os.stat(name, dir_fd=folder, follow_symlinks=False).st_mode):
-                for _, folders, files, descriptor in os.fwalk(name, dir_fd=folder):
-                    _give(descriptor, [*folders, *files], owner)
+            if stat.S_ISDIR(os.stat(name, dir_fd=directory, follow_symlinks=False).st_mode):
+                for _, directories, files, descriptor in os.fwalk(name, dir_fd=directory):
+                    _chown_entries(descriptor, [*directories, *files], owner)
 
 
-def _give(folder: int, names: Iterable[str], owner: os.stat_result) -> None:
+def _chown_entries(directory: int, names: Iterable[str], owner: os.stat_result) -> None:
     for name in names:
         # A running daemon may remove files concurrently.
         with suppress(FileNotFoundError):
-            if os.stat(name, dir_fd=folder, follow_symlinks=False).st_uid == 0:
-                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=folder, follow_symlinks=False)
+            if os.stat(name, dir_fd=directory, follow_symlinks=False).st_uid == 0:
+                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
 
 
 def _user_name(user_id: int) -> str:

@@ -6,11 +6,11 @@ from collections.abc import Callable, Sized
 
 from twisted.internet.interfaces import IReactorFromThreads
 
-_MOST_TURNS = 8
+_MAX_ITERATIONS = 8
 """Maximum number of reactor iterations to wait for more work, so that a steady trickle cannot stall a batch."""
 
 
-class Gathering:
+class Batcher:
     """
     Delays a batch for as long as each reactor iteration adds more work, up to a limit.
 
@@ -21,23 +21,23 @@ class Gathering:
     :param on_ready: called when no more work arrives, or the limit is reached.
     """
 
-    def __init__(self, reactor: IReactorFromThreads, waiting: Sized, gathered: Callable[[], None]) -> None:
+    def __init__(self, reactor: IReactorFromThreads, pending: Sized, on_ready: Callable[[], None]) -> None:
         self._reactor = reactor
-        self._waiting = waiting
-        self._gathered = gathered
-        self._is_under_way = False
+        self._pending = pending
+        self._on_ready = on_ready
+        self._is_scheduled = False
 
-    def begin(self) -> None:
+    def schedule(self) -> None:
         """Start watching for more work from the next reactor iteration, unless already watching."""
-        if not self._is_under_way:
-            self._is_under_way = True
-            self._reactor.callFromThread(self._look, len(self._waiting), _MOST_TURNS)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._reactor.callFromThread(self._poll, len(self._pending), _MAX_ITERATIONS)
 
-    def _look(self, seen: int, turns: int) -> None:
+    def _poll(self, seen: int, iterations_left: int) -> None:
         """Check whether the queue has grown beyond ``seen``, its length one iteration ago."""
-        count = len(self._waiting)
-        if count > seen and turns:
-            self._reactor.callFromThread(self._look, count, turns - 1)
+        count = len(self._pending)
+        if count > seen and iterations_left:
+            self._reactor.callFromThread(self._poll, count, iterations_left - 1)
         else:
-            self._is_under_way = False
-            self._gathered()
+            self._is_scheduled = False
+            self._on_ready()

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def kept_for_good() -> Iterator[None]:
+def frozen_imports() -> Iterator[None]:
     """
     Disable the garbage collector during the ``with`` block, then freeze all objects so that it ignores them.
 

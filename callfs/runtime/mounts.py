@@ -20,16 +20,16 @@ def missing_mount(paths: Iterable[Path], fstab: Path = FSTAB, mounted: Path = MO
 
     Return ``None`` if there is no such mount point, or if this cannot be determined.
     """
-    there = {fields[_MOUNT_POINT_FIELD] for fields in _lines(mounted) if len(fields) > _MOUNT_POINT_FIELD}
-    wanted = {fields[1] for fields in _lines(fstab) if len(fields) > 1 and fields[1].is_absolute()}
-    if Path("/") not in there:
+    actual = {fields[_MOUNT_POINT_FIELD] for fields in _lines(mounted) if len(fields) > _MOUNT_POINT_FIELD}
+    expected = {fields[1] for fields in _lines(fstab) if len(fields) > 1 and fields[1].is_absolute()}
+    if Path("/") not in actual:
         return None  # /proc is missing, or this is a chroot, whose fstab may belong to another system
     for path in paths:
-        whole = Path(os.path.realpath(path))
-        for point in (whole, *whole.parents):
-            if point in there:
+        resolved = Path(os.path.realpath(path))
+        for point in (resolved, *resolved.parents):
+            if point in actual:
                 break
-            if point in wanted:
+            if point in expected:
                 return point
     return None
 

@@ -7,10 +7,10 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-Ask = Callable[[str, bytes], Deferred[bytes]]
+IpcCall = Callable[[str, bytes], Deferred[bytes]]
 """Call a named operation in the other process. Fails with ``MetadataUnavailable`` if it does not respond."""
 
-Answers = Mapping[str, Callable[[bytes], Any]]
+IpcHandlers = Mapping[str, Callable[[bytes], Any]]
 """
 Handlers by operation name. Each takes the request bytes and returns the response bytes, or a Deferred of them.
 """

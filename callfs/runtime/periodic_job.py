@@ -13,15 +13,15 @@ from twisted.logger import Logger
 from callfs.runtime.deferreds import returns_deferred
 from callfs.telemetry.metrics import Metrics
 
-KICK_SECONDS = 0.1
+TRIGGER_DELAY_SECONDS = 0.1
 """Delay between a trigger and the run, so that a burst of changes causes only one run."""
 
-_OVERDUE_AT_LEAST_SECONDS = 3600.0
+_MIN_OVERDUE_SECONDS = 3600.0
 
 _log = Logger()
 
 
-class LeftToAnotherNode(Exception):
+class HandledByAnotherNode(Exception):
     """A run was skipped because another node is doing the same work on shared storage."""
 
 
@@ -49,28 +49,28 @@ class PeriodicJob:
         interval_seconds: float,
         clock: IReactorTime,
         metrics: Metrics,
-        failed: Callable[[Exception], None],
+        on_failure: Callable[[Exception], None],
         overdue_seconds: float | None = None,
     ) -> None:
         self.name = name
         self._work = work
         self._interval_seconds = interval_seconds
-        self._overdue_seconds = overdue_seconds or max(2 * interval_seconds, _OVERDUE_AT_LEAST_SECONDS)
+        self._overdue_seconds = overdue_seconds or max(2 * interval_seconds, _MIN_OVERDUE_SECONDS)
         self._clock = clock
         self._metrics = metrics
-        self._failed = failed
-        self._runs = DeferredLock()
+        self._on_failure = on_failure
+        self._run_lock = DeferredLock()
         self._loop = LoopingCall(self.run)
         self._loop.clock = clock
-        self._ended: Deferred[LoopingCall] = succeed(self._loop)
-        self._kicked: IDelayedCall | None = None
+        self._loop_done: Deferred[LoopingCall] = succeed(self._loop)
+        self._trigger_call: IDelayedCall | None = None
         self._watchdog: IDelayedCall | None = None
         self._finished_seconds = 0.0
         self._is_overdue = False
         self._last_error = ""
         self.is_running = False
 
-    def start(self, at_once: bool = False) -> None:
+    def start(self, immediately: bool = False) -> None:
         """
         Start the job.
 
@@ -79,8 +79,8 @@ class PeriodicJob:
         self.is_running = True
         self._metrics.job_overdue(self.name, False)
         self._finished_seconds = self._clock.seconds()
-        self._watchdog = self._clock.callLater(self._overdue_seconds, self._say_overdue)
-        self._ended = self._loop.start(self._interval_seconds, now=at_once)
+        self._watchdog = self._clock.callLater(self._overdue_seconds, self._report_overdue)
+        self._loop_done = self._loop.start(self._interval_seconds, now=immediately)
 
     @returns_deferred
     async def stop(self) -> None:
@@ -88,32 +88,32 @@ class PeriodicJob:
         if not self.is_running:
             return
         self.is_running = False
-        for timer in (self._kicked, self._watchdog):
+        for timer in (self._trigger_call, self._watchdog):
             if timer is not None:
                 timer.cancel()
-        self._kicked = self._watchdog = None
+        self._trigger_call = self._watchdog = None
         self._loop.stop()
-        await self._ended
-        await self._runs.run(lambda: None)
+        await self._loop_done
+        await self._run_lock.run(lambda: None)
 
-    def kick(self) -> None:
+    def trigger(self) -> None:
         """Schedule a run soon, because there may be work to do. Repeated triggers are coalesced."""
-        if self.is_running and self._kicked is None:
-            self._kicked = self._clock.callLater(KICK_SECONDS, self._kick_due)
+        if self.is_running and self._trigger_call is None:
+            self._trigger_call = self._clock.callLater(TRIGGER_DELAY_SECONDS, self._run_triggered)
 
-    def _kick_due(self) -> None:
-        self._kicked = None
+    def _run_triggered(self) -> None:
+        self._trigger_call = None
         self.run()
 
     def run(self) -> Deferred[None]:
         """Run now, or after the current run. If a run is already queued, do not queue another."""
-        if self._runs.waiting:
+        if self._run_lock.waiting:
             return succeed(None)
-        return self._runs.run(self._run)
+        return self._run_lock.run(self._run)
 
     def should_stop(self) -> bool:
         """Return whether a long run should stop. Runs call this between steps, and each call counts as progress."""
-        self._progressed()
+        self._reset_watchdog()
         return not self.is_running
 
     @returns_deferred
@@ -122,18 +122,18 @@ class PeriodicJob:
             return
         try:
             await self._work()
-        except LeftToAnotherNode:
-            self._progressed()
+        except HandledByAnotherNode:
+            self._reset_watchdog()
         except Exception as error:
             self._last_error = repr(error)
             if self.is_running:  # errors are expected if resources are closed while the job is stopping
-                self._failed(error)
+                self._on_failure(error)
         else:
             if self.is_running:  # a run that stopped early does not count as finished
                 self._finish()
 
     def _finish(self) -> None:
-        self._progressed()
+        self._reset_watchdog()
         self._finished_seconds = self._clock.seconds()
         self._last_error = ""
         self._metrics.job_finished(self.name)
@@ -142,16 +142,18 @@ class PeriodicJob:
             self._metrics.job_overdue(self.name, False)
             _log.info("the background job {job} has finished again", event="job_recovered", job=self.name)
 
-    def _progressed(self) -> None:
+    def _reset_watchdog(self) -> None:
         if self._watchdog is not None:
             self._watchdog.reset(self._overdue_seconds)
 
-    def _say_overdue(self) -> None:
-        self._watchdog = self._clock.callLater(self._overdue_seconds, self._say_overdue)
+    def _report_overdue(self) -> None:
+        self._watchdog = self._clock.callLater(self._overdue_seconds, self._report_overdue)
         self._is_overdue = True
         self._metrics.job_overdue(self.name, True)
         reason = (
-            "the current run is making no progress" if self._runs.locked else f"it failed with {self._last_error}"
+            "the current run is making no progress"
+            if self._run_lock.locked
+            else f"it failed with {self._last_error}"
         )
         _log.error(
             "the background job {job} is overdue: it has not finished for {seconds} s; {reason}",
@@ -171,7 +173,7 @@ class PeriodicService(Service):
     def startService(self) -> None:
         """Start the job."""
         Service.startService(self)
-        self.job.start(at_once=True)
+        self.job.start(immediately=True)
 
     def stopService(self) -> Deferred[None]:
         """Stop the job. The Deferred fires when the current run has ended."""

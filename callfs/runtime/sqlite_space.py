@@ -10,31 +10,31 @@ from __future__ import annotations
 import sqlite3
 from pathlib import Path
 
-from callfs.runtime.disk_space import DiskState, disk_state, free_space
+from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 
 _FAILED_WRITES = frozenset([sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_IOERR_SHMSIZE, sqlite3.SQLITE_IOERR_SHMOPEN])
 _UNWRITABLE = frozenset([sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN])
 
 
-def write_obstacle(folder: Path) -> str | None:
+def diagnose_directory(directory: Path) -> str | None:
     """
     Probe whether a directory is writable.
 
     :return: a message for the operator that states the cause and the free space, or ``None`` if the directory is
         writable or the failure is permanent.
     """
-    state = disk_state(folder)
+    state = disk_state(directory)
     if state is DiskState.FULL:
-        return full_disk(folder)
-    return f"the file system of {folder} is read-only" if state is DiskState.READ_ONLY else None
+        return disk_full_message(directory)
+    return f"the file system of {directory} is read-only" if state is DiskState.READ_ONLY else None
 
 
-def full_disk(folder: Path) -> str:
+def disk_full_message(directory: Path) -> str:
     """Return a message stating that a directory's disk is full, including the free space."""
-    return f"the disk of {folder} is full ({free_space(folder)})"
+    return f"the disk of {directory} is full ({describe_free_space(directory)})"
 
 
-def sqlite_obstacle(error: sqlite3.Error, folder: Path) -> str | None:
+def diagnose_sqlite_error(error: sqlite3.Error, directory: Path) -> str | None:
     """
     Determine whether SQLite failed because its directory is temporarily unwritable.
 
@@ -44,8 +44,8 @@ def sqlite_obstacle(error: sqlite3.Error, folder: Path) -> str | None:
     if code < 0:
         return None
     if code & 0xFF == sqlite3.SQLITE_FULL:
-        return write_obstacle(folder) or full_disk(folder)
-    return write_obstacle(folder) if is_failed_write(error) or code & 0xFF in _UNWRITABLE else None
+        return diagnose_directory(directory) or disk_full_message(directory)
+    return diagnose_directory(directory) if is_failed_write(error) or code & 0xFF in _UNWRITABLE else None
 
 
 def is_failed_write(error: sqlite3.Error) -> bool:
@@ -53,7 +53,7 @@ def is_failed_write(error: sqlite3.Error) -> bool:
     return getattr(error, "sqlite_errorcode", -1) in _FAILED_WRITES
 
 
-def checkpoint_if_possible(connection: sqlite3.Connection, folder: Path, mode: str = "PASSIVE") -> int:
+def checkpoint_if_possible(connection: sqlite3.Connection, directory: Path, mode: str = "PASSIVE") -> int:
     """
     Checkpoint SQLite's write-ahead log. If there is no space for that, the data stays durable in the log.
 
@@ -65,7 +65,7 @@ def checkpoint_if_possible(connection: sqlite3.Connection, folder: Path, mode: s
         try:
             return int(connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()[0][1])
         except sqlite3.Error as error:
-            if sqlite_obstacle(error, folder) is not None:
+            if diagnose_sqlite_error(error, directory) is not None:
                 break
             # The cause may have cleared since the failure, so retry once.
             if is_last or not is_failed_write(error):

@@ -21,10 +21,10 @@ from typing import BinaryIO, NamedTuple
 
 _HEADER = struct.Struct(">8I")
 _FRAME = struct.Struct(">6I")
-_HEADER_SUMMED = 24
-_FRAME_SUMMED = 8
+_HEADER_CHECKSUMMED_BYTES = 24
+_FRAME_CHECKSUMMED_BYTES = 8
 _MAGIC = 0x377F0682
-_WORD = 0xFFFFFFFF
+_WORD_MASK = 0xFFFFFFFF
 _PAGE_SIZES = frozenset(1 << power for power in range(9, 17))
 
 Sums = tuple[int, int]
@@ -39,7 +39,7 @@ class _Frame(NamedTuple):
     :ivar ends_commit: whether the frame is marked as the last one of a commit.
     """
 
-    fits: bool
+    is_valid: bool
     ends_commit: bool
 
 
@@ -81,8 +81,8 @@ def commits_in_log(database: Path) -> int:
             return 0
         _, _, page_size, _, *salts, _, _ = _HEADER.unpack(header)
         while len(data := file.read(_FRAME.size)) == _FRAME.size:
-            _, pages_after, *own, _, _ = _FRAME.unpack(data)
-            if own != salts:
+            _, pages_after, *frame_salts, _, _ = _FRAME.unpack(data)
+            if frame_salts != salts:
                 # The remaining frames predate the last reset of the log.
                 break
             commits += pages_after != 0
@@ -101,41 +101,43 @@ def _first_lost(file: BinaryIO) -> int | None:
         return None
     magic, _, page_size, _, *salts, first, second = _HEADER.unpack(header)
     order = ">" if magic & 1 else "<"
-    is_whole = _summed(header[:_HEADER_SUMMED], (0, 0), order) == (first, second)
-    if magic & ~1 != _MAGIC or page_size not in _PAGE_SIZES or not is_whole:
+    is_intact = _checksum(header[:_HEADER_CHECKSUMMED_BYTES], (0, 0), order) == (first, second)
+    if magic & ~1 != _MAGIC or page_size not in _PAGE_SIZES or not is_intact:
         # The header is synced before the first frame is written.
         return 0 if any(file.read(_FRAME.size)) else None
     bad: int | None = None
-    before = _Frame(fits=False, ends_commit=False)
+    previous = _Frame(is_valid=False, ends_commit=False)
     for number, frame in enumerate(_frames(file, page_size, tuple(salts), (first, second), order), 1):
-        if bad is not None and before.ends_commit and frame.fits:
+        if bad is not None and previous.ends_commit and frame.is_valid:
             return bad
-        if bad is None and not frame.fits:
+        if bad is None and not frame.is_valid:
             bad = number
-        before = frame
+        previous = frame
     return None
 
 
 def _frames(file: BinaryIO, page_size: int, salts: tuple[int, ...], sums: Sums, order: str) -> Iterator[_Frame]:
     while len(data := file.read(_FRAME.size + page_size)) == _FRAME.size + page_size:
         _, pages_after, first_salt, second_salt, first, second = _FRAME.unpack_from(data)
-        content = _page_summed(data[_FRAME.size :], _summed(data[:_FRAME_SUMMED], sums, order), order)
+        content = _page_checksum(
+            data[_FRAME.size :], _checksum(data[:_FRAME_CHECKSUMMED_BYTES], sums, order), order
+        )
         # Frames that predate the last reset of the log have different salts.
-        own = (first_salt, second_salt) == salts
-        yield _Frame(own and content == (first, second), own and pages_after != 0)
+        is_current = (first_salt, second_salt) == salts
+        yield _Frame(is_current and content == (first, second), is_current and pages_after != 0)
         sums = (first, second)
 
 
-def _summed(data: bytes, sums: Sums, order: str) -> Sums:
+def _checksum(data: bytes, sums: Sums, order: str) -> Sums:
     """Checksum a few words with SQLite's algorithm: ``s0 += x[i] + s1; s1 += x[i+1] + s0``."""
     one, two = sums
     for even, odd in struct.iter_unpack(f"{order}2I", data):
-        one = (one + even + two) & _WORD
-        two = (two + odd + one) & _WORD
+        one = (one + even + two) & _WORD_MASK
+        two = (two + odd + one) & _WORD_MASK
     return one, two
 
 
-def _page_summed(data: bytes, sums: Sums, order: str) -> Sums:
+def _page_checksum(data: bytes, sums: Sums, order: str) -> Sums:
     """
     Checksum a page like :func:`_checksum`, but unrolled. A crash under load leaves millions of words to check.
     """
@@ -147,6 +149,6 @@ def _page_summed(data: bytes, sums: Sums, order: str) -> Sums:
         two += d + one
         one += e + two
         two += f + one
-        one = (one + g + two) & _WORD
-        two = (two + h + one) & _WORD
+        one = (one + g + two) & _WORD_MASK
+        two = (two + h + one) & _WORD_MASK
     return one, two

@@ -24,20 +24,20 @@ def send_now(transport: object) -> None:
         transport.doWrite()
 
 
-def transport_below(transport: Any) -> Any:
+def underlying_transport(transport: Any) -> Any:
     """Return the innermost transport, which owns the socket, by unwrapping any TLS layer."""
     while (lower := getattr(transport, "transport", None)) is not None:
         transport = lower
     return transport
 
 
-def socket_below(transport: Any) -> socket.socket | None:
+def underlying_socket(transport: Any) -> socket.socket | None:
     """
     Return the TCP socket of a plain or TLS connection, or ``None`` if there is none.
 
     Use it only to inspect what the peer has acknowledged. Writing to it would corrupt a TLS stream.
     """
-    lowest = transport_below(transport)
+    lowest = underlying_transport(transport)
     return lowest.socket if _is_tcp(lowest) else None
 
 
@@ -45,34 +45,34 @@ def _is_tcp(transport: object) -> TypeGuard[Connection]:
     return isinstance(transport, Connection) and transport.socket.family in (socket.AF_INET, socket.AF_INET6)
 
 
-def untaken(transport: Any) -> int | None:
+def unacked_bytes(transport: Any) -> int | None:
     """
     Return the number of bytes that the peer has not acknowledged, including those buffered in this process.
 
     :return: ``None`` if the connection is closed or has no socket.
     """
-    lowest = transport_below(transport)
+    lowest = underlying_transport(transport)
     if not isinstance(lowest, Connection) or not lowest.connected:
         return None
-    waiting = _waiting(lowest.socket)
-    held: int = len(lowest.dataBuffer) - lowest.offset + lowest._tempDataLen
-    return None if waiting is None else waiting + held
+    queued = _send_queue_bytes(lowest.socket)
+    buffered: int = len(lowest.dataBuffer) - lowest.offset + lowest._tempDataLen
+    return None if queued is None else queued + buffered
 
 
-_FIRST_LOOK_SECONDS = 0.001
-_LONGEST_PAUSE_SECONDS = 0.25
+_INITIAL_POLL_SECONDS = 0.001
+_MAX_POLL_SECONDS = 0.25
 
 
-async def all_taken(transport: Any, clock: IReactorTime) -> bool:
+async def wait_until_acked(transport: Any, clock: IReactorTime) -> bool:
     """Wait until the peer has acknowledged all written data. Return false if the connection ends first."""
-    pause_seconds = _FIRST_LOOK_SECONDS
+    pause_seconds = _INITIAL_POLL_SECONDS
     while True:
         # The TLS layer passes its output to the transport in the next reactor iteration.
         await deferLater(clock, pause_seconds)
-        waiting = untaken(transport)
-        if not waiting:
-            return waiting == 0
-        pause_seconds = min(2 * pause_seconds, _LONGEST_PAUSE_SECONDS)
+        queued = unacked_bytes(transport)
+        if not queued:
+            return queued == 0
+        pause_seconds = min(2 * pause_seconds, _MAX_POLL_SECONDS)
 
 
 _KEEPALIVE_SECONDS = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
@@ -86,7 +86,7 @@ def keep_alive(transport: Any) -> None:
 
     :param transport: a plain or TLS transport over TCP. Other transports are left unchanged.
     """
-    plain = transport_below(transport)
+    plain = underlying_transport(transport)
     if _is_tcp(plain):
         plain.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in _KEEPALIVE_SECONDS.items():
@@ -95,7 +95,7 @@ def keep_alive(transport: Any) -> None:
 
 _TCP_INFO_BYTES = 136
 _BYTES_ACKED_OFFSET = 120
-_UNSENT_UNITS = struct.Struct("i")
+_IOCTL_INT = struct.Struct("i")
 
 
 def bytes_acked(connection: socket.socket) -> int | None:
@@ -114,13 +114,13 @@ def bytes_acked(connection: socket.socket) -> int | None:
             return int.from_bytes(information[_BYTES_ACKED_OFFSET : _BYTES_ACKED_OFFSET + 8], "little")
     except OSError:
         pass
-    return _waiting(connection)
+    return _send_queue_bytes(connection)
 
 
-def _waiting(connection: socket.socket) -> int | None:
+def _send_queue_bytes(connection: socket.socket) -> int | None:
     try:
-        answer = fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, _UNSENT_UNITS.pack(0))
+        result = fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, _IOCTL_INT.pack(0))
     except (OSError, ValueError):
         return None
-    waiting: int = _UNSENT_UNITS.unpack(answer)[0]
-    return waiting
+    queued: int = _IOCTL_INT.unpack(result)[0]
+    return queued

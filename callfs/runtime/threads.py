@@ -23,7 +23,7 @@ LINGER_SECONDS = 0.2
 _Job = tuple[Deferred[Any], Callable[[], Any]]
 
 
-class CallingThread:
+class SynchronousRunner:
     """A runner that calls functions synchronously, for tools that have nothing else to do in the meantime."""
 
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
@@ -49,23 +49,23 @@ class ThreadRunner:
         self._reactor = reactor
         self._linger_seconds = linger_seconds
         self._pool = pool
-        self._waiting: deque[_Job] = deque()
+        self._queued: deque[_Job] = deque()
         self._idle: deque[threading.Lock] = deque()
-        self._under_way = 0
+        self._in_flight = 0
         self._threads = 0
-        self._ended: deque[tuple[Deferred[Any], Any]] = deque()
+        self._completed: deque[tuple[Deferred[Any], Any]] = deque()
         self._delivery_due = False
         self._is_wake_due = False
 
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function, and return its result. Cancelling the Deferred doesn't stop the thread."""
         result: Deferred[T] = Deferred()
-        self._under_way += 1
-        self._waiting.append((result, lambda: function(*args, **kwargs)))
+        self._in_flight += 1
+        self._queued.append((result, lambda: function(*args, **kwargs)))
         if not self._is_wake_due:
             self._is_wake_due = True
             self._reactor.callFromThread(self._wake)
-        if self._under_way > self._threads and self._threads < self._pool.max:
+        if self._in_flight > self._threads and self._threads < self._pool.max:
             self._threads += 1
             self._pool.callInThread(self._work)
         return result
@@ -76,7 +76,7 @@ class ThreadRunner:
         """
         self._is_wake_due = False
         with suppress(IndexError):
-            for _ in range(len(self._waiting)):
+            for _ in range(len(self._queued)):
                 # Wake the most recently idle thread. It responds fastest, and the others can time out.
                 self._idle.pop().release()
 
@@ -90,13 +90,13 @@ class ThreadRunner:
                 outcome: Any = function()
             except BaseException:
                 outcome = Failure()
-            self._ended.append((deferred, outcome))
+            self._completed.append((deferred, outcome))
             if not self._delivery_due:
                 self._delivery_due = True
                 self._reactor.callFromThread(self._deliver)
             # Drop all references to the job before waiting for the next one.
             del job, deferred, function, outcome
-        self._reactor.callFromThread(self._thread_left)
+        self._reactor.callFromThread(self._on_thread_exit)
 
     def _next(self, wake: threading.Lock) -> _Job | None:
         """
@@ -109,17 +109,17 @@ class ThreadRunner:
         """
         while True:
             try:
-                return self._waiting.popleft()
+                return self._queued.popleft()
             except IndexError:
                 self._idle.append(wake)
-            if self._waiting:
+            if self._queued:
                 # A job arrived after the queue was checked but before this thread was listed as idle, so it woke no
                 # thread.
-                self._rise(wake)
-            elif not wake.acquire(timeout=self._linger_seconds) and self._rise(wake):
+                self._leave_idle(wake)
+            elif not wake.acquire(timeout=self._linger_seconds) and self._leave_idle(wake):
                 return None
 
-    def _rise(self, wake: threading.Lock) -> bool:
+    def _leave_idle(self, wake: threading.Lock) -> bool:
         """Remove this thread from the idle list, and return whether it was still listed. Runs in a pool thread."""
         try:
             self._idle.remove(wake)
@@ -128,10 +128,10 @@ class ThreadRunner:
             return False
         return True
 
-    def _thread_left(self) -> None:
+    def _on_thread_exit(self) -> None:
         """Account for a thread that has left, and start another if a job arrived while it was leaving."""
         self._threads -= 1
-        if self._threads < min(self._under_way, self._pool.max):
+        if self._threads < min(self._in_flight, self._pool.max):
             self._threads += 1
             self._pool.callInThread(self._work)
 
@@ -142,9 +142,9 @@ class ThreadRunner:
         A job that finishes after the flag is cleared is either handled by this call or schedules another one.
         """
         self._delivery_due = False
-        while self._ended:
-            deferred, outcome = self._ended.popleft()
-            self._under_way -= 1
+        while self._completed:
+            deferred, outcome = self._completed.popleft()
+            self._in_flight -= 1
             if not deferred.called:
                 deferred.callback(outcome)
 
@@ -167,24 +167,24 @@ class PendingResult(Generic[T]):
         self._lock = threading.Lock()
         self._done = False
         self._outcome: Any = None
-        self._wanted: Deferred[T] | None = None
+        self._waiter: Deferred[T] | None = None
 
-    def ended(self, outcome: Any) -> None:
+    def set_outcome(self, outcome: Any) -> None:
         """Store the result or Failure. Runs on the worker thread."""
         with self._lock:
-            self._done, self._outcome, wanted = True, outcome, self._wanted
-        if wanted is not None:
-            self._reactor.callFromThread(_answer, wanted, outcome)
+            self._done, self._outcome, waiter = True, outcome, self._waiter
+        if waiter is not None:
+            self._reactor.callFromThread(_fire, waiter, outcome)
 
     def result(self) -> Deferred[T]:
         """Return a Deferred for the result. Call this only once, on the reactor thread."""
-        wanted: Deferred[T] = Deferred()
+        waiter: Deferred[T] = Deferred()
         with self._lock:
-            self._wanted = wanted
+            self._waiter = waiter
             done = self._done
         if done:
-            wanted.callback(self._outcome)
-        return wanted
+            waiter.callback(self._outcome)
+        return waiter
 
 
 class WorkerThread:
@@ -206,24 +206,24 @@ class WorkerThread:
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function after all earlier ones, and return its result. The first call starts the thread."""
         result: Deferred[T] = Deferred()
-        self._put(lambda outcome: self._reactor.callFromThread(_answer, result, outcome), function, *args, **kwargs)
+        self._put(lambda outcome: self._reactor.callFromThread(_fire, result, outcome), function, *args, **kwargs)
         return result
 
-    def begin(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> PendingResult[T]:
+    def submit(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> PendingResult[T]:
         """Run a function like :meth:`run`, but deliver the result only when it is requested."""
-        begun: PendingResult[T] = PendingResult(self._reactor)
-        self._put(begun.ended, function, *args, **kwargs)
-        return begun
+        pending: PendingResult[T] = PendingResult(self._reactor)
+        self._put(pending.set_outcome, function, *args, **kwargs)
+        return pending
 
     def _put(
-        self, ended: Callable[[Any], None], function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+        self, on_done: Callable[[Any], None], function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> None:
         if self._queue is None:
             self._queue = SimpleQueue()
             threading.Thread(target=self._work, args=(self._queue,), name=self._name, daemon=True).start()
-        self._queue.put((ended, lambda: function(*args, **kwargs)))
+        self._queue.put((on_done, lambda: function(*args, **kwargs)))
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Let the thread exit once all queued work is done. A later call starts a new thread."""
         queue, self._queue = self._queue, None
         if queue is not None:
@@ -231,16 +231,16 @@ class WorkerThread:
 
     def _work(self, queue: SimpleQueue[_Call | None]) -> None:
         while (job := queue.get()) is not None:
-            ended, function = job
+            on_done, function = job
             try:
                 outcome: Any = function()
             except BaseException:
                 outcome = Failure()
-            ended(outcome)
+            on_done(outcome)
             # Drop all references to the job before waiting for the next one.
-            del job, ended, function, outcome
+            del job, on_done, function, outcome
 
 
-def _answer(deferred: Deferred[Any], outcome: Any) -> None:
+def _fire(deferred: Deferred[Any], outcome: Any) -> None:
     if not deferred.called:
         deferred.callback(outcome)

@@ -10,11 +10,11 @@ from urllib.parse import quote, unquote
 
 HEADER = "X-CallFS-Written-Path"
 
-_LONGEST_HEADER = 4096
+_MAX_HEADER_LENGTH = 4096
 _path: ContextVar[str | None] = ContextVar("callfs_written_file", default=None)
 
 
-def next_blob_is_for(path: str | None) -> None:
+def set_written_path(path: str | None) -> None:
     """
     Set the file that new blobs belong to, for this coroutine and the coroutines that it starts.
 
@@ -31,7 +31,7 @@ def written_path() -> str | None:
 def headers() -> dict[str, str]:
     """Return the headers that pass the path to another node. A path that is too long for a header is omitted."""
     path = quote(_path.get() or "")
-    return {HEADER: path} if 0 < len(path) <= _LONGEST_HEADER else {}
+    return {HEADER: path} if 0 < len(path) <= _MAX_HEADER_LENGTH else {}
 
 
 def from_headers(given: Mapping[str, str]) -> str | None:

@@ -67,7 +67,7 @@ class TestTask(SynchronousTestCase):
         running = background.run(self.work())
         running.cancel()
         self.failureResultOf(running, CancelledError)
-        ended = background.ended()
+        ended = background.wait_idle()
         for each in self.awaited:
             assert not each.called
             self.assertNoResult(ended)

@@ -11,12 +11,12 @@ from twisted.internet.task import Clock
 
 from callfs.runtime.disk_space import (
     DiskState,
-    RoomGauge,
+    FreeSpaceGauge,
     SpaceReserve,
+    describe_free_space,
     disk_state,
     free_bytes,
-    free_space,
-    means_full,
+    is_disk_full_error,
 )
 from tests.support.mounts import SmallDisk
 
@@ -36,7 +36,7 @@ def test_a_full_disk_is_told_from_a_read_only_one(disk: SmallDisk) -> None:
     assert disk_state(disk.inside) is DiskState.WRITABLE
     disk.fill()
     assert disk_state(disk.inside) is DiskState.FULL
-    assert free_space(disk.inside) == "0 bytes free"
+    assert describe_free_space(disk.inside) == "0 bytes free"
     disk.free()
     disk.make_read_only()
     assert disk_state(disk.inside) is DiskState.READ_ONLY
@@ -50,38 +50,38 @@ def test_a_missing_folder_is_a_broken_disk(tmp_path: Path) -> None:
 
 def test_quotas_count_as_a_full_disk(tmp_path: Path) -> None:
     """A full quota is an error of its own, and there is room beside it."""
-    assert means_full(OSError(errno.EDQUOT, "quota"))
-    assert not means_full(OSError(errno.EIO, "I/O"))
-    assert free_space(tmp_path).endswith("free on the disk, so a quota is used up")
+    assert is_disk_full_error(OSError(errno.EDQUOT, "quota"))
+    assert not is_disk_full_error(OSError(errno.EIO, "I/O"))
+    assert describe_free_space(tmp_path).endswith("free on the disk, so a quota is used up")
 
 
 def test_room_is_gauged_once_a_second(disk: SmallDisk) -> None:
     """What is told is a second old at most; a disk that is gone has no room."""
     clock = Clock()
-    gauge = RoomGauge(disk.inside, MIB, clock.seconds)
-    assert gauge.has_room()
+    gauge = FreeSpaceGauge(disk.inside, MIB, clock.seconds)
+    assert gauge.has_space()
     disk.fill(leave_bytes=MIB)
     clock.advance(0.9)
-    assert gauge.has_room()
+    assert gauge.has_space()
     clock.advance(0.1)
-    assert not gauge.has_room()
-    assert not RoomGauge(disk.inside / "missing", 0, clock.seconds).has_room()
+    assert not gauge.has_space()
+    assert not FreeSpaceGauge(disk.inside / "missing", 0, clock.seconds).has_space()
 
 
 def test_the_reserve_is_given_back_in_steps(disk: SmallDisk) -> None:
     """On a full disk each step makes room for a step's bytes, until nothing is left; then it is taken again."""
     reserve = SpaceReserve(disk.inside / "reserve", size_bytes=2 * MIB, step_bytes=MIB)
-    assert reserve.hold()
-    assert reserve.is_whole
+    assert reserve.refill()
+    assert reserve.is_complete
     disk.fill()
     assert reserve.release()
     assert free_bytes(disk.inside) == MIB
-    assert not reserve.hold()
+    assert not reserve.refill()
     assert reserve.release()
     assert not reserve.release()
     assert free_bytes(disk.inside) == 2 * MIB
     disk.free()
-    assert reserve.hold()
+    assert reserve.refill()
     assert reserve.held_bytes == 2 * MIB
 
 
@@ -89,7 +89,7 @@ def test_the_reserve_leaves_room(disk: SmallDisk) -> None:
     """Taking a reserve never fills the disk, unless that is asked for."""
     reserve = SpaceReserve(disk.inside / "reserve", size_bytes=2 * MIB, step_bytes=MIB)
     disk.fill(leave_bytes=MIB)
-    assert not reserve.hold()
+    assert not reserve.refill()
     assert reserve.held_bytes == 0
-    assert not reserve.hold(leave_bytes=0)
+    assert not reserve.refill(leave_bytes=0)
     assert reserve.held_bytes == MIB

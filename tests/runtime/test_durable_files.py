@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from callfs.runtime.durable_files import file_system_type, make_folder, replace_durably, sync_folder
+from callfs.runtime.durable_files import file_system_type, make_directory, replace_durably, sync_directory
 
 
 def test_make_folder(tmp_path: Path) -> None:
     """A new folder is its owner's alone whatever the umask; one that exists stays as it is."""
     before = os.umask(0o777)
     try:
-        assert make_folder(str(tmp_path / "new"))
+        assert make_directory(str(tmp_path / "new"))
     finally:
         os.umask(before)
     assert (tmp_path / "new").stat().st_mode & 0o777 == 0o700
     (tmp_path / "new").chmod(0o750)
-    assert not make_folder(str(tmp_path / "new"))
+    assert not make_directory(str(tmp_path / "new"))
     assert (tmp_path / "new").stat().st_mode & 0o777 == 0o750
 
 
@@ -37,7 +37,7 @@ def test_replace_durably(tmp_path: Path) -> None:
 def test_a_file_system_without_fsync_of_folders() -> None:
     """What can't make names durable is named: the operator has to choose another file system."""
     with pytest.raises(OSError, match=r"the file system, proc, can't make names durable.*'/proc'"):
-        sync_folder("/proc")
+        sync_directory("/proc")
 
 
 def test_file_system_type(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from callfs.runtime.file_owner import foreign_owner_warning, owner_kept
+from callfs.runtime.file_owner import foreign_owner_warning, preserve_ownership
 
 ROOT, OTHER_USER = 0, 54321
 
@@ -36,7 +36,7 @@ def test_what_root_makes(tmp_path: Path) -> None:
     if os.geteuid() == ROOT:
         os.chown(home, OTHER_USER, OTHER_USER)
     (home / "other").touch()
-    with owner_kept([home / "db", home / "root"]):
+    with preserve_ownership([home / "db", home / "root"]):
         (home / "root" / "blobs").mkdir(parents=True)
         for name in ("db", "db-wal", "root/blobs/b"):
             (home / name).touch()
@@ -55,7 +55,7 @@ def test_where_links_lead(tmp_path: Path) -> None:
         if os.geteuid() == ROOT:
             os.chown(folder, OTHER_USER, OTHER_USER)
     (home / "root").symlink_to(disk)
-    with owner_kept([home / "root", home / "new" / "db"]):
+    with preserve_ownership([home / "root", home / "new" / "db"]):
         (home / "root" / "blob").touch()
         (home / "new").mkdir()
         (home / "new" / "db").touch()
@@ -67,7 +67,7 @@ def test_nothing_is_made(tmp_path: Path) -> None:
     """A command that is refused ends as it would for any user."""
     if os.geteuid() == ROOT:
         os.chown(tmp_path, OTHER_USER, OTHER_USER)
-    with owner_kept([tmp_path / "missing" / "db"]):
+    with preserve_ownership([tmp_path / "missing" / "db"]):
         pass
     assert list(tmp_path.iterdir()) == []
 
@@ -84,7 +84,7 @@ def test_what_was_beside_it(tmp_path: Path) -> None:
     """A file of root's stays root's although its name begins like that of the data."""
     home = users_folder(tmp_path / "home")
     (home / "callfs.yaml").touch()
-    with owner_kept([home / "callfs"]):
+    with preserve_ownership([home / "callfs"]):
         pass
     assert (home / "callfs.yaml").stat().st_uid == os.geteuid()
 
@@ -94,7 +94,7 @@ def test_file_in_a_folder_of_all(tmp_path: Path) -> None:
     (tmp_path / "r").touch()
     if os.geteuid() == ROOT:
         os.chown(tmp_path / "r", OTHER_USER, OTHER_USER)
-    with owner_kept([tmp_path / "r"]):
+    with preserve_ownership([tmp_path / "r"]):
         (tmp_path / "report").touch()
     assert (tmp_path / "report").stat().st_uid == os.geteuid()
 
@@ -104,7 +104,7 @@ def test_way_is_changed_meanwhile(tmp_path: Path) -> None:
     data, other = users_folder(tmp_path / "way" / "data"), tmp_path / "other" / "data"
     other.mkdir(parents=True)
     (other / "secret").touch()
-    with owner_kept([data]):
+    with preserve_ownership([data]):
         (data / "blob").touch()
         moved = data.parent.rename(tmp_path / "moved") / "data"
         data.parent.symlink_to(other.parent)

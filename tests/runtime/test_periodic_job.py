@@ -8,7 +8,7 @@ from twisted.internet import task
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import TestCase
 
-from callfs.runtime.periodic_job import LeftToAnotherNode, PeriodicJob
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob
 from callfs.telemetry.metrics import Metrics
 from tests.support.engine import HOUR_SECONDS, Steps
 
@@ -27,7 +27,7 @@ class TestOneJob(TestCase):
             interval_seconds=5 * MINUTE_SECONDS,
             clock=self.clock,
             metrics=self.metrics,
-            failed=self.errors.append,
+            on_failure=self.errors.append,
         )
         self.addCleanup(self.job.stop)
 
@@ -58,7 +58,7 @@ class TestOneJob(TestCase):
 
     def test_overdue_because_it_fails(self) -> None:
         """A job that goes on failing is logged as overdue with its error, counted, and logged when it recovers."""
-        self.job.start(at_once=True)
+        self.job.start(immediately=True)
         self.steps.fail("run", *[OSError("broken")] * 13)
         with capturedLogs() as logged:
             assert self.events(HOUR_SECONDS) == ["job_overdue"]
@@ -72,18 +72,18 @@ class TestOneJob(TestCase):
     def test_overdue_because_it_hangs(self) -> None:
         """A run that never ends is logged as overdue, again and again."""
         self.steps.hold("run")
-        self.job.start(at_once=True)
+        self.job.start(immediately=True)
         assert self.events(2 * HOUR_SECONDS) == ["job_overdue", "job_overdue"]
         self.steps.release("run")
 
     def test_not_overdue(self) -> None:
         """A long run that makes progress, and work that another node does, aren't overdue."""
         self.steps.hold("run")
-        self.job.start(at_once=True)
+        self.job.start(immediately=True)
         for _ in range(4):
             assert self.events(HOUR_SECONDS / 2) == []
             assert not self.job.should_stop()
-        self.steps.fail("run", *[LeftToAnotherNode()] * 100)
+        self.steps.fail("run", *[HandledByAnotherNode()] * 100)
         self.steps.release("run")
         assert self.events(3 * HOUR_SECONDS) == []
         assert self.errors == []
@@ -92,8 +92,8 @@ class TestOneJob(TestCase):
         """Stopping waits for the run that a kick began, and no other begins."""
         self.job.start()
         self.steps.hold("run")
-        self.job.kick()
-        self.job.kick()
+        self.job.trigger()
+        self.job.trigger()
         self.clock.advance(1)
         stopping = self.job.stop()
         assert not stopping.called

@@ -26,12 +26,12 @@ class TestOwnThread(TestCase):
 
     def setUp(self) -> None:
         self.thread = WorkerThread("own", reactor)
-        self.addCleanup(self.thread.end)
+        self.addCleanup(self.thread.stop)
         self.order: list[str] = []
 
     async def test_in_order(self) -> None:
         """What is asked for is done in that order, on one thread, which isn't the reactor's."""
-        begun = self.thread.begin(self.order.append, "first")
+        begun = self.thread.submit(self.order.append, "first")
         second = self.thread.run(self.order.append, "second")
         assert await self.thread.run(threading.current_thread) is await self.thread.run(threading.current_thread)
         assert await self.thread.run(threading.current_thread) is not threading.current_thread()
@@ -41,7 +41,7 @@ class TestOwnThread(TestCase):
 
     async def test_fetched_afterwards(self) -> None:
         """A result that is there already is given at once, without a turn of the reactor."""
-        begun = self.thread.begin(lambda: "result")
+        begun = self.thread.submit(lambda: "result")
         await self.thread.run(lambda: None)
         fetched: list[str] = []
         begun.result().addCallback(fetched.append)
@@ -50,7 +50,7 @@ class TestOwnThread(TestCase):
     async def test_fetched_before(self) -> None:
         """A result that is wanted before it is there comes on the reactor's thread."""
         gate = threading.Event()
-        begun = self.thread.begin(gate.wait, 10)
+        begun = self.thread.submit(gate.wait, 10)
         result = begun.result()
         where: list[threading.Thread] = []
         result.addCallback(lambda _: where.append(threading.current_thread()))
@@ -63,8 +63,8 @@ class TestOwnThread(TestCase):
         with pytest.raises(ValueError, match="it failed"):
             await self.thread.run(fails)
         with pytest.raises(ValueError, match="it failed"):
-            await self.thread.begin(fails).result()
-        self.thread.begin(fails)
+            await self.thread.submit(fails).result()
+        self.thread.submit(fails)
         assert await self.thread.run(lambda: "more") == "more"
         assert self.flushLoggedErrors() == []  # type: ignore[no-untyped-call]
 
@@ -72,7 +72,7 @@ class TestOwnThread(TestCase):
         """The thread goes when everything is done; later work gets another one."""
         first = await self.thread.run(threading.current_thread)
         last = self.thread.run(lambda: "last")
-        self.thread.end()
+        self.thread.stop()
         assert await last == "last"
         first.join(10)
         assert not first.is_alive()

@@ -10,10 +10,10 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.testing import StringTransport
 
-from callfs.daemon.workers.channel import Answers, Channel, connect
+from callfs.daemon.workers.channel import Channel, IpcHandlers, connect
 
 
-def channel_to(case: Any, answers: Answers) -> Channel:
+def channel_to(case: Any, answers: IpcHandlers) -> Channel:
     """A worker's end of a channel whose other end answers so; closed with the test case."""
     ended: list[Deferred[None]] = [Deferred(), Deferred()]
     main = Channel(answers, lambda: ended[0].callback(None))
@@ -37,7 +37,7 @@ class _Wire(StringTransport):
         self._target.dataReceived(b"".join(data))
 
 
-def immediate_channels(of_main: Answers, of_worker: Answers) -> tuple[Channel, Channel]:
+def immediate_channels(of_main: IpcHandlers, of_worker: IpcHandlers) -> tuple[Channel, Channel]:
     """Both ends of a channel without a socket: what one end says the other has heard when the call returns."""
     main, worker = Channel(of_main, lambda: None), Channel(of_worker, lambda: None)
     main.makeConnection(_Wire(worker))
@@ -45,6 +45,6 @@ def immediate_channels(of_main: Answers, of_worker: Answers) -> tuple[Channel, C
     return main, worker
 
 
-def immediate_channel_to(answers: Answers) -> Channel:
+def immediate_channel_to(answers: IpcHandlers) -> Channel:
     """A worker's end of such a channel."""
     return immediate_channels(answers, {})[1]

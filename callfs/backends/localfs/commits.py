@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from callfs.backends.interfaces import CommittedBlob
 from callfs.backends.localfs.staged_file import StagedFile, reserve_batch
 from callfs.backends.localfs.whole_sync import SyncfsFlusher
-from callfs.runtime.gathering import Gathering
+from callfs.runtime.gathering import Batcher
 from callfs.runtime.threads import ThreadRunner
 
 _MAX_BATCH_FILES = 64
@@ -135,7 +135,7 @@ class GroupCommitter:
         self._jobs = jobs
         self._flusher = flusher
         self._pending: deque[_PendingCommit] = deque()
-        self._batcher = Gathering(reactor, self._pending, self._start_batch)
+        self._batcher = Batcher(reactor, self._pending, self._start_batch)
         self._is_committing = False
 
     def commit(self, file: StagedFile, chunks: Sequence[bytes]) -> Deferred[CommittedBlob]:
@@ -150,7 +150,7 @@ class GroupCommitter:
         committed: Deferred[CommittedBlob] = Deferred()
         self._pending.append((file, chunks, committed))
         if not self._is_committing:
-            self._batcher.begin()
+            self._batcher.schedule()
         return committed
 
     def _start_batch(self) -> None:
@@ -168,7 +168,7 @@ class GroupCommitter:
     def _finish_batch(self, outcomes: Any, batch: Sequence[_PendingCommit]) -> None:
         self._is_committing = False
         if self._pending:
-            self._batcher.begin()
+            self._batcher.schedule()
         if isinstance(outcomes, Failure):
             outcomes = [outcomes for _ in batch]
         for (_, _, committed), outcome in zip(batch, outcomes, strict=True):

@@ -10,7 +10,7 @@ from pathlib import Path
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
-from callfs.runtime.disk_space import free_space, means_full
+from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
 
 _AMPLE_MARGIN_BYTES = 256 * 1024 * 1024
 
@@ -74,8 +74,8 @@ class FreeSpace:
         :return: ``InsufficientStorage`` if the disk is full or read-only, ``PayloadTooLarge`` if the file exceeds a
             size limit of the file system or the process, and ``InternalError`` otherwise.
         """
-        is_full = means_full(error)
-        _log_error(error, operation, path, f"; {free_space(Path(self.directory))}" if is_full else "")
+        is_full = is_disk_full_error(error)
+        _log_error(error, operation, path, f"; {describe_free_space(Path(self.directory))}" if is_full else "")
         if is_full or error.errno == errno.EROFS:
             self.refused = True
             return (

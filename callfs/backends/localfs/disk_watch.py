@@ -50,7 +50,7 @@ class DiskWatch(Service):
             overdue_seconds=_OVERDUE_SECONDS,
             clock=clock,
             metrics=metrics,
-            failed=self._on_failure,
+            on_failure=self._on_failure,
         )
         registry = metrics.registry
         self._free = Gauge("callfs_disk_free_bytes", "Free space on the local blob disk.", registry=registry)
@@ -61,7 +61,7 @@ class DiskWatch(Service):
     def startService(self) -> None:
         """Start monitoring, with an immediate first check."""
         Service.startService(self)
-        self._job.start(at_once=True)
+        self._job.start(immediately=True)
 
     def stopService(self) -> None:
         """Stop monitoring. An in-flight check is not awaited, because a dead disk can block it forever."""

@@ -6,7 +6,7 @@ import errno
 import threading
 from collections.abc import Callable
 
-from callfs.runtime.durable_files import sync_folder
+from callfs.runtime.durable_files import sync_directory
 
 
 class _Round:
@@ -35,7 +35,7 @@ class DirectoryFsync:
     :param sync_one: syncs one directory to stable storage.
     """
 
-    def __init__(self, sync_one: Callable[[str], None] = sync_folder) -> None:
+    def __init__(self, sync_one: Callable[[str], None] = sync_directory) -> None:
         self._sync_one = sync_one
         self._lock = threading.Lock()
         self._directories: dict[str, _DirectoryState] = {}

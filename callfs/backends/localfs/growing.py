@@ -19,7 +19,7 @@ from callfs.backends.localfs.staged_file import Disk
 from callfs.backends.write_next import WriteNext
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import returns_deferred, shielded
-from callfs.runtime.durable_files import make_folder, replace_durably
+from callfs.runtime.durable_files import make_directory, replace_durably
 from callfs.runtime.threads import ThreadRunner
 
 _LOG_SUFFIX = ".log"
@@ -54,7 +54,7 @@ class LocalPartialUploadStore:
     def _create(self, file: PartialFile, note: bytes, size: int | None) -> None:
         self._disk.layout.create()
         for directory in (self._directory, self._results):
-            if make_folder(directory):
+            if make_directory(directory):
                 self._disk.directory_sync.sync(os.path.dirname(directory))
         file.create(note, size)
 

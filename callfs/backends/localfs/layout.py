@@ -20,7 +20,7 @@ from twisted.logger import Logger
 from callfs.backends.interfaces import BlobStat
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.ids import is_blob_id
-from callfs.runtime.durable_files import make_folder
+from callfs.runtime.durable_files import make_directory
 
 _SHARD = re.compile(r"[0-9a-hjkmnp-tv-z]{2}")
 
@@ -62,7 +62,7 @@ class BlobLayout:
             if self._created:
                 return
             for path in (self.blobs, self.staging, self.quarantine):
-                make_folder(path)
+                make_directory(path)
                 if not stat.S_ISDIR(os.lstat(path).st_mode):
                     raise NotADirectoryError(20, "not a directory", path)
             self._sync.sync(self.root)
@@ -98,7 +98,7 @@ class BlobLayout:
         shard = blob_id[-2:]
         if shard in self._durable_shards:
             return
-        make_folder(f"{self.blobs}/{shard}")
+        make_directory(f"{self.blobs}/{shard}")
         self._sync.sync(self.blobs)
         self._durable_shards.add(shard)
 

@@ -13,8 +13,8 @@ from typing import NoReturn
 from callfs.backends.localfs.identity import VERSION, Identity, UnreadableIdentity, format_identity, parse_identity
 from callfs.errors import StartupError
 from callfs.ids import new_store_id
-from callfs.runtime.disk_space import free_space, means_full
-from callfs.runtime.durable_files import make_folder, replace_durably, sync_folder
+from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
+from callfs.runtime.durable_files import make_directory, replace_durably, sync_directory
 
 _LOCK_FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
 
@@ -112,8 +112,8 @@ class DataDirectory:
 
     def _create(self) -> None:
         path = str(self.path)
-        if make_folder(path):
-            sync_folder(os.path.dirname(os.path.abspath(path)))
+        if make_directory(path):
+            sync_directory(os.path.dirname(os.path.abspath(path)))
         if not os.path.isdir(path):
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
 
@@ -183,9 +183,9 @@ def _explain(path: Path, error: OSError) -> str:
         )
     if error.errno == errno.EROFS:
         return f"The data directory {path} is on a read-only file system. Remount it for writing."
-    if means_full(error):
+    if is_disk_full_error(error):
         return (
-            f"The data directory {path} can't be used: its disk is full, {free_space(path.parent)}. Free up some "
+            f"The data directory {path} can't be used: its disk is full, {describe_free_space(path.parent)}. Free up some "
             "space."
         )
     return f"The data directory {path} can't be used: {error.strerror} ({error.filename})."

@@ -37,7 +37,7 @@ class PeerClient:
             policy=policy,
             connect_seconds=connect_seconds,
             idle_connections=MAX_IDLE_CONNECTIONS,
-            repeats=True,
+            retry_stale=True,
         )
         self.replace_policy = self._client.replace_policy
         self.socket_paused_by = self._client.socket_paused_by

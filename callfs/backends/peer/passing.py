@@ -72,7 +72,7 @@ async def _send_body(
 ) -> None:
     """Stream the body as it arrives. If the input fails, abort the request. The peer keeps what it has received."""
     try:
-        await body.begun
+        await body.started
         async for chunk in chunks:
             if (writable := body.write(chunk)) is not None:
                 await writable

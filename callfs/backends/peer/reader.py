@@ -14,7 +14,7 @@ from callfs.backends.peer.responses import header
 from callfs.errors import PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.errors import RequestFailed
-from callfs.runtime.http.response_body import BodyFailed, BodySilent, ResponseBody
+from callfs.runtime.http.response_body import BodyFailed, BodyTimeout, ResponseBody
 
 INITIAL_BUFFER_BYTES = 64 * 1024
 """Buffer limit before the first read, which may start at a different offset."""
@@ -193,7 +193,7 @@ class PeerReader:
     async def _read_chunk(self, stream: ResponseBody, max_bytes: int) -> bytes:
         try:
             chunk = await stream.read(max_bytes)
-        except BodySilent:
+        except BodyTimeout:
             raise self._peer.report_failure(
                 RequestFailed("timeout", "it stalled in the middle of a blob")
             ) from None
@@ -209,7 +209,7 @@ class PeerReader:
         """
         if self._closed:
             raise _closed_error()
-        if not stream.kept_waiting:
+        if not stream.was_paused_long:
             raise self._peer.report_failure(RequestFailed("cut", f"{error} in the middle of a blob"))
         try:
             return await self._reopen(offset)

@@ -102,7 +102,7 @@ class PeerStagedBlob:
         :raises PeerUnavailable: the connection failed.
         """
         try:
-            await self._wait(self._body.begun, self._peer.context.timeout_seconds)
+            await self._wait(self._body.started, self._peer.context.timeout_seconds)
         except BaseException:
             await self.abort()
             raise

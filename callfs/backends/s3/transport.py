@@ -55,9 +55,9 @@ class S3Transport:
             policy=BrowserLikePolicyForHTTPS(),
             connect_seconds=timeout_seconds,
             idle_connections=_MAX_IDLE_CONNECTIONS,
-            repeats=False,
+            retry_stale=False,
         )
-        self.abort = self._client.cut
+        self.abort = self._client.abort
         self.close = self._client.close
 
     async def send(

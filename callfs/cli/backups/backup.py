@@ -42,7 +42,7 @@ from callfs.metadata.copy_store import export_metadata
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import S3Placement
-from callfs.runtime.file_owner import give_owner
+from callfs.runtime.file_owner import copy_owner
 
 _PREFETCH_DIRECTORY = "early"
 """The directory for blobs that are collected before the metadata export shows which ones are referenced."""
@@ -110,7 +110,7 @@ class BackupBuilder:
     def _acquire_lock(self) -> None:
         if not self._directory.exists():
             self._directory.mkdir(mode=0o700, parents=True)
-            give_owner(self._directory, self._root or self._directory.parent)
+            copy_owner(self._directory, self._root or self._directory.parent)
         path = self._directory / _LOCK
         lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         if not _try_lock(lock, path):
@@ -119,7 +119,7 @@ class BackupBuilder:
                 f"another backup is in progress in {self._directory}; try again when it has finished"
             )
         self._lock = lock
-        give_owner(path, self._directory)
+        copy_owner(path, self._directory)
 
     def _begin(self) -> None:
         _remove_symlinks(self.unfinished)
@@ -130,9 +130,9 @@ class BackupBuilder:
             with suppress(FileNotFoundError):
                 shutil.rmtree(self.unfinished)
             self.unfinished.mkdir(mode=0o700)
-            give_owner(self.unfinished, self._directory)
+            copy_owner(self.unfinished, self._directory)
             marker.write_text(boot)
-            give_owner(marker, self._directory)
+            copy_owner(marker, self._directory)
         for blob_id in list(self._blobs.ids()):
             self._prefetched.add(blob_id, [self._blobs.path(blob_id)])
         shutil.rmtree(self._blobs.directory, ignore_errors=True)
@@ -178,7 +178,7 @@ class BackupBuilder:
             (self.unfinished / IDENTITY).write_bytes(format_identity(identity))
         for filename in (MANIFEST, IDENTITY, METADATA):
             with suppress(FileNotFoundError):
-                give_owner(self.unfinished / filename, self._directory)
+                copy_owner(self.unfinished / filename, self._directory)
         sync_disk(self.unfinished)
         name = datetime.fromtimestamp(at / 1_000_000, UTC).strftime("%Y-%m-%dT%H%M%SZ")
         taken = {generation.name for generation in generations(self._directory)}

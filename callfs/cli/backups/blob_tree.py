@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from callfs.ids import is_blob_id
-from callfs.runtime.file_owner import give_owner
+from callfs.runtime.file_owner import copy_owner
 
 _COPY_SUFFIX = ".copy"
 
@@ -60,7 +60,7 @@ class BlobTree:
             for directory in (self.directory, target.parent):
                 if not directory.exists():
                     directory.mkdir(mode=0o700, parents=True)
-                    give_owner(directory, directory.parent)
+                    copy_owner(directory, directory.parent)
             self._created.add(blob_id[-2:])
         return any(_link_or_copy(source, target, size) for source in sources)
 

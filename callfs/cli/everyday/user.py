@@ -23,7 +23,7 @@ from callfs.config.files import read_file, read_text
 from callfs.config.loader import LoadedConfig, load
 from callfs.config.sources import ConfigurationError
 from callfs.config.types import is_file_reference
-from callfs.runtime.durable_files import sync_folder
+from callfs.runtime.durable_files import sync_directory
 
 FAILURE_STATUS = 1
 
@@ -106,7 +106,7 @@ class UserFile:
             keys = [each.reveal() for each in candidate.config.auth.api_key_users.get(name, ())]
             if (key in keys) if key else not keys:
                 new.rename(self._path)
-                sync_folder(str(self._path.parent))
+                sync_directory(str(self._path.parent))
                 return
             source = candidate.sources.get(f"auth.api_key_users.{name}", candidate.sources["auth.api_key_users"])
             raise UserChangeError(

@@ -24,7 +24,7 @@ from callfs.cluster.log.file import LogFile, LogUnusable, StoredLog
 from callfs.ids import TokenBytes
 from callfs.raft.types import Write
 from callfs.runtime.failpoints import Failpoint, no_failpoint
-from callfs.runtime.sqlite_space import checkpoint_if_possible, is_failed_write, sqlite_obstacle
+from callfs.runtime.sqlite_space import checkpoint_if_possible, diagnose_sqlite_error, is_failed_write
 
 BLOCKED_RETRY_SECONDS = 1.0
 
@@ -204,7 +204,7 @@ class DiskLog:
         try:
             self._commit(jobs)
         except sqlite3.Error as error:
-            if sqlite_obstacle(error, self.directory) is None and not is_failed_write(error):
+            if diagnose_sqlite_error(error, self.directory) is None and not is_failed_write(error):
                 raise
         else:
             return None
@@ -212,7 +212,7 @@ class DiskLog:
         try:
             self._commit(jobs)
         except sqlite3.Error as error:
-            obstacle = sqlite_obstacle(error, self.directory)
+            obstacle = diagnose_sqlite_error(error, self.directory)
             if obstacle is None:
                 raise
             self._reclaim_space()

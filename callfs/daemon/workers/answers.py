@@ -23,7 +23,7 @@ from callfs.metadata.raft.codec import decode_command, encode_error, encode_resu
 from callfs.metadata.sqlite.activity import WriterActivity, shared_memory
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred, with_timeout
-from callfs.runtime.other_processes import Answers
+from callfs.runtime.other_processes import IpcHandlers
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.processes import AddedUp
 from callfs.telemetry.registry import exposition
@@ -96,7 +96,9 @@ class MainProcessModel(ProcessModel):
 
     # Handlers
 
-    def channel_to_worker(self, node: ServedNode, extra_handlers: Answers, lost: Callable[[], object]) -> Channel:
+    def channel_to_worker(
+        self, node: ServedNode, extra_handlers: IpcHandlers, lost: Callable[[], object]
+    ) -> Channel:
         """
         Create this process's end of the channel to a new worker.
 
@@ -118,7 +120,7 @@ class MainProcessModel(ProcessModel):
             port_connections.lost()
             lost()
 
-        handlers: Answers = {
+        handlers: IpcHandlers = {
             **_storage_handlers(node),
             **cluster,
             **requests.handlers,
@@ -132,7 +134,7 @@ class MainProcessModel(ProcessModel):
         return channel
 
 
-def _storage_handlers(node: ServedNode) -> Answers:
+def _storage_handlers(node: ServedNode) -> IpcHandlers:
     """Return the handlers for a worker's messages about the metadata store and the disk."""
 
     def apply(data: bytes) -> Deferred[bytes]:

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.errors import MetadataUnavailable
-from callfs.runtime.other_processes import Answers
+from callfs.runtime.other_processes import IpcHandlers
 from callfs.runtime.tcp import send_now
 
 _LENGTH = struct.Struct("<I")
@@ -53,7 +53,7 @@ class Channel(Protocol):
 
     _log = Logger()
 
-    def __init__(self, handlers: Answers, lost: Callable[[], object]) -> None:
+    def __init__(self, handlers: IpcHandlers, lost: Callable[[], object]) -> None:
         self._handlers = handlers
         self._lost = lost
         self._input: list[bytes] = []

@@ -12,7 +12,7 @@ from callfs.daemon.workers.channel import Channel
 from callfs.locks.interfaces import ILockService
 from callfs.locks.shared import SharedLocks, WorkerLockHandler
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.runtime.other_processes import Answers
+from callfs.runtime.other_processes import IpcHandlers
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -43,7 +43,9 @@ def shared_locks(channel: Channel, config: Config) -> ILockService | None:
     return None if config.dlm.type == "local" else SharedLocks(channel.call)
 
 
-def cluster_handlers(membership: Membership | None, locks: ILockService) -> tuple[Answers, Callable[[], object]]:
+def cluster_handlers(
+    membership: Membership | None, locks: ILockService
+) -> tuple[IpcHandlers, Callable[[], object]]:
     """
     Return the main process's handlers for one worker, and a cleanup function to call when the worker exits.
 

@@ -18,7 +18,7 @@ from twisted.internet.protocol import DatagramProtocol
 
 from callfs.daemon.workers.channel import Channel
 from callfs.errors import MetadataUnavailable
-from callfs.runtime.other_processes import Answers
+from callfs.runtime.other_processes import IpcHandlers
 from callfs.web.http.site import CallFSSite
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class PortConnectionTracker:
     def __init__(self, site: CallFSSite) -> None:
         self._site = site
         self._open: dict[int, _RemoteConnection] = {}
-        self.handlers: Answers = {"admit": self._admit, "forget": self._forget}
+        self.handlers: IpcHandlers = {"admit": self._admit, "forget": self._forget}
 
     def _admit(self, data: bytes) -> bytes:
         number, address = msgspec.msgpack.decode(data, type=tuple[int, str])

@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet.tcp import Connection
 
 from callfs.daemon.workers.connections import HandoffConnection, HandoffSocket, release
-from callfs.runtime.other_processes import Answers
+from callfs.runtime.other_processes import IpcHandlers
 
 _REASSIGN_RETRY_SECONDS = 0.02
 
@@ -26,7 +26,7 @@ class WorkerConnections:
         self._handoff = HandoffSocket()
         self._open: dict[int, HandoffConnection] = {}
         self.source = self._handoff.worker_end
-        self.handlers: Answers = {"ended": self._ended}
+        self.handlers: IpcHandlers = {"ended": self._ended}
 
     def __len__(self) -> int:
         return len(self._open)

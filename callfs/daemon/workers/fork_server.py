@@ -25,7 +25,7 @@ from typing import Any
 from callfs.config.rules import worker_count
 from callfs.config.schema import Config
 from callfs.runtime.cores import usable_cores
-from callfs.runtime.imports import kept_for_good
+from callfs.runtime.imports import frozen_imports
 
 _REACTOR = "twisted.internet.reactor"
 _COMMON_MODULES = ("callfs.daemon.workers.worker", "twisted.internet.default", "encodings.idna")
@@ -218,7 +218,7 @@ def _import_all(modules: Sequence[str]) -> None:
     sys.modules[_REACTOR] = lazy_reactor
     package = vars(importlib.import_module("twisted.internet"))
     package["reactor"] = lazy_reactor
-    with kept_for_good():
+    with frozen_imports():
         for module in (*_COMMON_MODULES, *modules):
             importlib.import_module(module)
     del sys.modules[_REACTOR], package["reactor"]

@@ -22,7 +22,7 @@ from callfs.daemon.workers.channel import Channel
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.other_processes import Answers
+from callfs.runtime.other_processes import IpcHandlers
 from callfs.telemetry import tracing
 from callfs.web.errors import internal_error
 from callfs.web.http.exchange import error_as_response
@@ -283,7 +283,7 @@ class ForwardedRequestHandler:
         self._open: dict[int, tuple[Response, AsyncIterator[bytes]]] = {}
         self._cancelled_numbers: set[int] = set()
         self.channel: Channel
-        self.handlers: Answers = {
+        self.handlers: IpcHandlers = {
             "request": self._handle,
             "gone": self._cancel,
             "content": self._next_chunk,

@@ -9,7 +9,7 @@ from twisted.python.failure import Failure
 
 from callfs.daemon.workers.channel import Channel
 from callfs.runtime.deferreds import release_if_cancelled
-from callfs.runtime.other_processes import Answers
+from callfs.runtime.other_processes import IpcHandlers
 
 _ACQUIRE = "turn"
 _RELEASE = "turn_over"
@@ -45,7 +45,7 @@ class WorkerPermits:
         self._semaphore = semaphore
         self._waiting: set[Deferred[Any]] = set()
         self._count = 0
-        self.handlers: Answers = {_ACQUIRE: self._acquire, _RELEASE: self._release}
+        self.handlers: IpcHandlers = {_ACQUIRE: self._acquire, _RELEASE: self._release}
 
     def _acquire(self, _body: bytes) -> Deferred[bytes]:
         waiting = self._semaphore.acquire()

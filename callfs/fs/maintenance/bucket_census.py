@@ -38,7 +38,7 @@ class BucketScanner(PeriodicService):
             interval_seconds=interval_seconds,
             clock=context.clock,
             metrics=context.metrics,
-            failed=self._failed,
+            on_failure=self._failed,
         )
         super().__init__(job)
 

@@ -12,7 +12,7 @@ from callfs.fs.placement import LOCAL_BACKEND
 from callfs.metadata.commands import DropGarbage
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Garbage
-from callfs.runtime.deferreds import returns_deferred, succeeded
+from callfs.runtime.deferreds import returns_deferred, run_in_batches
 from callfs.runtime.failure_log import log_failed
 from callfs.telemetry.metrics import Metrics
 
@@ -82,7 +82,7 @@ class GarbageQueue:
             batch = await self._due()
             if not batch:
                 return
-            deleted = await succeeded(batch, self._delete)
+            deleted = await run_in_batches(batch, self._delete)
             if deleted:
                 await self._metadata.apply(DropGarbage(at=self._now(), ids=tuple(row.id for row in deleted)))
                 self._metrics.garbage_deleted(self._name, len(deleted))

@@ -70,7 +70,7 @@ class Heartbeat(Service):
             overdue_seconds=4 * interval_seconds,
             clock=clock,
             metrics=metrics,
-            failed=self._failed,
+            on_failure=self._failed,
         )
 
     @returns_deferred

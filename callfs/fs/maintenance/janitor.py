@@ -23,7 +23,7 @@ from callfs.metadata.commands import PurgeLinks, TakeApart
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.periodic_job import LeftToAnotherNode, PeriodicJob
+from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicJob
 from callfs.telemetry.metrics import Metrics
 
 _log = Logger()
@@ -92,7 +92,7 @@ class Janitor(Service):
         """
         Service.startService(self)
         for job in (self._removed_trees, *self._garbage, *self._restores, self._statistics):
-            job.start(at_once=True)
+            job.start(immediately=True)
         for job in (self._links, self._copies, *self._staging, *self._sweeps):
             job.start()
 
@@ -113,13 +113,13 @@ class Janitor(Service):
         """Schedule the startup work again, because a backend that was unreachable at startup is now available."""
         self.kick()
         for job in self._restores:
-            job.kick()
+            job.trigger()
 
     def kick(self) -> None:
         """Schedule a check for garbage and removed trees. Repeated calls are coalesced."""
-        self._removed_trees.kick()
+        self._removed_trees.trigger()
         for job in self._garbage:
-            job.kick()
+            job.trigger()
 
     def _job(self, name: str, work: Callable[[], Awaitable[None]], interval_seconds: float) -> PeriodicJob:
         def failed(error: Exception) -> None:
@@ -134,7 +134,7 @@ class Janitor(Service):
             interval_seconds=interval_seconds,
             clock=self._clock,
             metrics=self._metrics,
-            failed=failed,
+            on_failure=failed,
         )
 
     def _garbage_job(self, name: str, backend: IBlobBackend) -> PeriodicJob:
@@ -195,7 +195,7 @@ class Janitor(Service):
                 return  # the node is shutting down
             except ResourceLocked:
                 _log.info("another node is sweeping {backend}", event="sweep_left", backend=name)
-                raise LeftToAnotherNode from None
+                raise HandledByAnotherNode from None
             try:
                 await work()
             finally:
@@ -233,7 +233,7 @@ class Janitor(Service):
             )
             if result.count:
                 for job in self._garbage:
-                    job.kick()
+                    job.trigger()
             if result.count < _TREE_PURGE_BATCH_SIZE:
                 return
             await deferLater(self._clock, self._clock.seconds() - began_seconds)

@@ -31,7 +31,7 @@ from callfs.fs.context import JanitorSettings, microseconds
 from callfs.ids import UploadCount, blob_created_at, is_blob_id
 from callfs.metadata.commands import Condemn, ForgetCondemned
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.runtime.deferreds import returns_deferred, succeeded
+from callfs.runtime.deferreds import returns_deferred, run_in_batches
 from callfs.runtime.failure_log import log_failed
 from callfs.telemetry.metrics import Metrics
 
@@ -109,7 +109,7 @@ async def find_orphans(blob_ids: Sequence[str], backend: IBlobBackend, metadata:
         return True
 
     referenced = await metadata.named_blobs(blob_ids)
-    return await succeeded([blob_id for blob_id in blob_ids if blob_id not in referenced], exists)
+    return await run_in_batches([blob_id for blob_id in blob_ids if blob_id not in referenced], exists)
 
 
 async def quarantined_ids(backend: IBlobBackend) -> frozenset[str]:
@@ -334,6 +334,6 @@ async def condemn_and_quarantine(
 
     condemned = await metadata.apply(Condemn(at=at, blob_ids=tuple(blob_ids)))
     metrics.sweep_blobs("condemned", len(condemned.ids))
-    quarantined = await succeeded(condemned.ids, quarantine)
+    quarantined = await run_in_batches(condemned.ids, quarantine)
     metrics.sweep_blobs("set_aside", len(quarantined))
     return quarantined

@@ -27,9 +27,9 @@ from callfs.fs.relocate import RelocationPlan, queue_replication, relocate_copie
 from callfs.metadata.commands import PostponeReplication
 from callfs.model import ROOT_USER, BlobPlacement, BlobRef, DamagedShards, Principal, Replication
 from callfs.paths import shortened
-from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred, succeeded
+from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred, run_in_batches
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.periodic_job import KICK_SECONDS, PeriodicJob
+from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS, PeriodicJob
 
 _ROOT = Principal(ROOT_USER, is_admin=True)
 
@@ -133,7 +133,7 @@ class Replicator(Service):
             overdue_seconds=_OVERDUE_SECONDS,
             clock=clock,
             metrics=metrics,
-            failed=self._failed,
+            on_failure=self._failed,
         )
         self._retry_timer: IDelayedCall | None = None
         self._retried_seconds = -math.inf
@@ -146,7 +146,7 @@ class Replicator(Service):
     def startService(self) -> None:
         """Start the service and immediately process the entries left by an earlier process."""
         Service.startService(self)
-        self._job.start(at_once=True)
+        self._job.start(immediately=True)
 
     @returns_deferred
     async def stopService(self) -> None:
@@ -162,7 +162,7 @@ class Replicator(Service):
         for copying in list(self._in_flight):
             copying.cancel()
         await stopped
-        await self._context.background.ended()
+        await self._context.background.wait_idle()
 
     async def failing(self, limit: int = _MAX_LISTED_FAILURES) -> list[FailingReplica]:
         """
@@ -187,7 +187,7 @@ class Replicator(Service):
 
     def kick(self) -> None:
         """Schedule a check of the queue. Repeated calls are coalesced."""
-        self._job.kick()
+        self._job.trigger()
 
     def retry_now(self) -> None:
         """
@@ -199,7 +199,7 @@ class Replicator(Service):
         if self.running and self._retry_timer is None:
             clock = self._context.clock
             due_seconds = self._retried_seconds + INTERVAL_SECONDS - clock.seconds()
-            self._retry_timer = clock.callLater(max(due_seconds, KICK_SECONDS), self._retry_due)
+            self._retry_timer = clock.callLater(max(due_seconds, TRIGGER_DELAY_SECONDS), self._retry_due)
 
     def _retry_due(self) -> None:
         self._retry_timer = None
@@ -240,7 +240,7 @@ class Replicator(Service):
         while not self._job.should_stop():
             due = await context.metadata.replications(horizon(), own_id, page_size)
             worked = worked or bool(due)
-            if not due or not await succeeded(due, self._start_attempt):
+            if not due or not await run_in_batches(due, self._start_attempt):
                 break
             if self._is_report_due():
                 await self._report()

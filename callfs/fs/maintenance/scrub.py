@@ -55,7 +55,7 @@ class Scrubber(PeriodicService):
             overdue_seconds=_OVERDUE_SECONDS,
             clock=context.clock,
             metrics=context.metrics,
-            failed=self._failed,
+            on_failure=self._failed,
         )
         super().__init__(job)
 

@@ -12,7 +12,7 @@ from callfs.fs.maintenance.repair import missing_indexes
 from callfs.fs.maintenance.repair_orders import queue_repair
 from callfs.fs.maintenance.whole_tree import with_deep_descendants
 from callfs.model import ErasurePlacement, Inode, Shard
-from callfs.runtime.deferreds import returns_deferred, succeeded
+from callfs.runtime.deferreds import returns_deferred, run_in_batches
 
 
 @dataclass(frozen=True)
@@ -121,5 +121,5 @@ async def _probe_shards(context: FileContext, shards: tuple[Shard, ...]) -> tupl
             unreachable.add(shard.id)
         return True
 
-    await succeeded(shards, probe)
+    await run_in_batches(shards, probe)
     return bad_ids, unreachable

@@ -65,8 +65,8 @@ class ShardMonitor(Service):
         """Start the service. The jobs run only if erasure coding is enabled."""
         Service.startService(self)
         if self._context.settings.erasure.enabled:
-            self._disk_scan.start(at_once=True)
-            self._nodes.start(at_once=True)
+            self._disk_scan.start(immediately=True)
+            self._nodes.start(immediately=True)
 
     @returns_deferred
     async def stopService(self) -> None:
@@ -86,7 +86,7 @@ class ShardMonitor(Service):
             interval_seconds=interval_seconds,
             clock=self._context.clock,
             metrics=self._context.metrics,
-            failed=failed,
+            on_failure=failed,
         )
 
     async def _scan_disk(self) -> None:

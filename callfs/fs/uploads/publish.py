@@ -22,7 +22,7 @@ from callfs.ids import new_blob_id
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.write_locks import covers
 from callfs.model import INLINE, LocalPlacement, Placement, Preconditions, Principal
-from callfs.runtime.written_file import next_blob_is_for
+from callfs.runtime.written_file import set_written_path
 
 _log = Logger()
 
@@ -76,7 +76,7 @@ async def publish_upload(
     upload = upload_of(plan)
     placement = placement_of_content(context, await check_put(context, principal, plan.path, upload), upload)
     command = put_command_factory(context, principal, plan.path, upload, plan.content_id)
-    next_blob_is_for(plan.path)
+    set_written_path(plan.path)
     if placement == INLINE:
         small = upload_of(plan, await content.read(0, plan.length))
         written = await put_file(context, principal, plan.path, small, plan.content_id)

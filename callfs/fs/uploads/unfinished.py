@@ -99,7 +99,7 @@ class UnfinishedUploads:
             interval_seconds=_EXPIRY_INTERVAL_SECONDS,
             clock=context.clock,
             metrics=context.metrics,
-            failed=self._on_expiry_failure,
+            on_failure=self._on_expiry_failure,
         )
 
     @returns_deferred
@@ -116,7 +116,7 @@ class UnfinishedUploads:
                 )
                 if content.changed_at + self._expiry < self.context.now():
                     await content.remove()
-        self._expiry_job.start(at_once=True)
+        self._expiry_job.start(immediately=True)
 
     def stop(self) -> Deferred[None]:
         """Stop the expiry job."""

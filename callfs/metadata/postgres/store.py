@@ -114,7 +114,7 @@ class PostgresStore(StoreReads):
             interval_seconds=_PRUNE_INTERVAL_SECONDS,
             clock=self._clock,
             metrics=self._observer,
-            failed=self._log_prune_failure,
+            on_failure=self._log_prune_failure,
         )
 
     @returns_deferred

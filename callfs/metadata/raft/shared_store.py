@@ -30,7 +30,7 @@ from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.raft.membership import OLDEST_VERSION
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.other_processes import Answers, Ask
+from callfs.runtime.other_processes import IpcCall, IpcHandlers
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class SharedMembership:
     def __init__(self, replicator: IReplicator, state: MetadataState) -> None:
         self._replicator = replicator
         self._state = state
-        self.handlers: Answers = {
+        self.handlers: IpcHandlers = {
             "propose": self._propose,
             "bearings": self._read_barrier,
         }
@@ -143,7 +143,7 @@ class SharedState:
 
     def __init__(
         self,
-        send_request: Ask,
+        send_request: IpcCall,
         directory: Path,
         *,
         reactor: Any,

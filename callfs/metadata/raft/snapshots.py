@@ -17,7 +17,7 @@ from callfs.cluster.interfaces import ISnapshot, SnapshotMeta
 from callfs.ids import TokenBytes
 from callfs.metadata.raft.state_files import read_meta
 from callfs.metadata.sqlite.database_file import DatabaseFile
-from callfs.runtime.durable_files import make_folders, sync_path
+from callfs.runtime.durable_files import make_directories, sync_path
 
 InThread = Callable[[Callable[[], bytes]], Deferred[bytes]]
 """A function that runs a blocking callable in a thread."""
@@ -103,7 +103,7 @@ class SnapshotDirectory:
         :raises sqlite3.Error: the database could not be read, or the copy could not be written.
         :raises OSError: likewise.
         """
-        make_folders(self._directory)
+        make_directories(self._directory)
         unfinished = self._directory / f"{self._token_bytes(8).hex()}{_UNFINISHED}"
         try:
             meta = self._copy_database(file, unfinished)

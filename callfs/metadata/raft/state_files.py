@@ -22,7 +22,7 @@ from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.sqlite.database_file import DatabaseFile, FileLock
 from callfs.metadata.sqlite.errors import is_damaged, is_environmental
 from callfs.raft.membership import NO_MEMBERSHIP, Membership
-from callfs.runtime.durable_files import make_folders, sync_path
+from callfs.runtime.durable_files import make_directories, sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 
 STATE_DIRECTORY = "state"
@@ -117,7 +117,7 @@ class StateDirectory:
         :raises StateUnusable: the existing state cannot be used.
         :raises OSError: the disk failed or is full.
         """
-        make_folders(self.directory)
+        make_directories(self.directory)
         try:
             self._lock.acquire()
             name = self._current()

@@ -43,7 +43,12 @@ from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
-from callfs.runtime.sqlite_space import full_disk, is_failed_write, sqlite_obstacle, write_obstacle
+from callfs.runtime.sqlite_space import (
+    diagnose_directory,
+    diagnose_sqlite_error,
+    disk_full_message,
+    is_failed_write,
+)
 from callfs.runtime.threads import WorkerThread
 from callfs.telemetry.metrics import Metrics
 
@@ -202,7 +207,7 @@ class MetadataState:
         try:
             return writer.apply(steps)
         except sqlite3.Error as error:
-            if not is_failed_write(error) or sqlite_obstacle(error, self._data_dir) is not None:
+            if not is_failed_write(error) or diagnose_sqlite_error(error, self._data_dir) is not None:
                 raise
         # The cause of the write failure, such as an exceeded quota, has cleared. Retry once.
         return writer.apply(steps)
@@ -212,7 +217,7 @@ class MetadataState:
         return outcomes
 
     def execute_speculatively(self, steps: Sequence[Step]) -> Callable[[], Deferred[Sequence[Outcome] | None]]:
-        return self._thread.begin(self._speculate, steps).result
+        return self._thread.submit(self._speculate, steps).result
 
     def _speculate(self, steps: Sequence[Step]) -> Sequence[Outcome] | None:
         writer = self._writer
@@ -270,7 +275,7 @@ class MetadataState:
         try:
             await self._stop()
         finally:
-            self._thread.end()
+            self._thread.stop()
             self._state_directory.close()
 
     async def _stop(self) -> None:
@@ -299,14 +304,16 @@ class MetadataState:
         try:
             return work(*args)
         except sqlite3.Error as error:
-            reason = sqlite_obstacle(error, self._data_dir)
+            reason = diagnose_sqlite_error(error, self._data_dir)
             if reason is None:
                 raise
             raise InsufficientStorage(reason) from error
         except OSError as error:
             if error.errno not in _NO_SPACE_ERRNOS:
                 raise
-            raise InsufficientStorage(write_obstacle(self._data_dir) or full_disk(self._data_dir)) from error
+            raise InsufficientStorage(
+                diagnose_directory(self._data_dir) or disk_full_message(self._data_dir)
+            ) from error
 
     def _translate_failure(self, failure: Failure) -> Failure:
         error = failure.value

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from callfs.errors import CallFSError, InsufficientStorage
 from callfs.metadata.sqlite.errors import is_ambiguous, is_full, to_client_error
-from callfs.runtime.disk_space import DiskState, SpaceReserve, disk_state, free_bytes, free_space
+from callfs.runtime.disk_space import DiskState, SpaceReserve, describe_free_space, disk_state, free_bytes
 
 READ_ONLY_MESSAGE = "the disk of the metadata store is read-only; nothing was changed"
 _MIN_FREE_BYTES = 1 << 20
@@ -47,7 +47,7 @@ class DatabaseDisk:
 
     def has_free_space(self) -> bool:
         """Refill the reserve, and return whether new files can be accepted again."""
-        if self.reserve.hold(leave_bytes=_MIN_FREE_BYTES):
+        if self.reserve.refill(leave_bytes=_MIN_FREE_BYTES):
             return True
         return disk_state(self.directory) is DiskState.WRITABLE and free_bytes(self.directory) > _MIN_FREE_BYTES
 
@@ -59,7 +59,7 @@ class DatabaseDisk:
             connection.close()
         else:
             connection.close()
-            self.reserve.hold(leave_bytes=before)
+            self.reserve.refill(leave_bytes=before)
 
     def to_client_error(self, error: sqlite3.Error) -> CallFSError:
         """
@@ -74,16 +74,14 @@ class DatabaseDisk:
     def disk_full_error(self) -> InsufficientStorage:
         """Return the client-facing error for a full disk."""
         return InsufficientStorage(
-            f"the disk of the metadata store is full ({free_space(self.directory)}); nothing was changed. "
+            f"the disk of the metadata store is full ({describe_free_space(self.directory)}); nothing was changed. "
             "Files can still be deleted"
         )
 
     def describe_problem(self, error: sqlite3.Error) -> str | None:
         """Describe the disk problem for the operator, or return ``None`` if the disk did not cause the error."""
         if self.is_full(error):
-            return (
-                f"the disk of {self.directory} is full ({free_space(self.directory)}): delete files, or enlarge it"
-            )
+            return f"the disk of {self.directory} is full ({describe_free_space(self.directory)}): delete files, or enlarge it"
         if self.is_read_only(error):
             return f"the file system of {self.directory} is mounted read-only"
         return None

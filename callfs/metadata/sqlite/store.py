@@ -181,7 +181,7 @@ class SqliteStore(StoreReads):
                     raise StoreUnusable(f"can't use the database {self._file.path}: {explanation}") from cause
             else:
                 if write_connection is not None:
-                    self._disk.reserve.hold()
+                    self._disk.reserve.refill()
                 return write_connection
 
     def _open_database(self, importing: bool, expected_id: str | None) -> sqlite3.Connection | None:

@@ -36,7 +36,7 @@ from callfs.metadata.sqlite.disk import DatabaseDisk
 from callfs.metadata.sqlite.errors import is_damaged
 from callfs.metadata.sqlite.group_commit import GroupCommit, Outcome
 from callfs.runtime.failpoints import Failpoint
-from callfs.runtime.gathering import Gathering
+from callfs.runtime.gathering import Batcher
 from callfs.telemetry.metrics import Metrics
 
 MAX_BATCH = 512
@@ -93,7 +93,7 @@ class CommandWriter:
         self._queue: deque[_QueuedCommand] = deque()
         self._changed = threading.Condition()
         self._stopping = False
-        self._batcher = Gathering(reactor, self._queue, self._wake)
+        self._batcher = Batcher(reactor, self._queue, self._wake)
         self._batch_ready = False
         self._expiry: IDelayedCall | None = None
         self._failed = False
@@ -122,7 +122,7 @@ class CommandWriter:
                 return deferred
             self._queue.append(waiting)
         # Do not wake the thread in the middle of a reactor iteration, where it would contend for the GIL.
-        self._batcher.begin()
+        self._batcher.schedule()
         if self._expiry is None:
             self._expiry = self._clock.callLater(self._op_timeout_seconds, self._expire)
         return deferred

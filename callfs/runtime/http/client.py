@@ -26,7 +26,7 @@ theirs open for longer than this (``server.read_timeout``).
 """
 
 
-class _SilenceTimer:
+class _InactivityTimer:
     """A timer that cancels a request if it makes no progress for too long."""
 
     def __init__(self, clock: IReactorTime, seconds: float, response: Deferred[Any]) -> None:
@@ -69,14 +69,14 @@ class HttpClient:
         policy: IPolicyForHTTPS,
         connect_seconds: float,
         idle_connections: int,
-        repeats: bool,
+        retry_stale: bool,
     ) -> None:
         self._reactor = reactor
         self._clock = clock
         self._pool = HTTPConnectionPool(reactor)
         self._pool.maxPersistentPerHost = idle_connections
         self._pool.cachedConnectionTimeout = _IDLE_SECONDS
-        self._pool.retryAutomatically = repeats
+        self._pool.retryAutomatically = retry_stale
         self._connections = Connections(reactor, policy, connect_seconds)
         self._agent = Agent.usingEndpointFactory(reactor, self._connections, self._pool)
         self._pending: set[Deferred[IResponse]] = set()
@@ -87,7 +87,7 @@ class HttpClient:
         url: str,
         headers: Mapping[str, str],
         body: RequestBody | None = None,
-        silence_seconds: float | None = None,
+        inactivity_seconds: float | None = None,
     ) -> IResponse:
         """
         Send a request.
@@ -99,13 +99,15 @@ class HttpClient:
         :raises RequestFailed: no response arrived.
         :raises ClientClosed: the client was closed during the request.
         """
-        sent = Headers({name: [value] for name, value in headers.items()})
-        sent.setRawHeaders("Accept-Encoding", ["identity"])
+        request_headers = Headers({name: [value] for name, value in headers.items()})
+        request_headers.setRawHeaders("Accept-Encoding", ["identity"])
         try:
-            response: Deferred[IResponse] = self._agent.request(method.encode("ascii"), _encoded(url), sent, body)
+            response: Deferred[IResponse] = self._agent.request(
+                method.encode("ascii"), _encode_url(url), request_headers, body
+            )
         except ValueError as error:
             raise RequestFailed("connection", "its endpoint isn't a URL") from error
-        timer = None if silence_seconds is None else _SilenceTimer(self._clock, silence_seconds, response)
+        timer = None if inactivity_seconds is None else _InactivityTimer(self._clock, inactivity_seconds, response)
         if timer is not None and body is not None:
             body.on_progress = timer.reset
         self._pending.add(response)
@@ -132,7 +134,7 @@ class HttpClient:
         """Duplicate a socket. See :meth:`Connections.socket_paused_by`."""
         return self._connections.socket_paused_by(pause)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Abort all connections. In-flight requests and bodies fail immediately."""
         for response in list(self._pending):
             self._pending.discard(response)
@@ -141,12 +143,12 @@ class HttpClient:
 
     async def close(self) -> None:
         """Abort all connections, and wait until they are closed."""
-        self.cut()
+        self.abort()
         # A connection whose response has just ended returns to the pool in this reactor iteration.
         await deferLater(self._reactor, 0)
         await self._pool.closeCachedConnections()
 
 
-def _encoded(url: str) -> bytes:
+def _encode_url(url: str) -> bytes:
     """Encode a URL for sending. Non-ASCII text is percent-encoded, and existing escapes are preserved."""
     return (url if url.isascii() else quote(url, safe="%/:=&?~#+!$,;'@()*[]")).encode("ascii")

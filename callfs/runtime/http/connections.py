@@ -26,7 +26,7 @@ from zope.interface import implementer
 T = TypeVar("T")
 
 _READ_BYTES = 256 * 1024
-_NEXT_ADDRESS_SECONDS = 0.1
+_ATTEMPT_DELAY_SECONDS = 0.1
 
 
 class _Connection(ProtocolWrapper):
@@ -78,7 +78,7 @@ class _Connection(ProtocolWrapper):
     def stopProducing(self) -> None:
         self.loseConnection()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Abort the connection, and notify its protocol immediately instead of in the next reactor iteration."""
         self.loseConnection()
         self.connectionLost(Failure(ConnectionAborted()))
@@ -149,7 +149,7 @@ class Connections:
         for attempt in list(self._attempts):
             attempt.cancel()
         for connection in list(self.open):
-            connection.cut()
+            connection.abort()
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
         key = (uri.scheme, uri.host, uri.port)
@@ -162,27 +162,27 @@ class Connections:
         connected: Deferred[Any] = endpoint.connect(_WrappingFactory(factory, self))
         self._attempts.add(connected)
 
-        def ended(result: T) -> T:
+        def on_done(result: T) -> T:
             self._attempts.discard(connected)
             return result
 
-        connected.addBoth(ended)
+        connected.addBoth(on_done)
         return connected.addCallback(lambda connection: connection.wrappedProtocol)
 
     def _endpoint(self, uri: URI) -> IStreamClientEndpoint:
-        plain = self._plain(uri.host.strip(b"[]").decode("ascii"), uri.port)
+        plain = self._tcp_endpoint(uri.host.strip(b"[]").decode("ascii"), uri.port)
         if uri.scheme != b"https":
             return plain
         creator = self._policy.creatorForNetloc(uri.host.strip(b"[]"), uri.port)
         secured: IStreamClientEndpoint = wrapClientTLS(creator, plain)
         return secured
 
-    def _plain(self, host: str, port: int) -> IStreamClientEndpoint:
+    def _tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
         """Return a TCP endpoint. IP addresses bypass ``HostnameEndpoint``, which is slow to report a failure."""
         if isIPAddress(host):
             return TCP4ClientEndpoint(self._reactor, host, port, timeout=self._connect_seconds)
         if isIPv6Address(host):
             return TCP6ClientEndpoint(self._reactor, host, port, timeout=self._connect_seconds)
         return HostnameEndpoint(
-            self._reactor, host, port, self._connect_seconds, attemptDelay=_NEXT_ADDRESS_SECONDS
+            self._reactor, host, port, self._connect_seconds, attemptDelay=_ATTEMPT_DELAY_SECONDS
         )

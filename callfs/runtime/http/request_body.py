@@ -25,26 +25,26 @@ class RequestBody:
 
     def __init__(self, length: int | None = None) -> None:
         self.length = UNKNOWN_LENGTH if length is None else length
-        self.begun: Deferred[None] = Deferred()
+        self.started: Deferred[None] = Deferred()
         self.on_progress: Callable[[], None] | None = None
         self._consumer: IConsumer | None = None
-        self._ended: Deferred[None] = Deferred()
-        self._room = Signal()
+        self._finished: Deferred[None] = Deferred()
+        self._writable = Signal()
         self._paused = False
 
     def startProducing(self, consumer: IConsumer) -> Deferred[None]:
         self._consumer = consumer
-        if not self.begun.called:
-            self.begun.callback(None)
+        if not self.started.called:
+            self.started.callback(None)
         # A callback of ``started`` may have just aborted the request, before there was anything to cancel.
-        return self._ended if self._consumer is not None else fail(CancelledError())
+        return self._finished if self._consumer is not None else fail(CancelledError())
 
     def pauseProducing(self) -> None:
         self._paused = True
 
     def resumeProducing(self) -> None:
         self._paused = False
-        self._room.fire()
+        self._writable.fire()
 
     def stopProducing(self) -> None:
         self.stop()
@@ -52,9 +52,9 @@ class RequestBody:
     def stop(self) -> None:
         """Discard all further writes."""
         self._consumer = None
-        if not self.begun.called:
-            self.begun.callback(None)
-        self._room.fire()
+        if not self.started.called:
+            self.started.callback(None)
+        self._writable.fire()
 
     def write(self, data: bytes) -> Deferred[None] | None:
         """
@@ -66,20 +66,20 @@ class RequestBody:
         if self.on_progress is not None:
             self.on_progress()
         self._consumer.write(data)
-        return self._room.wait() if self._paused else None
+        return self._writable.wait() if self._paused else None
 
-    async def write_all(self, pieces: Iterable[bytes]) -> None:
+    async def write_all(self, chunks: Iterable[bytes]) -> None:
         """Send the whole body once a connection is available. Return early if the connection ends."""
-        await self.begun
-        for piece in pieces:
+        await self.started
+        for chunk in chunks:
             if self._consumer is None:
                 return
-            room = self.write(piece)
-            if room is not None:
-                await room
+            writable = self.write(chunk)
+            if writable is not None:
+                await writable
         self.end()
 
     def end(self) -> None:
         """Mark the body as complete."""
-        if not self._ended.called:
-            self._ended.callback(None)
+        if not self._finished.called:
+            self._finished.callback(None)

@@ -21,7 +21,7 @@ class BodyFailed(Exception):
     """The rest of the body cannot be received. The message gives the reason."""
 
 
-class BodySilent(BodyFailed):
+class BodyTimeout(BodyFailed):
     """No data arrived within the inactivity timeout."""
 
     def __init__(self) -> None:
@@ -48,25 +48,25 @@ class ResponseBody(Protocol):
         self,
         response: IResponse,
         clock: IReactorTime,
-        silence_seconds: float,
+        inactivity_seconds: float,
         *,
         buffer_bytes: int,
         first_bytes: int | None = None,
         position: int = 0,
     ) -> None:
         self.position = position
-        self.kept_waiting = False
-        self._missing: float = response.length if isinstance(response.length, int) else float("inf")
+        self.was_paused_long = False
+        self._remaining: float = response.length if isinstance(response.length, int) else float("inf")
         self._clock = clock
-        self._silence_seconds = silence_seconds
+        self._inactivity_seconds = inactivity_seconds
         self._buffer_bytes = buffer_bytes
-        self._most_bytes = buffer_bytes if first_bytes is None else first_bytes
-        self._pieces: deque[bytes] = deque()
+        self._limit_bytes = buffer_bytes if first_bytes is None else first_bytes
+        self._chunks: deque[bytes] = deque()
         self._buffered = 0
         self._paused_at: float | None = None
         self._is_complete = False
         self._failure = ""
-        self._news = Signal()
+        self._changed = Signal()
         response.deliverBody(self)
 
     # Methods called by Twisted.
@@ -74,12 +74,12 @@ class ResponseBody(Protocol):
     def dataReceived(self, data: bytes) -> None:
         if self._failure:
             return
-        self._pieces.append(data)
-        self._missing -= len(data)
+        self._chunks.append(data)
+        self._remaining -= len(data)
         self._buffered += len(data)
-        if self._buffered >= self._most_bytes and self._paused_at is None:
+        if self._buffered >= self._limit_bytes and self._paused_at is None:
             self.pause()
-        self._news.fire()
+        self._changed.fire()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not self._failure:
@@ -87,7 +87,7 @@ class ResponseBody(Protocol):
             self._is_complete = reason.check(ResponseDone, PotentialDataLoss) is not None
             self._failure = "" if self._is_complete else "the connection ended"
         self._paused_at = None
-        self._news.fire()
+        self._changed.fire()
 
     # Methods called by the reader.
 
@@ -99,59 +99,59 @@ class ResponseBody(Protocol):
     @property
     def is_arriving(self) -> bool:
         """Whether more of the body is expected."""
-        return self._missing > 0 and not self._is_complete and not self._failure
+        return self._remaining > 0 and not self._is_complete and not self._failure
 
-    async def read(self, most: int) -> bytes:
+    async def read(self, max_bytes: int) -> bytes:
         """
         Return up to ``max_bytes`` as soon as any data is available, or ``b""`` at the end of the body.
 
         :raises BodyTimeout: no data arrived within the inactivity timeout.
         :raises BodyFailed: the body was truncated. All data before that point has been returned.
         """
-        while not self._pieces:
+        while not self._chunks:
             if self._is_complete:
                 return b""
             if self._failure:
                 raise BodyFailed(self._failure)
             self._resume()
-            await with_timeout(self._news.wait(), self._silence_seconds, self._clock, BodySilent)
-        return self.read_nowait(most)
+            await with_timeout(self._changed.wait(), self._inactivity_seconds, self._clock, BodyTimeout)
+        return self.read_nowait(max_bytes)
 
-    def read_nowait(self, most: int) -> bytes:
+    def read_nowait(self, max_bytes: int) -> bytes:
         """Return up to ``max_bytes`` of buffered data without waiting."""
         taken: list[bytes] = []
         size = 0
-        while self._pieces and size < most:
-            piece = self._pieces.popleft()
-            if len(piece) > most - size:
-                self._pieces.appendleft(piece[most - size :])
-                piece = piece[: most - size]
-            taken.append(piece)
-            size += len(piece)
+        while self._chunks and size < max_bytes:
+            chunk = self._chunks.popleft()
+            if len(chunk) > max_bytes - size:
+                self._chunks.appendleft(chunk[max_bytes - size :])
+                chunk = chunk[: max_bytes - size]
+            taken.append(chunk)
+            size += len(chunk)
         self._buffered -= size
         self.position += size
-        self._most_bytes = self._buffer_bytes
+        self._limit_bytes = self._buffer_bytes
         self._resume()
         return taken[0] if len(taken) == 1 else b"".join(taken)
 
-    async def read_all(self, most: int) -> bytes:
+    async def read_all(self, max_bytes: int) -> bytes:
         """
         Read a short body completely. If that fails, abort the connection.
 
         :raises BodyFailed: the body was truncated or is longer than ``max_bytes``.
         """
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         size = 0
         try:
-            while piece := await self.read(most + 1):
-                pieces.append(piece)
-                size += len(piece)
-                if size > most:
-                    raise BodyFailed(f"the body is longer than {most} bytes")
+            while chunk := await self.read(max_bytes + 1):
+                chunks.append(chunk)
+                size += len(chunk)
+                if size > max_bytes:
+                    raise BodyFailed(f"the body is longer than {max_bytes} bytes")
         except BaseException:
             self.abort()
             raise
-        return b"".join(pieces)
+        return b"".join(chunks)
 
     def pause(self) -> None:
         """Stop receiving until the buffered data has been read."""
@@ -163,21 +163,21 @@ class ResponseBody(Protocol):
         """
         Return the buffered data. The caller reads the rest from the socket and calls :meth:`abort` to close it.
         """
-        pieces = list(self._pieces)
-        self._pieces.clear()
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        chunks = list(self._chunks)
+        self._chunks.clear()
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def abort(self) -> None:
         """Discard the rest of the body. The connection is reused only if the whole body has arrived."""
-        self._pieces.clear()
+        self._chunks.clear()
         self._buffered = 0
         if self.is_arriving:
             self._failure = "the transfer was aborted"
             self.transport.loseConnection()
-        self._news.fire()
+        self._changed.fire()
 
     def _resume(self) -> None:
-        if self._paused_at is not None and self._buffered <= self._most_bytes // 2:
-            self.kept_waiting = self._clock.seconds() - self._paused_at >= _LONG_PAUSE_SECONDS
+        if self._paused_at is not None and self._buffered <= self._limit_bytes // 2:
+            self.was_paused_long = self._clock.seconds() - self._paused_at >= _LONG_PAUSE_SECONDS
             self._paused_at = None
             self.transport.resumeProducing()

@@ -27,7 +27,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
-from callfs.runtime.tcp import transport_below
+from callfs.runtime.tcp import underlying_transport
 from callfs.web.http.access_log import report_refusal
 from callfs.web.http.context import Context, Upgraded
 from callfs.web.http.door import TLS_RECORD
@@ -212,7 +212,7 @@ class Channel(ResponseWriter):
             self._body_paused = False
             self._decoder = decoder(head.body_length)
             if head.body_length is None or head.body_length > _READ_BYTES:
-                transport_below(self.transport).bufferSize = _BODY_READ_BYTES
+                underlying_transport(self.transport).bufferSize = _BODY_READ_BYTES
             if rest:
                 self._feed(rest)
             if self._client_finished and not body.complete:
@@ -241,7 +241,7 @@ class Channel(ResponseWriter):
             self._state = _BUSY
             self._decoder = None
             self._input = rest
-            transport_below(self.transport).bufferSize = _READ_BYTES
+            underlying_transport(self.transport).bufferSize = _READ_BYTES
         body.received(content, complete)
 
     def _update_reading(self) -> None:

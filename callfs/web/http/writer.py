@@ -14,7 +14,7 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import DetachedSocket
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.tcp import all_taken, bytes_acked, socket_below, transport_below
+from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport, wait_until_acked
 from callfs.web.http import splice
 from callfs.web.http.context import Context
 from callfs.web.http.forwarded import plain_address
@@ -108,8 +108,8 @@ class ResponseWriter(Protocol):
     def connectionMade(self) -> None:
         self.peer_host = plain_address(getattr(self.transport.getPeer(), "host", ""))
         self._plain = plain_tcp_socket(self.transport)
-        self._socket = socket_below(self.transport)
-        if ITCPTransport.providedBy(transport_below(self.transport)):
+        self._socket = underlying_socket(self.transport)
+        if ITCPTransport.providedBy(underlying_transport(self.transport)):
             self.transport.setTcpNoDelay(True)
         self._join_transport()
 
@@ -294,7 +294,7 @@ class ResponseWriter(Protocol):
         self._send_held()
         self._wait_for_client(True)
         try:
-            return await all_taken(self.transport, self._context.clock)
+            return await wait_until_acked(self.transport, self._context.clock)
         finally:
             self._wait_for_client(False)
 

@@ -43,7 +43,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.errors import CallFSError
-from callfs.runtime.tcp import all_taken, bytes_acked, socket_below
+from callfs.runtime.tcp import bytes_acked, underlying_socket, wait_until_acked
 from callfs.web.errors import as_told
 from callfs.web.http.context import Context
 from callfs.web.http.forwarded import plain_address
@@ -105,7 +105,7 @@ class HTTP2Connection(Protocol):
 
     def connectionMade(self) -> None:
         self.peer_host = plain_address(getattr(self.transport.getPeer(), "host", ""))
-        self._socket = socket_below(self.transport)
+        self._socket = underlying_socket(self.transport)
         if self._socket is not None:
             self.transport.setTcpNoDelay(True)
         self.transport.registerProducer(self, True)
@@ -342,9 +342,9 @@ class HTTP2Connection(Protocol):
         """
         Wait for the whole connection, because TCP has no per-stream acknowledgments.
 
-        See :func:`callfs.runtime.tcp.all_taken`.
+        See :func:`callfs.runtime.tcp.wait_until_acked`.
         """
-        return await all_taken(self.transport, self._context.clock)
+        return await wait_until_acked(self.transport, self._context.clock)
 
     # Output.
 

@@ -25,7 +25,7 @@ from callfs.ids import is_blob_id
 from callfs.model import DEFAULT_CONTENT_TYPE, ByteRange
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.written_file import from_headers, next_blob_is_for
+from callfs.runtime.written_file import from_headers, set_written_path
 from callfs.web.errors import error_answer
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.resources import file_download
@@ -173,7 +173,7 @@ async def _stored(
     hashers: dict[str, Hasher] = {
         algorithm: hashlib.new(algorithm, usedforsecurity=False) for algorithm, _ in wanted if algorithm != "sha256"
     }
-    next_blob_is_for(from_headers(request.headers))
+    set_written_path(from_headers(request.headers))
     try:
         staged = await backend.stage(blob_id, _declared_size(request), tuple(hashers.values()))
     except ValueError:

@@ -29,7 +29,7 @@ from twisted.python.failure import Failure
 from txaio import tx
 from zope.interface import implementer
 
-from callfs.runtime.tcp import bytes_acked, socket_below, transport_below
+from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport
 from callfs.web.http.idle_timer import SLOWEST_READER, IdleTimer, ReaderTimer
 from callfs.web.websocket.backpressure import Outflow
 from callfs.web.websocket.close_codes import NORMAL, TOO_BIG, fitting
@@ -141,8 +141,8 @@ class TransferConnection(WebSocketServerProtocol):
     # Connection lifecycle.
 
     def connectionMade(self) -> None:
-        self._socket = socket_below(self.transport)
-        transport_below(self.transport).bufferSize = _READ_BYTES
+        self._socket = underlying_socket(self.transport)
+        underlying_transport(self.transport).bufferSize = _READ_BYTES
         super().connectionMade()
         self.transport.registerProducer(self._outflow, True)
 

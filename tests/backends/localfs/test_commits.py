@@ -19,7 +19,7 @@ from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.system_calls import Allocator
 from callfs.backends.localfs.whole_sync import SyncfsFlusher
 from callfs.errors import InsufficientStorage
-from callfs.runtime.durable_files import sync_folder
+from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.threads import ThreadRunner
 from tests.backends.localfs.test_files import files
 from tests.backends.support import new_folder, start_pool
@@ -89,7 +89,7 @@ class TogetherTests(TestCase):
         """Note it, or fail."""
         if path == self.broken:
             raise OSError(errno.EIO, "the disk fails", path)
-        sync_folder(path)
+        sync_directory(path)
         self.steps.append("folder")
 
     def commit(self, ids: Sequence[str]) -> list[Deferred[Any]]:

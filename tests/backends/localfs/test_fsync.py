@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from callfs.backends.localfs.fsync import DirectoryFsync
-from callfs.runtime.durable_files import sync_folder
+from callfs.runtime.durable_files import sync_directory
 from tests.support.waiting import eventually
 
 
@@ -123,4 +123,4 @@ def test_a_real_folder(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path)
     for name in ("file", "missing", "link"):
         with pytest.raises(OSError, match=name):
-            sync_folder(str(tmp_path / name))
+            sync_directory(str(tmp_path / name))

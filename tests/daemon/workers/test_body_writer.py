@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter, WriteInstruction, write_in_worker
 from callfs.daemon.workers.channel import Channel
-from callfs.runtime.threads import CallingThread
+from callfs.runtime.threads import SynchronousRunner
 from tests.backends.support import new_folder
 
 
@@ -21,7 +21,7 @@ class Tests(SynchronousTestCase):
         self.pieces: list[Deferred[bytes]] = []
         self.path = new_folder(self) / "file"
         self.path.write_bytes(b"begun:")
-        self.writer = BodyWriter(CallingThread())
+        self.writer = BodyWriter(SynchronousRunner())
 
     async def body(self) -> AsyncIterator[bytes]:
         """Piece after piece, when the client sends it."""

@@ -6,7 +6,7 @@ from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, MetadataUnavailab
 from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.fs.maintenance.janitor import Janitor
-from callfs.runtime.periodic_job import KICK_SECONDS
+from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
 from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started
 
 
@@ -76,7 +76,7 @@ class TestGarbage(JanitorCase):
         self.janitor.startService()
         await self.put("/f", b"old")
         await self.put("/f", b"new")
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await self.has_blobs(1)
         assert await self.content("/f") == b"new"
         await self.nothing_left()
@@ -99,7 +99,7 @@ class TestGarbage(JanitorCase):
             tries = self.backend.steps.passed["delete"]
             await self.advance(1)
             self.janitor.kick()
-            await self.advance(KICK_SECONDS)
+            await self.advance(TRIGGER_DELAY_SECONDS)
             assert self.backend.steps.passed["delete"] == tries
             await self.advance(MAX_RETRY_SECONDS)
         await self.has_blobs(0)
@@ -114,7 +114,7 @@ class TestGarbage(JanitorCase):
         self.janitor.startService()
         await settled(lambda: self.metrics.of["garbage_failed", "localfs"] == len(failing))
         await self.replaced(3)
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await self.has_blobs(len(failing))
         assert sorted(await self.blob_ids()) == sorted(failing)
         self.flushLoggedErrors(OSError)
@@ -163,7 +163,7 @@ class TestGarbage(JanitorCase):
         await self.replaced(1)
         for _ in range(5):
             self.janitor.kick()
-            await self.advance(KICK_SECONDS)
+            await self.advance(TRIGGER_DELAY_SECONDS)
         assert self.backend.steps.passed["delete"] == 1
         self.backend.steps.release("delete")
         await self.has_blobs(0)

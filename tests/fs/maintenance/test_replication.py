@@ -32,7 +32,7 @@ from callfs.fs.maintenance.replication import (
 from callfs.fs.read import AllCopiesMissing
 from callfs.metadata.commands import PostponeReplication
 from callfs.metadata.interfaces import ReplicationBacklog
-from callfs.runtime.periodic_job import KICK_SECONDS
+from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
 from tests.support.engine import ALICE, NODE, Feed, chunks, settled, started, upload
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
 
@@ -270,14 +270,14 @@ class TestBackground(BackgroundCase):
         await self.put_at(NODE, "/f")
         await self.idle()
         assert await self.places_of("/f") == [self.on(NODE)]
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await self.copied("/f")
 
     async def test_by_the_clock(self) -> None:
         """What another node's write ordered is found at the next turn."""
         self.replicator.startService()
         await self.put_at(NODE, "/f", b"old")
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await self.copied("/f")
         self.nodes[SECOND] = self.make_node(SECOND, on_replication_queued=lambda: None)
         await self.put_at(SECOND, "/f", b"new")
@@ -327,7 +327,7 @@ class TestBackground(BackgroundCase):
         await arrival
         await self.put_at(NODE, "/f", b"new")
         self.s3.steps.release("commit")
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await self.copied("/f")
         assert len(await self.ids_at(self.s3)) == 1
         await self.all_named()
@@ -427,7 +427,7 @@ class TestTriedAgain(BackgroundCase):
         before = self.s3.steps.passed["stage"]
         self.replicator.retry_now()
         self.replicator.retry_now()
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await arrival
         await self.idle()
         assert 0 < self.s3.steps.passed["stage"] - before <= RETRY_PAGE_SIZE
@@ -441,12 +441,12 @@ class TestTriedAgain(BackgroundCase):
         self.s3.steps.fail("commit", *[PeerUnavailable("s3 is down")] * 100)
         for expected in (RETRY_PAGE_SIZE, 2 * RETRY_PAGE_SIZE):
             self.replicator.retry_now()
-            await self.advance(KICK_SECONDS)
+            await self.advance(TRIGGER_DELAY_SECONDS)
             await settled(lambda expected=expected: self.metrics.of["replicated", "failed"] == expected)
             self.replicator.retry_now()
             await self.advance(INTERVAL_SECONDS / 2)
             assert self.metrics.of["replicated", "failed"] == expected
-            await self.advance(INTERVAL_SECONDS / 2 - KICK_SECONDS)
+            await self.advance(INTERVAL_SECONDS / 2 - TRIGGER_DELAY_SECONDS)
         await self.all_named()
 
     async def test_hurried_past_one_that_stays(self) -> None:
@@ -454,7 +454,7 @@ class TestTriedAgain(BackgroundCase):
         await self.postponed(10)
         await self.backend.inner.delete((await self.blob_of("/0")).id)
         self.replicator.retry_now()
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await settled(lambda: self.metrics.of["replicated", "made"] == 9)
         await settled(lambda: self.metrics.backlog is not None and self.metrics.backlog[:2] == (1, 1))
         assert self.metrics.of["replicated", "failed"] == 1
@@ -584,7 +584,7 @@ class TestStop(BackgroundCase):
         self.store.steps.hold("replications")
         arrival = self.store.steps.arrival("replications")
         self.replicator.kick()
-        await self.advance(KICK_SECONDS)
+        await self.advance(TRIGGER_DELAY_SECONDS)
         await arrival
         stopping = started(self.stopped(self.replicator))
         await self.idle()
