@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NoReturn
 
-from callfs.telemetry.redaction import MASK, Redaction
+from callfs.telemetry.redaction import MASK, Redactor
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class ConfigurationError(Exception):
 
 DEFAULT = "default"
 _MAX_VALUE_CHARACTERS = 60
-_REDACTION = Redaction()
+_REDACTION = Redactor()
 """Masks the password in a URL that was given for a key that does not allow one."""
 
 

@@ -204,7 +204,7 @@ class NodeService(Service):
 
     def _open_audit(self, path: Path) -> AuditLog:
         try:
-            return AuditLog(path, self.observer.masked)
+            return AuditLog(path, self.observer.mask_known_secrets)
         except OSError as error:
             raise StartupError(f"log.audit_path, {path}, can't be written: {error.strerror}") from error
 

@@ -51,10 +51,10 @@ class AuditLog:
         try:
             descriptor = os.open(self._path, _FLAGS, _MODE)
         except OSError as error:
-            self._tell(error)
+            self._report_failure(error)
             return
-        before, self._descriptor = self._descriptor, descriptor
-        os.close(before)
+        previous, self._descriptor = self._descriptor, descriptor
+        os.close(previous)
 
     def close(self) -> None:
         """Stop observing events and close the file."""
@@ -66,17 +66,17 @@ class AuditLog:
         """Write the event if it is an access event that names the path of an attempted change."""
         if event.get("event") != ACCESS_EVENT or "path" not in event:
             return
-        found = {name: event[name] for name in _FIELDS if event.get(name) not in (None, "")}
-        found["path"] = self._masked(event["path"])
+        fields = {name: event[name] for name in _FIELDS if event.get(name) not in (None, "")}
+        fields["path"] = self._masked(event["path"])
         try:
-            os.write(self._descriptor, json_line({"time": timestamp(event.get("log_time")), **found}).encode())
+            os.write(self._descriptor, json_line({"time": timestamp(event.get("log_time")), **fields}).encode())
             self._failed = False
         except OSError as error:
             if not self._failed:
                 self._failed = True
-                self._tell(error)
+                self._report_failure(error)
 
-    def _tell(self, error: OSError) -> None:
+    def _report_failure(self, error: OSError) -> None:
         self._log.error(
             "the audit log {file} can't be written: {reason}. Requests are being served without auditing; fix "
             "the problem, then reload the configuration (SIGHUP)",

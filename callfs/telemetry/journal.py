@@ -19,11 +19,11 @@ from typing import Any
 ADDRESS = "/run/systemd/journal/socket"
 
 _PRIORITIES = {"debug": 7, "info": 6, "warn": 4, "error": 3, "critical": 2}
-_IN_EACH_ENTRY = frozenset(("time", "level", "message"))
-_LONGEST_NAME = 64
+_STANDARD_FIELDS = frozenset(("time", "level", "message"))
+_MAX_NAME_LENGTH = 64
 
 
-def leads_to_journal(fd: int, environ: Mapping[str, str]) -> bool:
+def is_journal_stream(fd: int, environ: Mapping[str, str]) -> bool:
     """Return whether ``fd`` is the descriptor that systemd connected to the journal."""
     try:
         found = os.fstat(fd)
@@ -54,16 +54,16 @@ class Journal:
         :param text: the event's formatted line or lines.
         """
         try:
-            self._socket.sendto(entry(record, text), socket.MSG_DONTWAIT, self._address)
+            self._socket.sendto(encode_entry(record, text), socket.MSG_DONTWAIT, self._address)
         except OSError:
             self._write(f"<{_priority(record)}>{text}")
 
 
-def entry(record: Mapping[str, Any], text: str) -> bytes:
+def encode_entry(record: Mapping[str, Any], text: str) -> bytes:
     """Encode an event in the native journal protocol."""
     fields = {"MESSAGE": text.rstrip("\n"), "PRIORITY": str(_priority(record)), "SYSLOG_IDENTIFIER": "callfs"}
     for name, value in record.items():
-        if name not in _IN_EACH_ENTRY and value is not None:
+        if name not in _STANDARD_FIELDS and value is not None:
             fields[_field_name(name)] = value if isinstance(value, str) else json.dumps(value)
     return b"".join(_field(name, value.encode("utf-8", "backslashreplace")) for name, value in fields.items())
 
@@ -80,4 +80,4 @@ def _field(name: str, value: bytes) -> bytes:
 
 @lru_cache(1000)
 def _field_name(name: str) -> str:
-    return ("CALLFS_" + re.sub(r"[^A-Z0-9_]", "_", name.upper()))[:_LONGEST_NAME]
+    return ("CALLFS_" + re.sub(r"[^A-Z0-9_]", "_", name.upper()))[:_MAX_NAME_LENGTH]

@@ -15,7 +15,7 @@ from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from callfs.telemetry.redaction import MASK, SHORT_TEXT, Redaction, hides
+from callfs.telemetry.redaction import MASK, MAX_CACHED_LENGTH, Redactor, is_secret_field
 
 ACCESS_EVENT = "request"
 """The event that is logged at the end of every HTTP request."""
@@ -29,14 +29,14 @@ _ORDER = {level: position for position, level in enumerate(LogLevel.iterconstant
 _INFO = _ORDER[LogLevel.info]
 # Fields that the legacy twisted.python.log system adds to an event.
 _LEGACY_FIELDS = frozenset(("message", "time", "system", "format", "isError", "failure", "why"))
-_OWN_FIELDS = frozenset(("time", "level", "namespace", "message", "error", "traceback"))
+_STANDARD_FIELDS = frozenset(("time", "level", "namespace", "message", "error", "traceback"))
 _ENCODER = json.JSONEncoder(ensure_ascii=True, allow_nan=False, separators=(",", ":"))
 _CONTAINERS = (dict, list, tuple, set, frozenset)
-_CHATTER = ("twisted.", "log_legacy")
+_NOISY_NAMESPACES = ("twisted.", "log_legacy")
 _TWISTED_FIELDS = ("log_logger", "log_level", "log_namespace", "log_source", "log_format", "log_time")
 """Fields that :meth:`twisted.logger.Logger.emit` adds to an event."""
 
-_FROM_OUTSIDE = ("user", "client_address", "link_of", "origin_request_id", "origin_user")
+_UNTRUSTED_FIELDS = ("user", "client_address", "link_of", "origin_request_id", "origin_user")
 """Fields of an access event whose values can be influenced from outside this server."""
 
 _MAX_TEXT = 16 * 1024
@@ -84,34 +84,34 @@ class LogObserver:
 
     def set_level(self, level: str) -> None:
         """Set the minimum level of the events that are written."""
-        self._least = _ORDER[LEVELS[level]]
+        self._min_level = _ORDER[LEVELS[level]]
 
     def set_format(self, format: str) -> None:
         """Set the output format."""
         if format not in FORMATS:
             raise ValueError("unknown log format")
         self._render = json_line if format == "json" else console_lines
-        self._render_access = quick_json_line if format == "json" else console_lines
+        self._render_access = fast_json_line if format == "json" else console_lines
 
     def set_secrets(self, secrets: Iterable[str]) -> None:
         """Replace the set of secrets that are redacted."""
-        self._redaction = Redaction(secrets)
+        self._redaction = Redactor(secrets)
 
     def redacted(self, text: str) -> str:
         """Redact the secrets in text that is sent somewhere other than the log."""
         return self._redaction.text(text)
 
-    def masked(self, path: str) -> str:
+    def mask_known_secrets(self, path: str) -> str:
         """Mask the known secrets in a path, but not text that merely looks like a secret."""
-        return self._redaction.known(path)
+        return self._redaction.mask_known(path)
 
     def __call__(self, event: LogEvent) -> None:
         """Write one event, unless it is below the minimum level."""
         if event.get("event") == ACCESS_EVENT:
-            if self._least <= _INFO:
+            if self._min_level <= _INFO:
                 self._write_access(event)
             return
-        if _ORDER.get(_level(event), self._least) < self._least:
+        if _ORDER.get(_level(event), self._min_level) < self._min_level:
             return
         try:
             fields = record(event, self._redaction)
@@ -138,12 +138,12 @@ class LogObserver:
 def _level(event: LogEvent) -> Any:
     """Return an event's level. Twisted's own info events, such as connection retries, are demoted to debug."""
     level = event.get("log_level", LogLevel.info)
-    if level is LogLevel.info and str(event.get("log_namespace", "")).startswith(_CHATTER):
+    if level is LogLevel.info and str(event.get("log_namespace", "")).startswith(_NOISY_NAMESPACES):
         return LogLevel.debug
     return level
 
 
-def record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
+def record(event: LogEvent, redaction: Redactor) -> dict[str, Any]:
     """
     Convert an event to a record of redacted, JSON-compatible values, with the standard fields first.
 
@@ -154,27 +154,27 @@ def record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
         "time": timestamp(event.get("log_time")),
         "level": level.name,
         "namespace": redaction.text(str(event.get("log_namespace") or "-")),
-        "message": _clipped(redaction.text(_message(event, redaction))),
+        "message": _truncate(redaction.text(_message(event, redaction))),
     }
     failure = event.get("log_failure")
     if isinstance(failure, Failure):
-        result["error"] = _clipped(
-            redaction.text(_safely(lambda: f"{type(failure.value).__name__}: {failure.value}"))
+        result["error"] = _truncate(
+            redaction.text(_safe_str(lambda: f"{type(failure.value).__name__}: {failure.value}"))
         )
-        result["traceback"] = _clipped(redaction.text(_safely(failure.getTraceback)))
+        result["traceback"] = _truncate(redaction.text(_safe_str(failure.getTraceback)))
     for name, value in event.items():
-        shown = _shown_name(name)
-        if shown:
-            if hides(name):
-                result[shown] = MASK
-            elif type(value) is str and len(value) <= SHORT_TEXT:  # common case, inlined for speed
-                result[shown] = redaction.short_text(value)
+        output_name = _output_name(name)
+        if output_name:
+            if is_secret_field(name):
+                result[output_name] = MASK
+            elif type(value) is str and len(value) <= MAX_CACHED_LENGTH:  # common case, inlined for speed
+                result[output_name] = redaction.short_text(value)
             else:
-                result[shown] = _plain(value, redaction, _MAX_DEPTH)
+                result[output_name] = _to_json_value(value, redaction, _MAX_DEPTH)
     return result
 
 
-def access_record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
+def access_record(event: LogEvent, redaction: Redactor) -> dict[str, Any]:
     """
     Convert an access event like :func:`record`, but three times faster, because its fields are known and simple.
 
@@ -183,7 +183,7 @@ def access_record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
     """
     second, fraction = divmod(round(event["log_time"] * 1_000_000), 1_000_000)
     result: dict[str, Any] = {
-        "time": f"{_second(second)}.{str(fraction).zfill(6)}Z",
+        "time": f"{_format_second(second)}.{str(fraction).zfill(6)}Z",
         "level": "info",
         "namespace": event["log_namespace"],
         "message": event["log_format"],
@@ -191,69 +191,69 @@ def access_record(event: LogEvent, redaction: Redaction) -> dict[str, Any]:
     }
     for name in _TWISTED_FIELDS:
         result.pop(name, None)
-    for name in _FROM_OUTSIDE:
+    for name in _UNTRUSTED_FIELDS:
         if name in result and (value := result[name]):
             result[name] = redaction.text(value)
     if "path" in result:
-        result["path"] = redaction.known(result["path"])
+        result["path"] = redaction.mask_known(result["path"])
     return result
 
 
 @lru_cache(1000)
-def _shown_name(name: str) -> str:
+def _output_name(name: str) -> str:
     """Return the name of a field in the log, or an empty string if the field is omitted."""
     if name.startswith("log_") or name in _LEGACY_FIELDS:
         return ""
-    return name + "_" if name in _OWN_FIELDS else name
+    return name + "_" if name in _STANDARD_FIELDS else name
 
 
 def timestamp(seconds: float | None) -> str | None:
     """Format a Unix time as RFC 3339 in UTC with microseconds. Return ``None`` if the value is not a valid time."""
     try:
-        instant = None if seconds is None else datetime.fromtimestamp(seconds, UTC)
+        moment = None if seconds is None else datetime.fromtimestamp(seconds, UTC)
     except (ValueError, TypeError, OverflowError, OSError):
         return None
-    return None if instant is None else instant.isoformat(timespec="microseconds").removesuffix("+00:00") + "Z"
+    return None if moment is None else moment.isoformat(timespec="microseconds").removesuffix("+00:00") + "Z"
 
 
 @lru_cache(1)
-def _second(instant: int) -> str:
+def _format_second(unix_second: int) -> str:
     """
     Format a second as RFC 3339 without the zone. It is cached, as most events share a second with the last one.
     """
-    return datetime.fromtimestamp(instant, UTC).isoformat()[:19]
+    return datetime.fromtimestamp(unix_second, UTC).isoformat()[:19]
 
 
-def _message(event: LogEvent, redaction: Redaction) -> str:
+def _message(event: LogEvent, redaction: Redactor) -> str:
     text = event.get("log_format")
     if isinstance(text, str) and "{" not in text and "}" not in text:
         return text
-    if any(hides(name) or isinstance(value, _CONTAINERS) for name, value in event.items()):
-        event = {name: _showable(name, value, redaction) for name, value in event.items()}
-    return _safely(lambda: formatEvent(event))
+    if any(is_secret_field(name) or isinstance(value, _CONTAINERS) for name, value in event.items()):
+        event = {name: _redact_field(name, value, redaction) for name, value in event.items()}
+    return _safe_str(lambda: formatEvent(event))
 
 
-def _showable(name: str, value: object, redaction: Redaction) -> object:
-    if hides(name):
+def _redact_field(name: str, value: object, redaction: Redactor) -> object:
+    if is_secret_field(name):
         return MASK
-    return _plain(value, redaction, _MAX_DEPTH) if isinstance(value, _CONTAINERS) else value
+    return _to_json_value(value, redaction, _MAX_DEPTH) if isinstance(value, _CONTAINERS) else value
 
 
-def _safely(text: Callable[[], object]) -> str:
+def _safe_str(text: Callable[[], object]) -> str:
     try:
         return str(text())
     except Exception as error:
         return f"<unprintable: {type(error).__name__}>"
 
 
-def _clipped(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= _MAX_TEXT else f"{text[:_MAX_TEXT]}... ({len(text)} characters)"
 
 
-def _plain(value: object, redaction: Redaction, depth: int) -> Any:
+def _to_json_value(value: object, redaction: Redactor, depth: int) -> Any:
     """Convert a value to a redacted, JSON-compatible value of bounded size."""
     if isinstance(value, str):
-        return _clipped(redaction.text(value))
+        return _truncate(redaction.text(value))
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, int):
@@ -262,22 +262,23 @@ def _plain(value: object, redaction: Redaction, depth: int) -> Any:
     if type(value) is float and abs(value) < float("inf"):
         return value
     if isinstance(value, bytes):
-        return _clipped(redaction.text(value.decode("utf-8", "backslashreplace")))
+        return _truncate(redaction.text(value.decode("utf-8", "backslashreplace")))
     if depth and isinstance(value, Mapping):
-        return _plain_map(value, redaction, depth)
+        return _to_json_object(value, redaction, depth)
     if depth and isinstance(value, list | tuple | set | frozenset):
         entries = [
-            _plain(entry, redaction, depth - 1) for _, entry in zip(range(_MAX_ENTRIES), value, strict=False)
+            _to_json_value(entry, redaction, depth - 1)
+            for _, entry in zip(range(_MAX_ENTRIES), value, strict=False)
         ]
         return [*entries, "..."] if len(value) > _MAX_ENTRIES else entries
-    return _clipped(redaction.text(_safely(lambda: repr(value))))
+    return _truncate(redaction.text(_safe_str(lambda: repr(value))))
 
 
-def _plain_map(value: Mapping[Any, Any], redaction: Redaction, depth: int) -> dict[str, Any]:
+def _to_json_object(value: Mapping[Any, Any], redaction: Redactor, depth: int) -> dict[str, Any]:
     result: dict[str, Any] = {}
     for _, (name, entry) in zip(range(_MAX_ENTRIES), value.items(), strict=False):
-        text = redaction.text(_safely(name.__str__))
-        result[text] = MASK if hides(text) else _plain(entry, redaction, depth - 1)
+        text = redaction.text(_safe_str(name.__str__))
+        result[text] = MASK if is_secret_field(text) else _to_json_value(entry, redaction, depth - 1)
     return result
 
 
@@ -290,7 +291,7 @@ def json_line(record: Mapping[str, Any]) -> str:
     return _ENCODER.encode(record) + "\n"
 
 
-def quick_json_line(record: Mapping[str, Any]) -> str:
+def fast_json_line(record: Mapping[str, Any]) -> str:
     """Format a record like :func:`json_line`, but faster. Values must be strings, numbers or booleans."""
     line = msgspec.json.encode(record)
     return line.decode("ascii") + "\n" if line.isascii() else json_line(record)

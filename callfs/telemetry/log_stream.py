@@ -14,12 +14,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from threading import RLock
 
-from callfs.telemetry.journal import Journal, leads_to_journal
+from callfs.telemetry.journal import Journal, is_journal_stream
 from callfs.telemetry.log import LogObserver, timestamp
 from callfs.telemetry.shared_output import SharedOutput
 
 _STDOUT = 1
-_JOINED_BYTES = select.PIPE_BUF - 256
+_MAX_BATCH_BYTES = select.PIPE_BUF - 256
 """Maximum size of a batch of lines. A pipe accepts it atomically, even with a lost-events notice prepended."""
 
 
@@ -41,10 +41,10 @@ class LogStream:
         self._lock = RLock()
         self._writing = False
         self._lines: deque[bytes] = deque()
-        self._rest = b""
+        self._remainder = b""
         self._lost = 0
-        self._told = 0
-        self._whole_bytes = _surely_whole(fd)
+        self._reported = 0
+        self._atomic_bytes = _atomic_write_size(fd)
         self._shared: SharedOutput | None = None
 
     def lost_events(self) -> int:
@@ -58,9 +58,9 @@ class LogStream:
         :param files: the result of :func:`callfs.telemetry.shared_output.shared_files`, the same in every process.
         """
         with self._lock:
-            self._shared = SharedOutput(files, self._send, self._whole_bytes)
-            if self._rest:
-                self._shared.write(self._rest)
+            self._shared = SharedOutput(files, self._send, self._atomic_bytes)
+            if self._remainder:
+                self._shared.write(self._remainder)
 
     def hold(self, text: str) -> None:
         """Buffer the lines of an event, to be written together with the event that follows immediately."""
@@ -73,41 +73,41 @@ class LogStream:
             while self._lines and not self._writing:
                 self._writing = True
                 try:
-                    self._write(self._next_lines())
+                    self._write(self._next_batch())
                 finally:
                     self._writing = False
 
-    def _next_lines(self) -> list[bytes]:
+    def _next_batch(self) -> list[bytes]:
         """Remove and return as many buffered events as fit into one write."""
-        lines, taken, size = self._lines, list[bytes](), 0
-        while lines and ((size := size + len(lines[0])) <= _JOINED_BYTES or not taken):
-            taken.append(lines.popleft())
-        return taken
+        lines, batch, size = self._lines, list[bytes](), 0
+        while lines and ((size := size + len(lines[0])) <= _MAX_BATCH_BYTES or not batch):
+            batch.append(lines.popleft())
+        return batch
 
     def _write(self, events: Sequence[bytes]) -> None:
-        untold = self._lost - self._told
-        data = b"".join((_notice(untold), *events) if untold else events)
-        if self._write_alone(data) if self._shared is None else self._shared.write(data):
-            self._told += untold
+        unreported = self._lost - self._reported
+        data = b"".join((_lost_events_notice(unreported), *events) if unreported else events)
+        if self._write_unshared(data) if self._shared is None else self._shared.write(data):
+            self._reported += unreported
         else:
             self._lost += len(events)
 
-    def _write_alone(self, data: bytes) -> bool:
+    def _write_unshared(self, data: bytes) -> bool:
         """Write ``data``, buffering any remainder. Return false if an earlier remainder still cannot be written."""
-        if self._rest and not self._send_rest():
+        if self._remainder and not self._flush_remainder():
             return False
-        self._rest = data
-        self._send_rest()
+        self._remainder = data
+        self._flush_remainder()
         return True
 
-    def _send_rest(self) -> bool:
+    def _flush_remainder(self) -> bool:
         """Try to write the buffered remainder, and return whether all of it was written."""
-        while self._rest:
+        while self._remainder:
             try:
-                written = self._send(self._rest)
+                written = self._send(self._remainder)
             except OSError:
                 return False
-            self._rest = self._rest[written:]
+            self._remainder = self._remainder[written:]
         return True
 
 
@@ -120,7 +120,7 @@ def standard_output() -> LogObserver:
     """
     if sys.stdout is None:
         return observer_on(os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC))
-    if leads_to_journal(_STDOUT, os.environ):
+    if is_journal_stream(_STDOUT, os.environ):
         stream = LogStream(_STDOUT)
         write_fields = Journal(stream.write).write
         observer = LogObserver(stream.write, lost_events=stream.lost_events, write_fields=write_fields)
@@ -138,7 +138,7 @@ def observer_on(fd: int) -> LogObserver:
     return observer
 
 
-def _notice(lost: int) -> bytes:
+def _lost_events_notice(lost: int) -> bytes:
     """Return the lost-events notice. It is JSON in either log format, so every line of a JSON log is an object."""
     event = {
         "time": timestamp(time.time()),
@@ -168,11 +168,11 @@ def _nonblocking_writer(fd: int) -> Callable[[bytes], int]:
             return partial(os.write, os.open(f"/proc/self/fd/{fd}", flags))
     except OSError:
         # The pipe belongs to another user, as in a container that runs as a different user.
-        return partial(_write_if_room, fd)
+        return partial(_write_if_writable, fd)
     return partial(os.write, fd)
 
 
-def _surely_whole(fd: int) -> int:
+def _atomic_write_size(fd: int) -> int:
     """Return the number of bytes that the kernel writes atomically to ``fd``."""
     try:
         return select.PIPE_BUF if stat.S_ISFIFO(os.fstat(fd).st_mode) else 0
@@ -180,7 +180,7 @@ def _surely_whole(fd: int) -> int:
         return 0
 
 
-def _write_if_room(fd: int, data: bytes) -> int:
+def _write_if_writable(fd: int, data: bytes) -> int:
     """Write at most one page, the amount that is guaranteed to fit if the kernel reports ``fd`` as writable."""
     poll = select.poll()
     poll.register(fd, select.POLLOUT)

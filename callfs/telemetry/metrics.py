@@ -36,11 +36,11 @@ class Metrics(MetricRegistry):
 
     def __init__(self) -> None:
         super().__init__()
-        self._make_request_metrics()
-        self._make_storage_metrics()
-        self._make_upkeep_metrics()
+        self._create_request_metrics()
+        self._create_storage_metrics()
+        self._create_maintenance_metrics()
 
-    def _make_request_metrics(self) -> None:
+    def _create_request_metrics(self) -> None:
         self._http_requests = self._counters(
             "callfs_http_requests_total", "Completed HTTP requests.", "method", "path", "status_code"
         )
@@ -55,8 +55,8 @@ class Metrics(MetricRegistry):
             "callfs_internal_requests_total", "Completed requests from peers.", "method", "path", "status_code"
         )
         self._open_requests = 0
-        under_way = self._gauge("callfs_http_requests_in_progress", "Requests in flight.")
-        under_way.set_function(lambda: self._open_requests)
+        in_flight = self._gauge("callfs_http_requests_in_progress", "Requests in flight.")
+        in_flight.set_function(lambda: self._open_requests)
         self._connections = self._gauge("callfs_http_connections", "Open client connections.")
         self._refused_connections = self._counter(
             "callfs_http_connections_refused_total", "Connections refused because of limits.max_connections."
@@ -65,7 +65,7 @@ class Metrics(MetricRegistry):
             "callfs_http_received_bytes_total", "Bytes received in request bodies."
         )
         self._sent_bytes = self._counter("callfs_http_sent_bytes_total", "Bytes sent in response bodies.")
-        self._wrong_keys = self._counter("callfs_auth_failures_total", "Requests with an invalid API key.")
+        self._auth_failures = self._counter("callfs_auth_failures_total", "Requests with an invalid API key.")
         self._rate_limited = self._counters("callfs_rate_limited_total", "Requests refused with 429.", "limit")
         self._open_uploads = self._gauge("callfs_open_uploads", "Uploads in flight.")
         self._unfinished_uploads = self._gauge(
@@ -79,7 +79,7 @@ class Metrics(MetricRegistry):
             "callfs_single_use_link_consumptions_total", "Attempts to use a single-use link.", "status"
         )
 
-    def _make_storage_metrics(self) -> None:
+    def _create_storage_metrics(self) -> None:
         self._backend_seconds = self._histograms(
             "callfs_backend_op_duration_seconds",
             "Duration of backend operations.",
@@ -87,7 +87,7 @@ class Metrics(MetricRegistry):
             "backend_type",
             "operation",
         )
-        self._backend_seconds.counters(
+        self._backend_seconds.export_counts(
             "callfs_backend_ops_total", "Operations on backends.", "backend_type", "operation"
         )
         self._metadata_seconds = self._histograms(
@@ -96,7 +96,7 @@ class Metrics(MetricRegistry):
             METADATA_BUCKETS,
             "operation",
         )
-        self._metadata_seconds.counters(
+        self._metadata_seconds.export_counts(
             "callfs_metadata_db_queries_total", "Operations on the metadata store.", "operation"
         )
         self._metadata_commits = self._counter(
@@ -114,7 +114,7 @@ class Metrics(MetricRegistry):
         )
         for operation in ("acquire", "release"):  # export from startup: small files may take no lock
             self._lock_operations[operation, "success"].inc(0)
-            self._lock_seconds[operation,].collected()
+            self._lock_seconds[operation,].snapshot()
         self._active_locks = 0
         self._gauge("callfs_active_locks", "Locks held by this node.").set_function(lambda: self._active_locks)
         self._file_operations = self._counters(
@@ -124,7 +124,7 @@ class Metrics(MetricRegistry):
             "callfs_errors_total", "Errors by component and type.", "component", "error_type"
         )
 
-    def _make_upkeep_metrics(self) -> None:
+    def _create_maintenance_metrics(self) -> None:
         self._files = self._gauge("callfs_files", "Files, counted every few minutes.")
         self._directories = self._gauge("callfs_directories", "Directories, counted every few minutes.")
         self._file_bytes = self._gauge("callfs_file_bytes", "Total file size, computed every few minutes.")
@@ -143,7 +143,7 @@ class Metrics(MetricRegistry):
         self._sweep_blobs = self._counters(
             "callfs_sweep_blobs_total", "Blobs that the orphan sweep acted on, by action.", "finding"
         )
-        self._sweep_unnamed = self._gauges(
+        self._sweep_orphaned = self._gauges(
             "callfs_sweep_unnamed_blobs", "Orphaned blobs found in the sweep's last pass.", "backend_type"
         )
         self._sweep_alarm = self._gauges(
@@ -226,9 +226,9 @@ class Metrics(MetricRegistry):
         """Count a connection that was refused because of ``limits.max_connections``."""
         self._refused_connections.inc()
 
-    def wrong_key(self) -> None:
+    def auth_failure(self) -> None:
         """Count a request with an invalid API key."""
-        self._wrong_keys.inc()
+        self._auth_failures.inc()
 
     def rate_limited(self, limit: str) -> None:
         """Count a request that was rejected by the named rate limit (``link_generate``, ``download``)."""
@@ -331,10 +331,10 @@ class Metrics(MetricRegistry):
         """Count expired and used links that were purged."""
         self._links_purged.inc(count)
 
-    def sweep_passed(self, unnamed: int, backend_type: str) -> None:
+    def sweep_passed(self, orphaned: int, backend_type: str) -> None:
         """Record a completed sweep of a backend and the number of orphaned blobs that it found."""
         self._sweep_passes.inc()
-        self._sweep_unnamed[backend_type,].set(unnamed)
+        self._sweep_orphaned[backend_type,].set(orphaned)
 
     def sweep_blobs(self, finding: SweepFinding, count: int) -> None:
         """Count blobs by the action that the sweep took on them."""

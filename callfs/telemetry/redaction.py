@@ -9,14 +9,14 @@ from functools import lru_cache
 from urllib.parse import quote, unquote
 
 MASK = "********"
-SHORTEST_SECRET = 6
+MIN_SECRET_LENGTH = 6
 """Shorter secrets are not searched for, because they would match ordinary words and make the log useless."""
 
-_HIDDEN_NAME = re.compile(
+_SECRET_FIELD_NAME = re.compile(
     r"authorization|token|secret|passw(or)?d|passphrase|cookie|credential|signature|api_?keys?|(^|[_-])keys?$|(^|[_-])dsn$",
     re.IGNORECASE,
 )
-_PRECEDED = re.compile(
+_PREFIXED_SECRET = re.compile(
     r"((?:/|%2f)download(?:/|%2f)|callfs\.bearer\.|\b(?:bearer|basic)\s+|\bpassword\s*=\s*|://[^/\s:@]*:(?=[^/\s@]*@))"
     r"(?!\{token\})[^\s\"'<>,;?#&/@]+",
     re.IGNORECASE,
@@ -30,17 +30,17 @@ _DSN_SECRET = re.compile(
     re.IGNORECASE,
 )
 # Most strings recur: methods, routes, users and addresses.
-_REMEMBERED_TEXTS = 1000
-SHORT_TEXT = 64
+_CACHE_SIZE = 1000
+MAX_CACHED_LENGTH = 64
 
 
 @lru_cache(1000)
-def hides(name: str) -> bool:
+def is_secret_field(name: str) -> bool:
     """Return whether a field with this name holds a secret."""
-    return _HIDDEN_NAME.search(name) is not None
+    return _SECRET_FIELD_NAME.search(name) is not None
 
 
-class Redaction:
+class Redactor:
     """
     A masker for a set of secrets.
 
@@ -48,23 +48,23 @@ class Redaction:
     """
 
     def __init__(self, secrets: Iterable[str] = ()) -> None:
-        wanted = {form for secret in secrets for form in _forms(secret)}
-        words = sorted(word for word in wanted if len(word) >= SHORTEST_SECRET)
+        variants = {form for secret in secrets for form in _encodings(secret)}
+        words = sorted(word for word in variants if len(word) >= MIN_SECRET_LENGTH)
         self._pattern = re.compile(_alternatives(words)) if words else None
         self._shortest = min(map(len, words), default=0)
-        self.short_text = lru_cache(_REMEMBERED_TEXTS)(self._masked)
+        self.short_text = lru_cache(_CACHE_SIZE)(self._mask_all)
         """A cached version of :meth:`text` for strings of up to :data:`MAX_CACHED_LENGTH` characters."""
 
     def text(self, text: str) -> str:
         """Return ``text`` with every secret masked."""
-        return self.short_text(text) if len(text) <= SHORT_TEXT else self._masked(text)
+        return self.short_text(text) if len(text) <= MAX_CACHED_LENGTH else self._mask_all(text)
 
-    def known(self, text: str) -> str:
+    def mask_known(self, text: str) -> str:
         """Return ``text`` with the known secrets masked, leaving text that merely looks like a secret."""
         return text if self._pattern is None or len(text) < self._shortest else self._pattern.sub(MASK, text)
 
-    def _masked(self, text: str) -> str:
-        text = self.known(text)
+    def _mask_all(self, text: str) -> str:
+        text = self.mask_known(text)
         # Substring checks cost a tenth as much as the regular expressions, and most strings match none of them.
         lowered = text.lower()
         if (
@@ -77,7 +77,7 @@ class Redaction:
             or "oauth_" in lowered
         ):
             text = _DSN_SECRET.sub(lambda found: (found[1] or found[2]) + MASK, text)
-            text = _PRECEDED.sub(rf"\g<1>{MASK}", text)
+            text = _PREFIXED_SECRET.sub(rf"\g<1>{MASK}", text)
         return text
 
 
@@ -97,11 +97,11 @@ def secrets_in_dsn(dsn: str) -> Iterator[str]:
         yield unquote(password[:end])
 
 
-def _forms(secret: str) -> tuple[str, ...]:
+def _encodings(secret: str) -> tuple[str, ...]:
     return secret, quote(secret, safe=""), json.dumps(secret)[1:-1], repr(secret)[1:-1]
 
 
-def _common_start(one: str, other: str) -> str:
+def _common_prefix(one: str, other: str) -> str:
     length = next(
         (i for i, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other))
     )
@@ -114,7 +114,7 @@ def _alternatives(words: Sequence[str]) -> str:
 
     The pattern is a trie, so matching a thousand keys costs little more than matching one.
     """
-    shared = _common_start(words[0], words[-1])
+    shared = _common_prefix(words[0], words[-1])
     if shared:
         return re.escape(shared) + _alternatives([word[len(shared) :] for word in words])
     if len(words) == 1:

@@ -49,14 +49,14 @@ class _WithoutCreated(Collector):
 class _ComputedCounter(Collector):
     """A counter whose value is read when metrics are collected."""
 
-    def __init__(self, name: str, text: str, read: Callable[[], int]) -> None:
+    def __init__(self, name: str, help_text: str, read: Callable[[], int]) -> None:
         self._name = name
-        self._text = text
+        self._help_text = help_text
         self._read = read
 
     def collect(self) -> Iterable[Metric]:
         """Return the counter's current value."""
-        return [CounterMetricFamily(self._name, self._text, value=self._read())]
+        return [CounterMetricFamily(self._name, self._help_text, value=self._read())]
 
 
 def exposition(registry: Collector) -> tuple[str, bytes]:
@@ -77,20 +77,20 @@ class MetricRegistry:
         """Return the content type and all series in the Prometheus text format 0.0.4."""
         return exposition(self.registry)
 
-    def _counter(self, name: str, text: str) -> Count:
-        return Counters(name, text, (), self.registry)[()]
+    def _counter(self, name: str, help_text: str) -> Count:
+        return Counters(name, help_text, (), self.registry)[()]
 
-    def _computed_counter(self, name: str, text: str, read: Callable[[], int]) -> None:
-        self.registry.register(_ComputedCounter(name, text, read))
+    def _computed_counter(self, name: str, help_text: str, read: Callable[[], int]) -> None:
+        self.registry.register(_ComputedCounter(name, help_text, read))
 
-    def _gauge(self, name: str, text: str) -> Gauge:
-        return Gauge(name, text, registry=self.registry)
+    def _gauge(self, name: str, help_text: str) -> Gauge:
+        return Gauge(name, help_text, registry=self.registry)
 
-    def _counters(self, name: str, text: str, *labels: str) -> Counters:
-        return Counters(name, text, labels, self.registry)
+    def _counters(self, name: str, help_text: str, *labels: str) -> Counters:
+        return Counters(name, help_text, labels, self.registry)
 
-    def _gauges(self, name: str, text: str, *labels: str) -> _Children[Gauge]:
-        return _Children(Gauge(name, text, labels, registry=self.registry))
+    def _gauges(self, name: str, help_text: str, *labels: str) -> _Children[Gauge]:
+        return _Children(Gauge(name, help_text, labels, registry=self.registry))
 
-    def _histograms(self, name: str, text: str, buckets: tuple[float, ...], *labels: str) -> Histograms:
-        return Histograms(name, text, buckets, labels, self.registry)
+    def _histograms(self, name: str, help_text: str, buckets: tuple[float, ...], *labels: str) -> Histograms:
+        return Histograms(name, help_text, buckets, labels, self.registry)

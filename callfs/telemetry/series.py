@@ -11,7 +11,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricF
 from prometheus_client.registry import Collector, CollectorRegistry
 from prometheus_client.utils import floatToGoString
 
-_MOST_NEW = 256
+_BATCH_SIZE = 256
 """Number of observations that are buffered and then counted as a batch, which takes the lock only once."""
 
 
@@ -49,10 +49,10 @@ class Distribution:
     def observe(self, value: float) -> None:
         """Record a value. This is thread-safe."""
         self._new.append(value)
-        if len(self._new) >= _MOST_NEW:
-            self._counted()
+        if len(self._new) >= _BATCH_SIZE:
+            self._flush()
 
-    def _counted(self) -> tuple[list[int], float]:
+    def _flush(self) -> tuple[list[int], float]:
         with self._lock:
             new = sorted(self._new)
             del self._new[: len(new)]  # other threads only append after these
@@ -64,13 +64,13 @@ class Distribution:
     @property
     def count(self) -> int:
         """The number of recorded values."""
-        return self._counted()[0][-1]
+        return self._flush()[0][-1]
 
-    def collected(self) -> tuple[list[tuple[str, float]], float]:
+    def snapshot(self) -> tuple[list[tuple[str, float]], float]:
         """
         Return the cumulative count for each bound, labeled as Prometheus formats it, and the sum of all values.
         """
-        counts, total = self._counted()
+        counts, total = self._flush()
         return list(zip(map(floatToGoString, self._bounds), map(float, counts), strict=True)), total
 
 
@@ -92,10 +92,10 @@ class Counters(dict[tuple[str, ...], Count]):
     :param labels: the label names.
     """
 
-    def __init__(self, name: str, text: str, labels: Sequence[str], registry: CollectorRegistry) -> None:
+    def __init__(self, name: str, help_text: str, labels: Sequence[str], registry: CollectorRegistry) -> None:
         super().__init__()
         self._name = name
-        self._text = text
+        self._help_text = help_text
         self._labels = labels
         registry.register(_Collector(self._collect))
 
@@ -103,7 +103,7 @@ class Counters(dict[tuple[str, ...], Count]):
         return self.setdefault(labels, Count())
 
     def _collect(self) -> Iterable[Metric]:
-        family = CounterMetricFamily(self._name, self._text, labels=self._labels)
+        family = CounterMetricFamily(self._name, self._help_text, labels=self._labels)
         for labels, count in list(self.items()):
             family.add_metric(labels, count.value)
         return [family]
@@ -118,11 +118,11 @@ class Histograms(dict[tuple[str, ...], Distribution]):
     """
 
     def __init__(
-        self, name: str, text: str, bounds: Sequence[float], labels: Sequence[str], registry: CollectorRegistry
+        self, name: str, help_text: str, bounds: Sequence[float], labels: Sequence[str], registry: CollectorRegistry
     ) -> None:
         super().__init__()
         self._name = name
-        self._text = text
+        self._help_text = help_text
         self._bounds = bounds
         self._labels = labels
         self._registry = registry
@@ -131,11 +131,11 @@ class Histograms(dict[tuple[str, ...], Distribution]):
     def __missing__(self, labels: tuple[str, ...]) -> Distribution:
         return self.setdefault(labels, Distribution(self._bounds))
 
-    def counters(self, name: str, text: str, *labels: str) -> None:
+    def export_counts(self, name: str, help_text: str, *labels: str) -> None:
         """Also export the observation counts as counters with the same labels, at no cost per observation."""
 
         def collect() -> Iterable[Metric]:
-            family = CounterMetricFamily(name, text, labels=labels)
+            family = CounterMetricFamily(name, help_text, labels=labels)
             for values, distribution in list(self.items()):
                 family.add_metric(values, distribution.count)
             return [family]
@@ -143,8 +143,8 @@ class Histograms(dict[tuple[str, ...], Distribution]):
         self._registry.register(_Collector(collect))
 
     def _collect(self) -> Iterable[Metric]:
-        family = HistogramMetricFamily(self._name, self._text, labels=self._labels)
+        family = HistogramMetricFamily(self._name, self._help_text, labels=self._labels)
         for labels, distribution in list(self.items()):
-            buckets, total = distribution.collected()
+            buckets, total = distribution.snapshot()
             family.add_metric(labels, buckets, total)
         return [family]

@@ -60,37 +60,37 @@ def headers() -> dict[str, str]:
     origin = _current.get()
     if origin is None:
         return {}
-    told = {REQUEST_ID_HEADER: origin.request_id}
+    result = {REQUEST_ID_HEADER: origin.request_id}
     if origin.user:
-        told[USER_HEADER] = origin.user
+        result[USER_HEADER] = origin.user
     if origin.trace:
         trace_id, _, flags = origin.trace.partition("-")
         # A request ID has the same format as a span ID.
-        told[TRACE_HEADER] = f"00-{trace_id}-{origin.request_id}-{flags}"
-    return told
+        result[TRACE_HEADER] = f"00-{trace_id}-{origin.request_id}-{flags}"
+    return result
 
 
-def trace_of(given: Mapping[str, str]) -> str:
+def parse_trace(request_headers: Mapping[str, str]) -> str:
     """
     Return the W3C Trace Context trace of a request, for :attr:`Origin.trace`.
 
     :param request_headers: the headers, keyed by lowercase name.
     :return: the trace, or an empty string if the header is missing or malformed.
     """
-    told = given.get(TRACE_HEADER)
-    found = None if told is None else _TRACE.fullmatch(told)
+    traceparent = request_headers.get(TRACE_HEADER)
+    found = None if traceparent is None else _TRACE.fullmatch(traceparent)
     return f"{found[1]}-{found[2]}" if found else ""
 
 
-def from_headers(given: Mapping[str, str]) -> Origin | None:
+def from_headers(request_headers: Mapping[str, str]) -> Origin | None:
     """
     Parse the origin that another node propagated. Trust it only if the caller has the internal secret.
 
     :param request_headers: the headers, keyed by lowercase name.
     :return: the origin, or ``None`` if the request ID is missing or a value is malformed.
     """
-    request_id = given.get(REQUEST_ID_HEADER.lower(), "")
-    user = given.get(USER_HEADER.lower(), "")
+    request_id = request_headers.get(REQUEST_ID_HEADER.lower(), "")
+    user = request_headers.get(USER_HEADER.lower(), "")
     if _REQUEST_ID.fullmatch(request_id) is None or (user and _USER.fullmatch(user) is None):
         return None
-    return Origin(request_id, user, trace_of(given))
+    return Origin(request_id, user, parse_trace(request_headers))

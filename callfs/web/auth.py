@@ -100,7 +100,7 @@ class ApiKeys:
 class FailureMetrics(Protocol):
     """The metrics for failed authentication."""
 
-    def wrong_key(self) -> None:
+    def auth_failure(self) -> None:
         """Count a request with an invalid key."""
 
 
@@ -188,7 +188,7 @@ class Authenticator:
 
     def _count_failure(self, client_address: str, access: Access) -> None:
         if self._metrics is not None:
-            self._metrics.wrong_key()
+            self._metrics.auth_failure()
         # Peers are never rate-limited: they must always learn that the internal secrets differ.
         if self._limit is None or access is Access.INTERNAL:
             return

@@ -13,7 +13,7 @@ import click
 from psycopg.conninfo import make_conninfo
 
 from callfs.cli import main
-from callfs.telemetry.redaction import hides
+from callfs.telemetry.redaction import is_secret_field
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon
 from tests.support.postgres import shared_server as postgres_server
@@ -107,7 +107,7 @@ def test_no_command_needs_a_secret_as_an_argument() -> None:
     found = [
         (command, parameter)
         for command, parameter in options(main)
-        if hides(parameter.name or "") and not getattr(parameter, "is_flag", False)
+        if is_secret_field(parameter.name or "") and not getattr(parameter, "is_flag", False)
     ]
     assert [(command, parameter.name) for command, parameter in found] == [
         ("callfs cluster join", "internal_secret")

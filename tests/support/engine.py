@@ -409,7 +409,7 @@ class Counts:
         """Links were purged."""
         self.of["links_purged",] += count
 
-    def sweep_passed(self, unnamed: int, backend_type: str) -> None:
+    def sweep_passed(self, orphaned: int, backend_type: str) -> None:
         """A pass is complete."""
         self.of["sweep_passes",] += 1
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from twisted.logger import Logger, LogLevel
 
-from callfs.telemetry.journal import Journal, leads_to_journal
+from callfs.telemetry.journal import Journal, is_journal_stream
 from callfs.telemetry.log import LogObserver
 
 
@@ -59,8 +59,8 @@ def test_only_the_descriptor_that_systemd_named() -> None:
     """A daemon whose output was redirected writes there, although its environment names a journal."""
     reader, writer = os.pipe()
     found = os.fstat(writer)
-    assert leads_to_journal(writer, {"JOURNAL_STREAM": f"{found.st_dev}:{found.st_ino}"})
-    assert not leads_to_journal(writer, {"JOURNAL_STREAM": f"{found.st_dev}:1"})
-    assert not leads_to_journal(writer, {})
+    assert is_journal_stream(writer, {"JOURNAL_STREAM": f"{found.st_dev}:{found.st_ino}"})
+    assert not is_journal_stream(writer, {"JOURNAL_STREAM": f"{found.st_dev}:1"})
+    assert not is_journal_stream(writer, {})
     os.close(reader)
     os.close(writer)

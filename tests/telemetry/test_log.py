@@ -15,7 +15,7 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from callfs.telemetry.log import ACCESS_EVENT, LogObserver
-from callfs.telemetry.redaction import MASK, Redaction, secrets_in_dsn
+from callfs.telemetry.redaction import MASK, Redactor, secrets_in_dsn
 
 KEY = "alice-key-0123456789"
 AT = 1_700_000_000.123456
@@ -322,7 +322,7 @@ class TestRedaction:
     def test_forms_of_a_secret(self) -> None:
         """A secret with signs is found as it is, percent-encoded, and escaped."""
         secret = 'p&ss"w\\rd/with signs'
-        redaction = Redaction([secret])
+        redaction = Redactor([secret])
         for text in (secret, "p%26ss%22w%5Crd%2Fwith%20signs", json.dumps([secret]), repr([secret])):
             assert "w\\rd" not in redaction.text(text)
             assert "5Crd" not in redaction.text(text)
@@ -381,19 +381,19 @@ class TestRedaction:
 
     def test_short_secrets(self) -> None:
         """A secret so short that it would be found everywhere isn't searched for."""
-        assert Redaction(["", "a", "info"]).text("information") == "information"
+        assert Redactor(["", "a", "info"]).text("information") == "information"
 
     @settings(deadline=None)
     @given(st.lists(st.text(min_size=6, max_size=12), min_size=1, max_size=20), st.text(), st.text())
     def test_any_secrets(self, secrets: list[str], before: str, after: str) -> None:
         """Of any number of secrets, whatever they begin with, none remains."""
-        shown = Redaction(secrets).text(f"{before}{secrets[0]}{after}")
+        shown = Redactor(secrets).text(f"{before}{secrets[0]}{after}")
         assert secrets[0] not in shown or secrets[0] in MASK + after or secrets[0] in before + MASK
 
     def test_long_secrets_with_the_same_start(self) -> None:
         """Long secrets that differ late are no trouble."""
         secrets = ["x" * 5000 + str(n) for n in range(50)]
-        assert Redaction(secrets).text(f"<{secrets[17]}>") == f"<{MASK}>"
+        assert Redactor(secrets).text(f"<{secrets[17]}>") == f"<{MASK}>"
 
 
 class TestChatter:

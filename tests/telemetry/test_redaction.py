@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import callfs
-from callfs.telemetry.redaction import hides
+from callfs.telemetry.redaction import is_secret_field
 
 
 def _events() -> Iterator[tuple[str, list[str]]]:
@@ -26,4 +26,4 @@ def test_own_fields_are_seen() -> None:
     """No event has a field that is hidden for its name: the operator would miss what the event is about."""
     events = list(_events())
     assert len(events) > 50
-    assert [(event, name) for event, fields in events for name in fields if hides(name)] == []
+    assert [(event, name) for event, fields in events for name in fields if is_secret_field(name)] == []

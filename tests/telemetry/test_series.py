@@ -45,11 +45,11 @@ def test_many_values_from_threads() -> None:
         for _ in range(50):
             for _ in range(1000):
                 measured.observe(value)
-            measured.collected()
+            measured.snapshot()
 
     with ThreadPoolExecutor(3) as threads:
         list(threads.map(observe, (0.25, 1.0, 2000.0)))
-    buckets, total = measured.collected()
+    buckets, total = measured.snapshot()
     assert [count for _, count in buckets] == [0, 50_000, 100_000, 100_000, 150_000]
     assert total == 50_000 * 2001.25
 
@@ -58,7 +58,7 @@ def test_histograms_that_are_also_counted() -> None:
     """The counter has a series for each of the histograms, with the number of their values."""
     ours, theirs = CollectorRegistry(), CollectorRegistry()
     measured = Histograms("seconds", "Time.", BOUNDS, ("path",), ours)
-    measured.counters("reads_total", "Reads.", "path")
+    measured.export_counts("reads_total", "Reads.", "path")
     expected = Counter("reads_total", "Reads.", ("path",), registry=theirs)
     for path in ("/x", "/y", "/x"):
         measured[path,].observe(0.25)

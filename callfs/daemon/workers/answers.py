@@ -25,7 +25,7 @@ from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.other_processes import IpcHandlers
 from callfs.telemetry.metrics import Metrics
-from callfs.telemetry.processes import AddedUp
+from callfs.telemetry.processes import AggregatingCollector
 from callfs.telemetry.registry import exposition
 from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources.system import Render
@@ -56,7 +56,7 @@ class MainProcessModel(ProcessModel):
         self._listeners: dict[str, Callable[[], None]] = {}
         self._resources: dict[str, object] = {}
         self._semaphore: DeferredSemaphore
-        self._metrics: AddedUp
+        self._metrics: AggregatingCollector
 
     # Shared state
 
@@ -81,7 +81,7 @@ class MainProcessModel(ProcessModel):
 
     def metrics_renderer(self, metrics: Metrics) -> Render:
         """See :class:`ProcessModel`."""
-        self._metrics = AddedUp(metrics.registry)
+        self._metrics = AggregatingCollector(metrics.registry)
         return self._render_metrics
 
     @returns_deferred
@@ -113,7 +113,7 @@ class MainProcessModel(ProcessModel):
         def ended() -> None:
             if channel in self.serving:
                 self.serving.remove(channel)
-            self._metrics.ended(channel)
+            self._metrics.process_exited(channel)
             requests.lost()
             permits.lost()
             release_locks()

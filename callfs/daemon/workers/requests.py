@@ -319,7 +319,7 @@ class ForwardedRequestHandler:
     async def _respond(self, forwarded: _ForwardedRequest) -> Response:
         origin = tracing.from_headers(forwarded.headers) if forwarded.principal.user == INTERNAL_USER else None
         local_origin = tracing.Origin(
-            forwarded.request_id, forwarded.principal.user, tracing.trace_of(forwarded.headers)
+            forwarded.request_id, forwarded.principal.user, tracing.parse_trace(forwarded.headers)
         )
         tracing.enter(origin or local_origin)
         route = getattr(self._resources[forwarded.resource], forwarded.route)

@@ -218,7 +218,7 @@ class Worker:
         )
         node.metrics.lost_log_events(self._observer.lost_events)
         if config.log.audit_path is not None:
-            self._audit = AuditLog(config.log.audit_path, self._observer.masked)
+            self._audit = AuditLog(config.log.audit_path, self._observer.mask_known_secrets)
         node.peer_clients.configure_tls(config)
         self._requests.writer = BodyWriter(ThreadRunner(self._reactor, node.pools.disk))
         node.pools.start()

@@ -11,7 +11,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from callfs.metadata.interfaces import StoreUnusable
-from callfs.telemetry.redaction import Redaction, secrets_in_dsn
+from callfs.telemetry.redaction import Redactor, secrets_in_dsn
 
 _MIN_CONNECT_TIMEOUT_SECONDS = 2
 """The minimum ``connect_timeout`` that libpq supports."""
@@ -53,7 +53,7 @@ class ConnectionString:
             ) from None
         self.reveal = dsn
         self._parameters = parameters
-        self._redaction = Redaction([dsn, *secrets_in_dsn(dsn)])
+        self._redaction = Redactor([dsn, *secrets_in_dsn(dsn)])
         self._may_be_misparsed = _has_stray_delimiter(dsn)
 
     def redacted(self, text: str) -> str:

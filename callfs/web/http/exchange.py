@@ -280,7 +280,7 @@ class Exchange:
         """Attribute this request's work to its user or, for a peer request, to the originating user."""
         if principal.user == INTERNAL_USER:
             self._origin = tracing.from_headers(self._head.headers)
-        own = tracing.Origin(self.request_id, principal.user, tracing.trace_of(self._head.headers))
+        own = tracing.Origin(self.request_id, principal.user, tracing.parse_trace(self._head.headers))
         self._trace_id = (self._origin or own).trace_id
         tracing.enter(self._origin or own)
 
