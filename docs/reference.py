@@ -18,7 +18,7 @@ import callfs
 from callfs.cli import main
 from callfs.daemon.tls import certificate_watch
 from callfs.web import resources
-from callfs.web.openapi.document import DESCRIBED, document
+from callfs.web.openapi.document import ALL_OPERATIONS, document
 from callfs.web.routing import entries_of
 from callfs.web.websocket.handshake import ENTRY
 from tests.support.published_names import Source
@@ -59,7 +59,9 @@ def routes() -> Iterator[str]:
     found = [row for each in classes for row in entries_of(each).values()]
     found.sort(key=lambda row: (row.access.value, row.pattern, sorted(row.methods)))
     rows = {(row.pattern, row.methods): row for row in found}
-    of_the_api = [row for row in rows.values() if all((row.pattern, each) in DESCRIBED for each in row.methods)]
+    of_the_api = [
+        row for row in rows.values() if all((row.pattern, each) in ALL_OPERATIONS for each in row.methods)
+    ]
     described = document([*of_the_api, ENTRY], "")
     errors = described["components"]["responses"]
     for path, methods in described["paths"].items():

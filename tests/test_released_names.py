@@ -20,7 +20,7 @@ from callfs.cli import main
 from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin
 from callfs.web import resources
-from callfs.web.openapi.document import DESCRIBED
+from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.routing import entries_of
 from callfs.web.websocket.handshake import ENTRY
 from tests.support.published_names import Source, commands
@@ -46,7 +46,7 @@ def routes() -> dict[str, set[str]]:
     ]
     for entry in (ENTRY, *(entry for member in members for entry in entries_of(member).values())):
         for method in entry.methods:
-            operation = DESCRIBED.get((entry.pattern, method))
+            operation = ALL_OPERATIONS.get((entry.pattern, method))
             headers = {f"header {each['name']}" for each in (operation.parameters if operation else ())}
             found[method, entry.pattern] = headers | {f"query {each.name}" for each in entry.parameters}
     return {f"{method} {pattern}": parameters for (method, pattern), parameters in found.items()}

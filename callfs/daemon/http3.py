@@ -49,7 +49,7 @@ def serve_http_3(config: Config, reactor: Any, node: ServedNode) -> IListeningPo
     if not config.server.enable_quic or tls is None:
         return None
     address = config.server.quic_listen_addr
-    protocol = node.processes.datagram_protocol(lambda: node.site.datagrams(lambda: tls.credentials))
+    protocol = node.processes.datagram_protocol(lambda: node.site.build_http3_protocol(lambda: tls.credentials))
     port = listen_for_datagrams(reactor, protocol, address, _KEY)
     _log.info("listening on {address} for HTTP/3", event="listening", address=address, setting=_KEY)
     is_single_process = worker_count(config, usable_cores()) == 1

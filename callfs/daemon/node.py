@@ -41,7 +41,7 @@ from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 from callfs.web.auth import PEPPER_BYTES, ApiKeys, Authenticator
-from callfs.web.cors import CrossOrigin
+from callfs.web.cors import CorsPolicy
 from callfs.web.http.context import SiteSettings, UpgradeRoute
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.site import CallFSSite
@@ -52,14 +52,14 @@ from callfs.web.resources.directories import DirectoryResource
 from callfs.web.resources.files import FileResource
 from callfs.web.resources.internal_blobs import InternalBlobResource
 from callfs.web.resources.nodes import NodeResource
-from callfs.web.resources.page import PageResource, SessionResource
-from callfs.web.resources.placement_options import Placements
+from callfs.web.resources.page import SessionResource, WebUIResource
+from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.resources.shards import ShardResource
 from callfs.web.resources.system import (
-    DescriptionResource,
     HealthResource,
     MetricsResource,
-    OpenMetricsResource,
+    OpenAPIResource,
+    PublicMetricsResource,
     Readiness,
     Render,
 )
@@ -271,9 +271,9 @@ def build(
         clock=reactor,
         metrics=metrics,
         # WebSockets can stay open indefinitely, so half of the connections are reserved for ordinary requests.
-        most_open=lambda: processes.share_of_limit((api.settings.max_connections + 1) // 2),
+        max_transfers=lambda: processes.share_of_limit((api.settings.max_connections + 1) // 2),
         transport_security=config.server.hsts,
-        cross_origin=CrossOrigin(config.server.cors_origins),
+        cross_origin=CorsPolicy(config.server.cors_origins),
     )
     render = processes.metrics_renderer(metrics)
     resources = _resources(
@@ -308,7 +308,7 @@ def build(
         return CallFSSite(
             served,
             settings=site_settings(config),
-            authenticate=authenticator.of_request,
+            authenticate=authenticator.authenticate_request,
             metrics=metrics,
             reactor=reactor,
             now=wall_clock,
@@ -341,7 +341,7 @@ def build(
         limits=limits,
         transfers=transfers,
         site=api,
-        metrics_site=site([OpenMetricsResource(render)], None),
+        metrics_site=site([PublicMetricsResource(render)], None),
     )
 
 
@@ -361,7 +361,9 @@ def _resources(
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
-    placements = Placements(instance_id, backends, config.erasure.shard_backend if config.erasure.enabled else None)
+    placements = PlacementValidator(
+        instance_id, backends, config.erasure.shard_backend if config.erasure.enabled else None
+    )
     files = FileResource(filesystem, placements, config.server.max_upload_bytes, config.external_url)
     resources: list[object] = [
         files,
@@ -381,14 +383,14 @@ def _resources(
         ),
     ]
     # The web UI is not an API and WebDAV has its own specification, so the OpenAPI description omits both.
-    web_ui = PageResource(link_files() | (page_files() if config.server.page else {}))
+    web_ui = WebUIResource(link_files() | (page_files() if config.server.page else {}))
     webdav = (
         WebdavResource(
             filesystem, files, wall_clock, lambda: None if disk is None else disk.watch.usage, config.external_url
         ),
         LockResource(filesystem, wall_clock, config.external_url),
     )
-    return [*resources, DescriptionResource(route_table(resources), config.external_url), web_ui, *webdav]
+    return [*resources, OpenAPIResource(route_table(resources), config.external_url), web_ui, *webdav]
 
 
 def site_settings(config: Config) -> SiteSettings:
@@ -398,7 +400,7 @@ def site_settings(config: Config) -> SiteSettings:
         read_timeout_seconds=server.read_timeout,
         write_timeout_seconds=server.write_timeout,
         max_connections=config.limits.max_connections,
-        cross_origin=CrossOrigin(server.cors_origins),
+        cross_origin=CorsPolicy(server.cors_origins),
         transport_security=server.hsts,
         alternative_service=alternative_service(config),
         slow_request_seconds=config.log.slow_request,

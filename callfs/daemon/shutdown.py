@@ -87,7 +87,7 @@ class Shutdown:
         return max(0.0, self._deadline + extra_seconds - now_seconds)
 
     def _abort(self) -> None:
-        self._node.transfers.cut()
+        self._node.transfers.abort()
         if self._node.bucket is not None:
             self._node.bucket.bucket.abort()
 

@@ -9,20 +9,20 @@ from callfs.backends.peer.passing import PeerRequestForwarder
 from callfs.config.schema import Config
 from callfs.daemon.storage import PeerClients
 from callfs.fs.filesystem import Filesystem
-from callfs.web.resources.placement_options import Placements
-from callfs.web.uploads.others import OtherUploads
-from callfs.web.uploads.own import OwnUploads
+from callfs.web.resources.placement_options import PlacementValidator
+from callfs.web.uploads.others import RemoteUploads
+from callfs.web.uploads.own import LocalUploads
 from callfs.web.uploads.routes import InternalUploadResource, UploadResource
 
 
 def upload_resources(
-    config: Config, filesystem: Filesystem, placements: Placements, peer_clients: PeerClients
+    config: Config, filesystem: Filesystem, placements: PlacementValidator, peer_clients: PeerClients
 ) -> tuple[object, ...]:
     """Build the upload resources for clients and for other nodes."""
     max_bytes, base_path = config.server.max_upload_bytes, urlsplit(config.external_url).path
-    local = OwnUploads(filesystem.uploads, placements, max_bytes, secrets.token_bytes, base_path)
+    local = LocalUploads(filesystem.uploads, placements, max_bytes, secrets.token_bytes, base_path)
     forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
     return (
-        UploadResource(local, OtherUploads(filesystem, forwarder), max_bytes),
+        UploadResource(local, RemoteUploads(filesystem, forwarder), max_bytes),
         InternalUploadResource(local, placements.instance_id),
     )

@@ -16,17 +16,17 @@ from werkzeug.routing import MapAdapter
 from callfs.errors import MethodNotAllowed, NotFound
 from callfs.paths import ROOT, from_url
 from callfs.web.messages import Request, Response
-from callfs.web.query import CHANGING_METHODS, ParameterCheck
+from callfs.web.query import MUTATING_METHODS, ParameterCheck
 from callfs.web.routing import PATH, Access, RouteEntry, entries_of, route_table
 
 _NO_METHOD = "-"
-_NOTHING: Mapping[str, str] = MappingProxyType({})
+_NO_CAPTURES: Mapping[str, str] = MappingProxyType({})
 
-_REMEMBERED = 2048
-_MAX_REMEMBERED_LENGTH = 256
+_MATCH_CACHE_SIZE = 2048
+_MAX_CACHED_PATH_LENGTH = 256
 
 
-class _Mounted:
+class _MountedResource:
     """A resource with its bound Klein app and its routes, keyed by endpoint name."""
 
     def __init__(self, resource: Any) -> None:
@@ -78,16 +78,16 @@ class Match:
             path, directory_expected = ROOT, False
             if PATH in self.entry.captures:
                 path, directory_expected = from_url(self.raw.get(PATH, "").encode("latin-1"))
-            captured = _NOTHING if len(self.raw) == 1 and PATH in self.raw else _besides_path(self.raw)
+            captured = _NO_CAPTURES if len(self.raw) == 1 and PATH in self.raw else _non_path_captures(self.raw)
             self._target = Target(path, directory_expected, captured)
         return self._target
 
 
-def _besides_path(raw: Mapping[str, str]) -> Mapping[str, str]:
-    return MappingProxyType({name: _decoded(value) for name, value in raw.items() if name != PATH})
+def _non_path_captures(raw: Mapping[str, str]) -> Mapping[str, str]:
+    return MappingProxyType({name: _decode_segment(value) for name, value in raw.items() if name != PATH})
 
 
-def _decoded(raw: str) -> str:
+def _decode_segment(raw: str) -> str:
     """Decode a non-path segment. Invalid UTF-8 is replaced, so the route rejects it like any unknown value."""
     return unquote_to_bytes(raw.encode("latin-1")).decode("utf-8", "replace")
 
@@ -101,21 +101,23 @@ class Application:
     :param extra_routes: routes that are served by something other than these resources.
     """
 
-    def __init__(self, resources: Iterable[object], others: Iterable[RouteEntry] = ()) -> None:
+    def __init__(self, resources: Iterable[object], extra_routes: Iterable[RouteEntry] = ()) -> None:
         self._resources = tuple(resources)
-        self._mounted = tuple(_Mounted(resource) for resource in self._resources)
-        self._by_start: dict[str, tuple[_Mounted, ...]] = {}
+        self._mounted = tuple(_MountedResource(resource) for resource in self._resources)
+        self._by_prefix: dict[str, tuple[_MountedResource, ...]] = {}
         for mounted in self._mounted:
             for entry in mounted.entries.values():
-                start = _start(entry.pattern)
-                neighbours = self._by_start.get(start, ())
-                if mounted not in neighbours:
-                    self._by_start[start] = (*neighbours, mounted)
-        self._alone = {start: found for start in self._by_start if (found := self._only_paths(start))}
-        self._recent: dict[tuple[str, str], Match] = {}
-        self._guarded = tuple(entry.pattern for entry in self.table if entry.access is not Access.PUBLIC)
-        self._nothing_there = _nothing_there(self.table)
-        self._check = ParameterCheck(_owners((*self.table, *others)))
+                prefix = _prefix_of(entry.pattern)
+                siblings = self._by_prefix.get(prefix, ())
+                if mounted not in siblings:
+                    self._by_prefix[prefix] = (*siblings, mounted)
+        self._fast_routes = {
+            prefix: found for prefix in self._by_prefix if (found := self._path_only_routes(prefix))
+        }
+        self._match_cache: dict[tuple[str, str], Match] = {}
+        self._protected_patterns = tuple(entry.pattern for entry in self.table if entry.access is not Access.PUBLIC)
+        self._not_found_message = _build_not_found_message(self.table)
+        self._check = ParameterCheck(_parameter_owners((*self.table, *extra_routes)))
 
     @property
     def table(self) -> tuple[RouteEntry, ...]:
@@ -132,44 +134,44 @@ class Application:
         :raises callfs.errors.NotFound: no route matches the path.
         :raises callfs.errors.MethodNotAllowed: no route for the path allows the method.
         """
-        match = self._recent.get((method, raw_path))
+        match = self._match_cache.get((method, raw_path))
         if match is None:
             match = self._match(method, raw_path)
             # Clients often reread a path but seldom rewrite it, so PUT is not cached. Public routes are not cached
             # because their paths can contain link tokens.
-            is_kept = method != "PUT" and match.entry.access is not Access.PUBLIC
-            if is_kept and len(raw_path) <= _MAX_REMEMBERED_LENGTH:
-                if len(self._recent) >= _REMEMBERED:
-                    self._recent.clear()
-                self._recent[method, raw_path] = match
+            is_cacheable = method != "PUT" and match.entry.access is not Access.PUBLIC
+            if is_cacheable and len(raw_path) <= _MAX_CACHED_PATH_LENGTH:
+                if len(self._match_cache) >= _MATCH_CACHE_SIZE:
+                    self._match_cache.clear()
+                self._match_cache[method, raw_path] = match
         return match
 
-    def _only_paths(self, start: str) -> dict[str, tuple[RouteEntry, Any]]:
+    def _path_only_routes(self, prefix: str) -> dict[str, tuple[RouteEntry, Any]]:
         """
         Return the routes under a prefix by method if they all have the form ``<prefix>/{path}``, else nothing.
         """
         entries = [
             (entry, mounted.functions[name])
-            for mounted in self._by_start[start]
+            for mounted in self._by_prefix[prefix]
             for name, entry in mounted.entries.items()
-            if _start(entry.pattern) == start
+            if _prefix_of(entry.pattern) == prefix
         ]
-        if any(entry.pattern != f"{start}/{{{PATH}}}" for entry, _ in entries):
+        if any(entry.pattern != f"{prefix}/{{{PATH}}}" for entry, _ in entries):
             return {}
         return {method: (entry, function) for entry, function in entries for method in entry.methods}
 
     def _match(self, method: str, raw_path: str) -> Match:
         # Fast path: most requests are for distinct files, where only the method selects the route.
-        start = _start(raw_path)
-        if (found := self._alone.get(start, {}).get(method)) and raw_path.startswith(start + "/"):
-            return Match(*found, {PATH: raw_path[len(start) + 1 :]})
+        prefix = _prefix_of(raw_path)
+        if (found := self._fast_routes.get(prefix, {}).get(method)) and raw_path.startswith(prefix + "/"):
+            return Match(*found, {PATH: raw_path[len(prefix) + 1 :]})
         allowed: set[str] = set()
         hint = ""
         # Werkzeug would treat "get" as GET.
-        wanted = method if method == method.upper() else _NO_METHOD
-        for mounted in self._by_start.get(_start(raw_path), ()):
+        match_method = method if method == method.upper() else _NO_METHOD
+        for mounted in self._by_prefix.get(_prefix_of(raw_path), ()):
             try:
-                name, raw = mounted.adapter.match(raw_path, method=wanted)
+                name, raw = mounted.adapter.match(raw_path, method=match_method)
             except WerkzeugNotFound:
                 continue
             except WerkzeugMethodNotAllowed as error:
@@ -179,9 +181,9 @@ class Application:
                 continue
             return Match(mounted.entries[name], mounted.functions[name], raw)
         if allowed:
-            message = f"this URL does not support {_shown(method)}"
+            message = f"this URL does not support {_display_method(method)}"
             raise MethodNotAllowed(f"{message}: {hint}" if hint else message, tuple(sorted(allowed)))
-        raise NotFound(self._nothing_there)
+        raise NotFound(self._not_found_message)
 
     def options(self, raw_path: str) -> Mapping[str, str]:
         """
@@ -189,11 +191,11 @@ class Application:
         """
         return {
             name: value
-            for mounted in self._by_start.get(_start(raw_path), ())
+            for mounted in self._by_prefix.get(_prefix_of(raw_path), ())
             for name, value in mounted.options.items()
         }
 
-    def check_parameters(self, entry: RouteEntry, method: str, given: Iterable[str], changes: bool = False) -> None:
+    def check_parameters(self, entry: RouteEntry, method: str, given: Iterable[str], mutates: bool = False) -> None:
         """
         Reject a mistaken query parameter in a mutating request. Read-only requests ignore such parameters.
 
@@ -201,8 +203,8 @@ class Application:
         :param mutates: whether the request is mutating even though its method is safe.
         :raises callfs.errors.BadRequest: see :class:`callfs.web.query.ParameterCheck`.
         """
-        if changes or method in CHANGING_METHODS:
-            self._check.refuse_mistaken(entry.parameters, given)
+        if mutates or method in MUTATING_METHODS:
+            self._check.reject_mistaken(entry.parameters, given)
 
     def required_access(self, raw_path: str) -> Access:
         """
@@ -211,14 +213,14 @@ class Application:
         Under ``/v1``, and on the path of any protected route, unauthenticated clients must learn nothing. If the
         application has no protected routes, there is nothing to hide.
         """
-        if not self._guarded:
+        if not self._protected_patterns:
             return Access.PUBLIC
         if _is_below(raw_path, "/v1/internal"):
             return Access.INTERNAL
-        return Access.USER if _is_below(raw_path, "/v1") or raw_path in self._guarded else Access.PUBLIC
+        return Access.USER if _is_below(raw_path, "/v1") or raw_path in self._protected_patterns else Access.PUBLIC
 
 
-def _nothing_there(table: Iterable[RouteEntry]) -> str:
+def _build_not_found_message(table: Iterable[RouteEntry]) -> str:
     """Return the error message for a URL that matches no route."""
     patterns = {entry.pattern for entry in table}
     if len(patterns) == 1:
@@ -226,10 +228,10 @@ def _nothing_there(table: Iterable[RouteEntry]) -> str:
     return "no resource at this URL; file paths begin with /v1/files/"
 
 
-def _owners(table: Iterable[RouteEntry]) -> dict[str, list[str]]:
+def _parameter_owners(table: Iterable[RouteEntry]) -> dict[str, list[str]]:
     """Map each parameter name to the requests that accept it, with mutating requests first."""
     requests = [(method, entry) for entry in table for method in entry.methods if method != "HEAD"]
-    requests.sort(key=lambda request: (request[0] not in CHANGING_METHODS, request[1].pattern))
+    requests.sort(key=lambda request: (request[0] not in MUTATING_METHODS, request[1].pattern))
     owners: dict[str, list[str]] = {}
     for method, entry in requests:
         for parameter in entry.parameters:
@@ -237,7 +239,7 @@ def _owners(table: Iterable[RouteEntry]) -> dict[str, list[str]]:
     return owners
 
 
-def open_before_ready(raw_path: str) -> bool:
+def is_served_before_ready(raw_path: str) -> bool:
     """
     Return whether the URL is served while the daemon is still starting.
 
@@ -246,11 +248,11 @@ def open_before_ready(raw_path: str) -> bool:
     return _is_below(raw_path, "/health") or _is_below(raw_path, "/v1/internal/raft")
 
 
-def _is_below(raw_path: str, place: str) -> bool:
-    return raw_path == place or raw_path.startswith(place + "/")
+def _is_below(raw_path: str, prefix: str) -> bool:
+    return raw_path == prefix or raw_path.startswith(prefix + "/")
 
 
-def _start(path: str) -> str:
+def _prefix_of(path: str) -> str:
     """
     Return the prefix that identifies a resource: the first segment, or the first two under ``/v1``.
 
@@ -262,6 +264,6 @@ def _start(path: str) -> str:
     return f"/{first}/{rest.partition('/')[0]}" if first == "v1" else f"/{first}"
 
 
-def _shown(method: str) -> str:
+def _display_method(method: str) -> str:
     """Return a method name in a form that is safe to echo in an error message."""
     return method if len(method) <= 20 else "this method"

@@ -23,12 +23,12 @@ from callfs.web.http.request_head import RequestHead
 from callfs.web.rate_limit import RateLimiter
 from callfs.web.routing import Access
 
-NOBODY = Principal("")
+ANONYMOUS = Principal("")
 INTERNAL = Principal(INTERNAL_USER, is_admin=True)
 
 PEPPER_BYTES = 32
 
-_EXPECTED = "send the header Authorization: Bearer <api key>"
+_AUTHORIZATION_HINT = "send the header Authorization: Bearer <api key>"
 
 _BASIC = re.compile(r"basic[ \t]+([A-Za-z0-9+/=]*)", re.IGNORECASE | re.ASCII)
 _BEARER = re.compile(r"bearer[ \t]+(.+)", re.IGNORECASE | re.ASCII | re.DOTALL)
@@ -54,7 +54,7 @@ class ApiKeys:
         admins: Iterable[str] = (),
         internal_secrets: Sequence[str] = (),
     ) -> None:
-        self._keyed = hashlib.blake2b(key=pepper, digest_size=32)
+        self._keyed_hasher = hashlib.blake2b(key=pepper, digest_size=32)
         self.sessions = BrowserSessions()
         self.replace(users, legacy, admins, internal_secrets)
 
@@ -77,14 +77,14 @@ class ApiKeys:
         principals = {self._digest(key): Principal(user, user in administrators) for user, key in named}
         internal = {self._digest(secret): INTERNAL for secret in internal_secrets}
         self._internal = internal
-        self._known = principals | internal
+        self._principals = principals | internal
         self.sessions.replace(
             session_secrets, [(Principal(user, user in administrators), key) for user, key in named]
         )
 
     def principal(self, key: str) -> Principal | None:
         """Return the owner of a key, or ``None``. An internal secret belongs to ``internal-proxy``."""
-        return self._known.get(self._digest(key))
+        return self._principals.get(self._digest(key))
 
     def internal_principal(self, secret: str) -> Principal | None:
         """Return ``internal-proxy`` for an internal secret, and ``None`` for anything else, including API keys."""
@@ -92,7 +92,7 @@ class ApiKeys:
 
     def _digest(self, key: str) -> bytes:
         # HMAC is avoided because it releases the GIL, which a busy server is slow to reacquire.
-        hasher = self._keyed.copy()
+        hasher = self._keyed_hasher.copy()
         hasher.update(key.encode("utf-8", "surrogatepass"))
         return hasher.digest()
 
@@ -132,7 +132,9 @@ class Authenticator:
         self._seconds = seconds
         self._metrics = metrics
 
-    def of_request(self, head: RequestHead, client_address: str, secure: bool, access: Access) -> Principal:
+    def authenticate_request(
+        self, head: RequestHead, client_address: str, secure: bool, access: Access
+    ) -> Principal:
         """
         Return the principal that sent a request.
 
@@ -153,14 +155,14 @@ class Authenticator:
         authorization = head.headers.get("authorization")
         try:
             if access is Access.MOUNT:
-                return self._signed_in(authorization, secure or is_loopback(client_address))
+                return self._authenticate_basic_or_bearer(authorization, secure or is_loopback(client_address))
             return self.authenticate(authorization, access)
         except AuthenticationFailed:
             if authorization is not None:
                 self._count_failure(client_address, access)
             raise
 
-    def _signed_in(self, authorization: str | None, is_safe: bool) -> Principal:
+    def _authenticate_basic_or_bearer(self, authorization: str | None, is_safe: bool) -> Principal:
         """
         Authenticate with a bearer token, or with Basic credentials that hold the user ID and API key.
 
@@ -168,8 +170,8 @@ class Authenticator:
         :raises PermissionDenied: the client would send its password in cleartext. This is raised before the client
             is challenged for one.
         """
-        named = None if authorization is None else basic_credentials(authorization)
-        if authorization is not None and named is None:
+        credentials = None if authorization is None else basic_credentials(authorization)
+        if authorization is not None and credentials is None:
             try:
                 return self.authenticate(authorization, Access.USER)
             except AuthenticationFailed as error:
@@ -179,10 +181,10 @@ class Authenticator:
                 "Basic authentication from another machine is not accepted over plain HTTP, which exposes the "
                 "key: use https://, or set server.basic_over_http"
             )
-        if named is None:
+        if credentials is None:
             raise NotSignedIn("sign in with your user ID as the name and your API key as the password")
-        principal = self._keys.principal(named[1])
-        if principal is None or named[0] not in ("", principal.user):
+        principal = self._keys.principal(credentials[1])
+        if principal is None or credentials[0] not in ("", principal.user):
             raise NotSignedIn("incorrect user ID or API key")
         return principal
 
@@ -208,12 +210,12 @@ class Authenticator:
             describes the problem with the header but reveals nothing about any key.
         """
         if access is Access.PUBLIC:
-            return NOBODY
+            return ANONYMOUS
         if authorization is None:
-            raise AuthenticationFailed(_EXPECTED)
+            raise AuthenticationFailed(_AUTHORIZATION_HINT)
         token = bearer_token(authorization)
         if token is None:
-            raise AuthenticationFailed(_malformed(authorization))
+            raise AuthenticationFailed(_describe_malformed(authorization))
         internal = access is Access.INTERNAL
         principal = self._keys.internal_principal(token) if internal else self._keys.principal(token)
         if principal is None:
@@ -221,14 +223,14 @@ class Authenticator:
         return principal
 
 
-def _malformed(authorization: str) -> str:
+def _describe_malformed(authorization: str) -> str:
     """Describe the problem with a header that holds no bearer token, without echoing any of it."""
     scheme = authorization.split(maxsplit=1)[0].lower() if authorization.strip() else ""
     if scheme == "basic":
-        return f"user name and password (Basic) are not accepted here: {_EXPECTED}"
+        return f"user name and password (Basic) are not accepted here: {_AUTHORIZATION_HINT}"
     if scheme == "bearer":
-        return f"there is no key after Bearer: {_EXPECTED}"
-    return f"the word Bearer is missing before the key: {_EXPECTED}"
+        return f"there is no key after Bearer: {_AUTHORIZATION_HINT}"
+    return f"the word Bearer is missing before the key: {_AUTHORIZATION_HINT}"
 
 
 def basic_credentials(authorization: str) -> tuple[str, str] | None:

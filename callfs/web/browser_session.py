@@ -17,10 +17,10 @@ from collections.abc import Iterable, Mapping
 from callfs.model import Principal
 from callfs.web.http.request_head import RequestHead, tokens
 
-LIFE_SECONDS = 12 * 3600
+LIFETIME_SECONDS = 12 * 3600
 _SECOND = 1_000_000
-_FILES = "/v1/files"
-_OWN_SITES = (None, "same-origin", "none")
+_FILES_PATH = "/v1/files"
+_ALLOWED_FETCH_SITES = (None, "same-origin", "none")
 
 
 def cookie_name(host: str, secure: bool) -> str:
@@ -37,11 +37,11 @@ def may_read_by_cookie(head: RequestHead) -> bool:
     """Return whether the cookie can authorize a request, which must be a file read that is not cross-site."""
     return (
         head.method in ("GET", "HEAD")
-        and (head.path == _FILES or head.path.startswith(f"{_FILES}/"))
+        and (head.path == _FILES_PATH or head.path.startswith(f"{_FILES_PATH}/"))
         and "authorization" not in head.headers
         # A WebSocket handshake is a GET, but the WebSocket can write.
         and "upgrade" not in head.headers
-        and head.headers.get("sec-fetch-site") in _OWN_SITES
+        and head.headers.get("sec-fetch-site") in _ALLOWED_FETCH_SITES
         and "cors" not in tokens(head.headers.get("sec-fetch-mode"))
     )
 
@@ -50,7 +50,7 @@ class BrowserSessions:
     """The signing keys for the session cookies of all users."""
 
     def __init__(self) -> None:
-        self._signing: dict[str, tuple[Principal, tuple[bytes, ...]]] = {}
+        self._signing_keys: dict[str, tuple[Principal, tuple[bytes, ...]]] = {}
         self._secrets: tuple[bytes, ...] = ()
 
     def replace(self, secrets: Iterable[bytes], users: Iterable[tuple[Principal, str]]) -> None:
@@ -64,8 +64,11 @@ class BrowserSessions:
         signing: dict[str, tuple[Principal, tuple[bytes, ...]]] = {}
         for principal, key in users:
             known = signing.get(principal.user, (principal, ()))[1]
-            signing[principal.user] = principal, (*known, *(_signing(secret, key) for secret in self._secrets))
-        self._signing = signing
+            signing[principal.user] = (
+                principal,
+                (*known, *(_derive_signing_key(secret, key) for secret in self._secrets)),
+            )
+        self._signing_keys = signing
 
     def cookie(self, user: str, key: str, now: int) -> str | None:
         """
@@ -75,10 +78,10 @@ class BrowserSessions:
         :param now: the current timestamp.
         :return: ``None`` for a user who cannot have a session, such as a peer node.
         """
-        if user not in self._signing or not self._secrets:
+        if user not in self._signing_keys or not self._secrets:
             return None
-        content = f"{_encoded(user.encode())}.{now // _SECOND + LIFE_SECONDS}"
-        return f"{content}.{_signature(_signing(self._secrets[0], key), content)}"
+        content = f"{_base64url(user.encode())}.{now // _SECOND + LIFETIME_SECONDS}"
+        return f"{content}.{_signature(_derive_signing_key(self._secrets[0], key), content)}"
 
     def principal(self, cookies: str, name: str, now: int) -> Principal | None:
         """
@@ -90,31 +93,31 @@ class BrowserSessions:
         """
         for cookie in cookies.split(";"):
             key, _, value = cookie.strip(" \t").partition("=")
-            if key == name and (found := self._read(value, now)) is not None:
+            if key == name and (found := self._verify(value, now)) is not None:
                 return found
         return None
 
-    def _read(self, value: str, now: int) -> Principal | None:
+    def _verify(self, value: str, now: int) -> Principal | None:
         content, _, signature = value.rpartition(".")
-        name, _, end = content.partition(".")
+        name, _, expires_at = content.partition(".")
         try:
             user = base64.b64decode(name + "=" * (-len(name) % 4), b"-_", validate=True).decode()
         except (binascii.Error, ValueError):
             return None
-        principal, keys = self._signing.get(user, (None, ()))
+        principal, keys = self._signing_keys.get(user, (None, ()))
         signed = [hmac.compare_digest(_signature(key, content).encode(), signature.encode()) for key in keys]
-        return principal if any(signed) and int(end) > now // _SECOND else None
+        return principal if any(signed) and int(expires_at) > now // _SECOND else None
 
 
-def _signing(secret: bytes, key: str) -> bytes:
+def _derive_signing_key(secret: bytes, key: str) -> bytes:
     return hmac.digest(secret, b"callfs browser session\0" + key.encode("utf-8", "surrogatepass"), "sha256")
 
 
 def _signature(key: bytes, content: str) -> str:
-    return _encoded(hmac.digest(key, content.encode(), hashlib.sha256))
+    return _base64url(hmac.digest(key, content.encode(), hashlib.sha256))
 
 
-def _encoded(data: bytes) -> str:
+def _base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
@@ -125,7 +128,7 @@ def session_headers(host: str, secure: bool, base_path: str, value: str | None) 
     :param base_path: the path prefix from ``server.external_url``.
     :param value: the cookie value, or ``None`` to delete the cookie.
     """
-    life = LIFE_SECONDS if value else 0
-    cookie = f"{cookie_name(host, secure)}={value or ''}; Path={base_path}{_FILES}; Max-Age={life}"
-    safe = "; HttpOnly; SameSite=Strict" + ("; Secure" if secure else "")
-    return {"Set-Cookie": cookie + safe, "Cache-Control": "no-store"}
+    max_age = LIFETIME_SECONDS if value else 0
+    cookie = f"{cookie_name(host, secure)}={value or ''}; Path={base_path}{_FILES_PATH}; Max-Age={max_age}"
+    attributes = "; HttpOnly; SameSite=Strict" + ("; Secure" if secure else "")
+    return {"Set-Cookie": cookie + attributes, "Cache-Control": "no-store"}

@@ -17,7 +17,7 @@ METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
 
 ANY_ORIGIN = "*"
 
-_TUS_REQUEST = (
+_TUS_REQUEST_HEADERS = (
     "Tus-Resumable",
     "Upload-Checksum",
     "Upload-Concat",
@@ -27,7 +27,7 @@ _TUS_REQUEST = (
     "Upload-Offset",
     "X-HTTP-Method-Override",
 )
-READ_HEADERS = (
+ALLOWED_HEADERS = (
     "Accept",
     "Authorization",
     "Cache-Control",
@@ -50,7 +50,7 @@ READ_HEADERS = (
     "X-CallFS-Erasure-Data-Shards",
     "X-CallFS-Erasure-Instances",
     "X-CallFS-Erasure-Parity-Shards",
-    *_TUS_REQUEST,
+    *_TUS_REQUEST_HEADERS,
 )
 """The request headers that a page may send, which are the ones the API reads."""
 
@@ -87,10 +87,10 @@ EXPOSED_HEADERS = (
 )
 """The response headers that a page may read. Each is listed by name, because browsers do not support patterns."""
 
-_REMEMBER_SECONDS = 7200
+_PREFLIGHT_MAX_AGE_SECONDS = 7200
 
 
-class CrossOrigin:
+class CorsPolicy:
     """
     The CORS policy.
 
@@ -103,41 +103,41 @@ class CrossOrigin:
     def __bool__(self) -> bool:
         return bool(self._origins)
 
-    def answer_headers(self, headers: Mapping[str, str], policy: Policy) -> Mapping[str, str]:
+    def response_headers(self, headers: Mapping[str, str], policy: Policy) -> Mapping[str, str]:
         """
         Return the CORS headers to add to a response.
 
         :param headers: the request headers, by lowercase name.
         :param policy: the response's content security policy.
         """
-        allowed = self._allowed(headers.get("origin"))
+        allowed = self._allowed_origin(headers.get("origin"))
         if allowed is None:
-            return self._varies
+            return self._vary_header
         exposed = {"Access-Control-Expose-Headers": ", ".join(EXPOSED_HEADERS)}
         # Let the page embed the file, which its own embedder policy would otherwise block.
-        shown = {"Cross-Origin-Resource-Policy": "cross-origin"} if policy is Policy.STORED else {}
-        return {"Access-Control-Allow-Origin": allowed, **exposed, **shown, **self._varies}
+        embeddable = {"Cross-Origin-Resource-Policy": "cross-origin"} if policy is Policy.STORED else {}
+        return {"Access-Control-Allow-Origin": allowed, **exposed, **embeddable, **self._vary_header}
 
     def preflight_headers(self, headers: Mapping[str, str]) -> Mapping[str, str]:
         """Return the headers that a preflight response carries in addition to :meth:`response_headers`."""
-        if "access-control-request-method" not in headers or self._allowed(headers.get("origin")) is None:
+        if "access-control-request-method" not in headers or self._allowed_origin(headers.get("origin")) is None:
             return {}
         return {
             "Access-Control-Allow-Methods": METHODS,
-            "Access-Control-Allow-Headers": ", ".join(READ_HEADERS),
-            "Access-Control-Max-Age": str(_REMEMBER_SECONDS),
+            "Access-Control-Allow-Headers": ", ".join(ALLOWED_HEADERS),
+            "Access-Control-Max-Age": str(_PREFLIGHT_MAX_AGE_SECONDS),
         }
 
     def allows(self, origin: str) -> bool:
         """Return whether pages from an origin may use the API."""
-        return self._allowed(origin) is not None
+        return self._allowed_origin(origin) is not None
 
-    def _allowed(self, origin: str | None) -> str | None:
+    def _allowed_origin(self, origin: str | None) -> str | None:
         if origin is not None and ANY_ORIGIN in self._origins:
             return ANY_ORIGIN
         return origin if origin in self._origins else None
 
     @cached_property
-    def _varies(self) -> Mapping[str, str]:
+    def _vary_header(self) -> Mapping[str, str]:
         """The ``Vary`` header that stops caches from serving one origin's response to another."""
         return {"Vary": "Origin"} if self._origins - {ANY_ORIGIN} else {}

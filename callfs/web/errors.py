@@ -68,7 +68,7 @@ def status_of(error: CallFSError) -> int:
     return STATUS[error.code]
 
 
-class ErrorAnswer(msgspec.Struct, frozen=True):
+class ErrorResponse(msgspec.Struct, frozen=True):
     """
     The response to an error.
 
@@ -81,7 +81,7 @@ class ErrorAnswer(msgspec.Struct, frozen=True):
     body: bytes
 
 
-def error_answer(error: CallFSError) -> ErrorAnswer:
+def error_response(error: CallFSError) -> ErrorResponse:
     """
     Build the JSON response for an error, with its code, message, details and error-specific headers.
 
@@ -99,23 +99,23 @@ def error_answer(error: CallFSError) -> ErrorAnswer:
     if isinstance(error, RetryableError):
         headers["Retry-After"] = str(max(1, math.ceil(error.retry_after_seconds)))
     body = {"code": error.code, "message": error.message, **error.details}
-    return ErrorAnswer(status, headers, msgspec.json.encode(body))
+    return ErrorResponse(status, headers, msgspec.json.encode(body))
 
 
-_UPLOAD = "/v1/uploads/"
+_UPLOADS_PREFIX = "/v1/uploads/"
 
 
-def as_told(path: str, method: str, error: CallFSError) -> CallFSError:
+def to_client_error(path: str, method: str, error: CallFSError) -> CallFSError:
     """
     Return the error to report for a request, translating it if the request targets a resumable upload.
 
     After any error status other than 423, tus clients discard their progress and restart from the first byte. They
     therefore receive 423 in place of 429 and 503, and for any possibly transient failure of a HEAD request.
     """
-    return error if not path.startswith(_UPLOAD) or path == _UPLOAD else as_told_of_upload(method, error)
+    return error if not path.startswith(_UPLOADS_PREFIX) or path == _UPLOADS_PREFIX else to_tus_error(method, error)
 
 
-def as_told_of_upload(method: str, error: CallFSError) -> CallFSError:
+def to_tus_error(method: str, error: CallFSError) -> CallFSError:
     """Translate an error for a request that is known to target a resumable upload; see :func:`to_client_error`."""
     if isinstance(error, RetryableError):
         return ResourceLocked(error.message, error.retry_after_seconds)

@@ -27,7 +27,7 @@ class Body(Protocol):
     def __aiter__(self) -> AsyncIterator[bytes]:
         """Iterate over non-empty chunks of at most 1 MiB."""
 
-    def at_hand(self, max_bytes: int) -> bytes | None:
+    def read_if_buffered(self, max_bytes: int) -> bytes | None:
         """Consume and return the whole body if it has already arrived and fits in ``max_bytes``, else ``None``."""
 
     async def read(self, max_bytes: int) -> bytes:
@@ -83,12 +83,12 @@ class BlobBody(msgspec.Struct, frozen=True):
     """
 
     reader: IBlobReader
-    pieces: tuple[bytes | ByteRange, ...]
+    parts: tuple[bytes | ByteRange, ...]
 
     @property
     def length(self) -> int:
         """The total length in bytes."""
-        return sum(len(piece) if isinstance(piece, bytes) else piece.length for piece in self.pieces)
+        return sum(len(part) if isinstance(part, bytes) else part.length for part in self.parts)
 
 
 class Policy(enum.Enum):
@@ -151,5 +151,5 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     policy: Policy = Policy.OWN
     path: str | None = None
     link_of: str = ""
-    begun: Callable[[Transfer], None] | None = None
-    sent: Callable[[bool], Any] | None = None
+    on_start: Callable[[Transfer], None] | None = None
+    on_finish: Callable[[bool], Any] | None = None

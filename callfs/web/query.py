@@ -10,14 +10,14 @@ from urllib.parse import unquote_to_bytes
 
 from callfs.errors import BadRequest
 
-CHANGING_METHODS = frozenset(
+MUTATING_METHODS = frozenset(
     ("POST", "PUT", "PATCH", "DELETE", "MKCOL", "COPY", "MOVE", "PROPPATCH", "LOCK", "UNLOCK")
 )
 
-_LEAST_SIMILARITY = 0.85
+_MIN_SIMILARITY = 0.85
 """The typo threshold: ``copyform`` matches ``copy_from``, but ``node`` does not match ``mode``."""
 
-_MOST_COMPARED = 50
+_MAX_COMPARED_NAMES = 50
 
 
 @dataclass(frozen=True)
@@ -42,33 +42,33 @@ class ParameterCheck:
 
     def __init__(self, owners: Mapping[str, Sequence[str]]) -> None:
         self._owners = owners
-        self._by_spelling = {_spelling(name): name for name in owners}
+        self._by_normalized_name = {_normalize(name): name for name in owners}
 
-    def refuse_mistaken(self, taken: Iterable[Parameter], given: Iterable[str]) -> None:
+    def reject_mistaken(self, accepted: Iterable[Parameter], given: Iterable[str]) -> None:
         """
         Check the parameter names of a request. A name that resembles no parameter of any route is ignored.
 
         :param accepted: the parameters of the request's route.
         :raises BadRequest: a parameter belongs to another route, or its name is close to a known one.
         """
-        known = [parameter.name for parameter in taken]
+        known = [parameter.name for parameter in accepted]
         for position, name in enumerate(name for name in given if name not in known):
             if name in self._owners:
                 mistake: str | None = f"it belongs to {' and '.join(self._owners[name][:3])}"
             else:
                 # Each comparison takes 0.5 ms, and a generated URL can contain thousands of names.
-                mistake = self._resembled(name, known) if position < _MOST_COMPARED else None
+                mistake = self._suggestion(name, known) if position < _MAX_COMPARED_NAMES else None
             if mistake is not None:
                 takes = f"it takes {', '.join(known)}" if known else "it takes none"
                 raise BadRequest(f"this request has no query parameter '{name[:64]}': {mistake}; {takes}")
 
-    def _resembled(self, name: str, known: Sequence[str]) -> str | None:
-        found = difflib.get_close_matches(_spelling(name), self._by_spelling, 3, _LEAST_SIMILARITY)
-        names = [self._by_spelling[spelling] for spelling in found]
+    def _suggestion(self, name: str, known: Sequence[str]) -> str | None:
+        found = difflib.get_close_matches(_normalize(name), self._by_normalized_name, 3, _MIN_SIMILARITY)
+        names = [self._by_normalized_name[spelling] for spelling in found]
         return f"did you mean {next((each for each in names if each in known), names[0])}?" if names else None
 
 
-def _spelling(name: str) -> str:
+def _normalize(name: str) -> str:
     """Normalize a name for comparison by lowercasing it and removing ``_`` and ``-``."""
     return name.lower().replace("_", "").replace("-", "")
 
@@ -85,11 +85,11 @@ def query_parameters(query: str) -> dict[str, str]:
         for each in query.split("&"):
             name, _, value = each.partition("=")
             if name:
-                parameters[_decoded(name)] = _decoded(value)
+                parameters[_decode(name)] = _decode(value)
     except UnicodeDecodeError:
         raise BadRequest("the query isn't valid UTF-8") from None
     return parameters
 
 
-def _decoded(text: str) -> str:
+def _decode(text: str) -> str:
     return unquote_to_bytes(text.replace("+", " ").encode("latin-1")).decode("utf-8")

@@ -22,7 +22,7 @@ limiting each of its 2**64 addresses separately would have no effect.
 _SLACK_SECONDS = 1e-6
 
 
-def client_of(address: str) -> str:
+def client_key(address: str) -> str:
     """
     Return the key that identifies a client: the address for IPv4, or the /64 for IPv6.
 
@@ -72,15 +72,15 @@ class RateLimiter:
         :param now: the current monotonic time in seconds.
         :return: 0 if the request is allowed, or else the number of seconds until one will be.
         """
-        self._forget_full(now)
-        client = client_of(client)
-        full_at, wait = self._counted(self._full_at.get(client, now), now)
+        self._evict(now)
+        client = client_key(client)
+        full_at, wait = self._charge(self._full_at.get(client, now), now)
         if not wait:
             self._full_at[client] = full_at
             self._full_at.move_to_end(client)  # keep the least recently used bucket first
         return wait
 
-    def _counted(self, full_at: float, now: float) -> tuple[float, float]:
+    def _charge(self, full_at: float, now: float) -> tuple[float, float]:
         """
         Return when a bucket would be full after one more request, and the wait time as defined by :meth:`take`.
         """
@@ -89,13 +89,13 @@ class RateLimiter:
         wait = full_at - now - self._tolerance
         return full_at, wait if wait > _SLACK_SECONDS else 0.0
 
-    def give_back(self, client: str) -> None:
+    def refund(self, client: str) -> None:
         """Return the token taken for a request."""
-        client = client_of(client)
+        client = client_key(client)
         if client in self._full_at:
             self._full_at[client] -= self._interval
 
-    def _forget_full(self, now: float) -> None:
+    def _evict(self, now: float) -> None:
         """Evict up to two of the oldest buckets per request, which bounds the table to recently active clients."""
         for _ in range(2):
             front = next(iter(self._full_at), None)

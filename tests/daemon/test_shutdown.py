@@ -42,7 +42,7 @@ class TestTakingDown(SynchronousTestCase):
             processes=SimpleNamespace(stop=self.step("processes")),
             site=SimpleNamespace(stop=self.step("site")),
             metrics_site=SimpleNamespace(stop=self.step("metrics site")),
-            transfers=SimpleNamespace(stop=self.step("transfers"), cut=self.step("transfers cut")),
+            transfers=SimpleNamespace(stop=self.step("transfers"), abort=self.step("transfers cut")),
             filesystem=SimpleNamespace(
                 wait_for_background_tasks=uploads, uploads=SimpleNamespace(stop=self.step("unfinished uploads"))
             ),
@@ -54,7 +54,7 @@ class TestTakingDown(SynchronousTestCase):
                 root=SimpleNamespace(unlock=self.step("unlock")),
                 watch=SimpleNamespace(stopService=lambda: None),
             ),
-            bucket=SimpleNamespace(blobs=place("s3"), bucket=SimpleNamespace(cut=self.step("s3 cut"))),
+            bucket=SimpleNamespace(blobs=place("s3"), bucket=SimpleNamespace(abort=self.step("s3 cut"))),
             peer_clients=SimpleNamespace(peers=SimpleNamespace(close=self.step("peers"))),
             locks=SimpleNamespace(service=SimpleNamespace(close=self.step("locks"))),
             store=SimpleNamespace(close=self.step("store")),

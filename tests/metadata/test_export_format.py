@@ -51,7 +51,7 @@ from callfs.model import (
     Shard,
 )
 from callfs.paths import valid_name
-from callfs.web.webdav.properties import MOST_KEPT_BYTES
+from callfs.web.webdav.properties import MAX_DEAD_PROPERTY_BYTES
 
 STORE_ID = "5" * 32
 HEADER = Header(store_id=STORE_ID, at=1_700_000_000_000_001)
@@ -291,7 +291,7 @@ class TestDamage:
 @pytest.mark.parametrize("is_in_shards", [False, True])
 def test_portions(is_in_shards: bool) -> None:
     """A cluster takes each of them as one command, however much WebDAV's clients or shards have added to files."""
-    blob, headers = BLOB, {"{x:}y": "z" * (MOST_KEPT_BYTES - 10)}
+    blob, headers = BLOB, {"{x:}y": "z" * (MAX_DEAD_PROPERTY_BYTES - 10)}
     if is_in_shards:
         shards = tuple(Shard(index, BLOB.id, 1, b"s" * 32, BLOB.placement) for index in range(MAX_SHARDS))
         blob = BlobRef(BLOB.id, 1, b"s" * 32, ErasurePlacement(MAX_SHARDS - 1, 1, 1), shards=shards)

@@ -51,7 +51,7 @@ class NodeSiteCase(NodesCase):
         self.site = CallFSSite(
             [resource],
             settings=SiteSettings(),
-            authenticate=Authenticator(keys).of_request,
+            authenticate=Authenticator(keys).authenticate_request,
             metrics=Counted(),
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,

@@ -22,7 +22,7 @@ from callfs.web.auth import ApiKeys, Authenticator
 from callfs.web.http.context import SiteSettings
 from callfs.web.http.site import CallFSSite
 from callfs.web.resources.files import FileResource
-from callfs.web.resources.placement_options import Placements
+from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.websocket.connection import ConnectionLimits
 from callfs.web.websocket.transfers import WebSocketTransfers
 from tests.support.engine import NODE, EngineCase
@@ -34,7 +34,7 @@ MOST_OPEN = 10
 MAX_UPLOAD_BYTES = 4 * 1024 * 1024
 
 LIMITS = ConnectionLimits(
-    read_timeout_seconds=30.0, write_timeout_seconds=20.0, linger_seconds=2.0, slowest_reader=1 << 40
+    read_timeout_seconds=30.0, write_timeout_seconds=20.0, linger_seconds=2.0, min_read_rate=1 << 40
 )
 
 
@@ -145,13 +145,13 @@ class WebSocketCase(EngineCase):
             limits=self.limits,
             clock=self.clock,
             metrics=self.counted,
-            most_open=lambda: MOST_OPEN,
+            max_transfers=lambda: MOST_OPEN,
         )
-        placements = Placements(instance_id=NODE, backends=("localfs",))
+        placements = PlacementValidator(instance_id=NODE, backends=("localfs",))
         self.site = CallFSSite(
             [FileResource(self.filesystem, placements, MAX_UPLOAD_BYTES)],
             settings=SiteSettings(),
-            authenticate=Authenticator(keys).of_request,
+            authenticate=Authenticator(keys).authenticate_request,
             metrics=self.counted,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,

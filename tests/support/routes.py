@@ -22,7 +22,7 @@ from callfs.web.resources.files import FileResource
 from callfs.web.resources.link_download import DownloadResource
 from callfs.web.resources.link_upload import LinkUploadResource
 from callfs.web.resources.links import LinkResource
-from callfs.web.resources.placement_options import Placements
+from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.resources.shards import ShardResource
 from callfs.web.resources.system import HealthResource, MetricsResource
 from callfs.web.routing import Access
@@ -57,7 +57,7 @@ class MemoryBody:
             raise StopAsyncIteration
         return self._pieces.pop(0)
 
-    def at_hand(self, max_bytes: int) -> bytes | None:
+    def read_if_buffered(self, max_bytes: int) -> bytes | None:
         """See :class:`callfs.web.messages.Body`."""
         data, self._arrived = self._arrived, None
         return None if data is None or len(data) > max_bytes else data
@@ -127,7 +127,7 @@ class RouteCase(EngineCase):
             [
                 FileResource(
                     self.filesystem,
-                    Placements(NODE, self.backend_names, self.shard_backend),
+                    PlacementValidator(NODE, self.backend_names, self.shard_backend),
                     MAX_UPLOAD_BYTES,
                     "https://files.example" + self.base_path,
                 ),
@@ -198,11 +198,11 @@ class RouteCase(EngineCase):
             response = await match.call(request)
         except CallFSError as error:
             response = error_as_response(error)
-        if response.begun is not None:
-            response.begun(_Taken())
+        if response.on_start is not None:
+            response.on_start(_Taken())
         answer = Answer(response.status, response.headers, await _read(response), response)
-        if response.sent is not None:
-            response.sent(taken)
+        if response.on_finish is not None:
+            response.on_finish(taken)
             await self.filesystem.wait_for_background_tasks()
         assert method != "HEAD" or response.status >= 400 or answer.body == b""
         return answer
@@ -261,7 +261,7 @@ async def _read(response: Response) -> bytes:
     try:
         pieces = [
             piece if isinstance(piece, bytes) else await body.reader.read(piece.start, piece.length)
-            for piece in body.pieces
+            for piece in body.parts
         ]
     finally:
         body.reader.close()

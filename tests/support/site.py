@@ -39,7 +39,7 @@ T = TypeVar("T")
 KEY = {"Authorization": "Bearer user"}
 INTERNAL_KEY = {"Authorization": "Bearer internal"}
 SWIFT = SiteSettings(
-    read_timeout_seconds=0.4, write_timeout_seconds=0.4, linger_seconds=0.4, slowest_reader=16 * 1024 * 1024
+    read_timeout_seconds=0.4, write_timeout_seconds=0.4, linger_seconds=0.4, min_read_rate=16 * 1024 * 1024
 )
 
 if TYPE_CHECKING:
@@ -224,7 +224,9 @@ class SiteCase(TestCase):
         self.addCleanup(self._end, port)
         if http_3:
             tls = self._certificate()
-            udp = self.reactor.listenUDP(0, self.site.datagrams(lambda: tls.credentials), interface="127.0.0.1")
+            udp = self.reactor.listenUDP(
+                0, self.site.build_http3_protocol(lambda: tls.credentials), interface="127.0.0.1"
+            )
             self.udp_address = ("127.0.0.1", udp.getHost().port)
             self.addCleanup(udp.stopListening)
             # Cleaning up goes backwards, and connections end through their port.

@@ -17,13 +17,13 @@ from callfs.web.errors import status_of
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.request_head import MAX_HEADER_LINE_BYTES, declared_length, is_host, tokens
 from callfs.web.semantics import tus
-from callfs.web.semantics.conditional import for_reading, for_writing, range_applies
+from callfs.web.semantics.conditional import evaluate_read, range_applies, write_preconditions
 from callfs.web.semantics.dates import rfc3339
-from callfs.web.semantics.digests import expected
+from callfs.web.semantics.digests import expected_digests
 from callfs.web.semantics.ranges import select
-from callfs.web.semantics.representation import kept_headers, prefers, storable_content_type
+from callfs.web.semantics.representation import prefers, storable_content_type, stored_headers
 from callfs.web.webdav import if_header
-from callfs.web.websocket.handshake import authorization, opening
+from callfs.web.websocket.handshake import authorization, parse_handshake
 from tests.support.examples import TIMES, examples
 
 TAG, CHANGED_AT = '"0a"', 1_800_000_000_000_000
@@ -36,43 +36,46 @@ HANDSHAKE = {"sec-websocket-version": "13", "sec-websocket-key": "AAAAAAAAAAAAAA
 def handshake(**header: str) -> object:
     """Read a handshake with this header."""
     named = {name.replace("_", "-"): value for name, value in header.items()}
-    return opening(HANDSHAKE | named, {}, "files.example:443", False)
+    return parse_handshake(HANDSHAKE | named, {}, "files.example:443", False)
 
 
 def uploaded_file(header: str) -> object:
     """What an upload says of its file; the time has to be one that can be shown."""
-    said = tus.metadata(header)
-    changed_at = tus.instant(said.get("mtime"))
-    return tus.path_of(said), None if changed_at is None else rfc3339(changed_at)
+    said = tus.parse_metadata(header)
+    changed_at = tus.parse_mtime(said.get("mtime"))
+    return tus.destination_path(said), None if changed_at is None else rfc3339(changed_at)
 
 
 READERS: dict[str, Callable[[str], object]] = {
     "Accept": lambda text: prefers(text, "application/x-ndjson", "application/json"),
     "Authorization": bearer_token,
-    "Content-Digest": lambda text: expected({"content-digest": text}),
-    "Content-Disposition": lambda text: kept_headers({"content-disposition": text}),
+    "Content-Digest": lambda text: expected_digests({"content-digest": text}),
+    "Content-Disposition": lambda text: stored_headers({"content-disposition": text}),
     "Content-Length": declared_length,
-    "Content-MD5": lambda text: expected({"content-md5": text}),
+    "Content-MD5": lambda text: expected_digests({"content-md5": text}),
     "Content-Type": storable_content_type,
     "Cookie": lambda text: SESSIONS.principal(text, cookie_name("files.example:443", True), CHANGED_AT),
     "Expect": tokens,
     "Forwarded": lambda text: PROXIES.client_address("192.0.2.1", {"forwarded": text}),
     "Host": lambda text: (is_host(text), cookie_name(text, True)),
     "If": if_header.parse,
-    "If-Match": lambda text: (for_writing({"if-match": text}), for_reading({"if-match": text}, TAG, CHANGED_AT)),
-    "If-Modified-Since": lambda text: for_reading({"if-modified-since": text}, TAG, CHANGED_AT),
+    "If-Match": lambda text: (
+        write_preconditions({"if-match": text}),
+        evaluate_read({"if-match": text}, TAG, CHANGED_AT),
+    ),
+    "If-Modified-Since": lambda text: evaluate_read({"if-modified-since": text}, TAG, CHANGED_AT),
     "If-None-Match": lambda text: (
-        for_reading({"if-none-match": text}, TAG, CHANGED_AT),
-        for_writing({"if-none-match": text}),
+        evaluate_read({"if-none-match": text}, TAG, CHANGED_AT),
+        write_preconditions({"if-none-match": text}),
     ),
     "If-Range": lambda text: range_applies({"if-range": text}, TAG, CHANGED_AT),
-    "If-Unmodified-Since": lambda text: for_writing({"if-unmodified-since": text}),
+    "If-Unmodified-Since": lambda text: write_preconditions({"if-unmodified-since": text}),
     "Origin": lambda text: handshake(origin=text),
     "Range": lambda text: select(text, 1000),
     "Sec-WebSocket-Key": lambda text: handshake(sec_websocket_key=text),
     "Sec-WebSocket-Protocol": lambda text: authorization({"sec-websocket-protocol": text}),
-    "Upload-Checksum": tus.checksum,
-    "Upload-Length": lambda text: tus.number("Upload-Length", text),
+    "Upload-Checksum": tus.parse_checksum,
+    "Upload-Length": lambda text: tus.parse_byte_count("Upload-Length", text),
     "Upload-Metadata": uploaded_file,
     "X-Forwarded-For": lambda text: PROXIES.client_address("192.0.2.1", {"x-forwarded-for": text}),
 }

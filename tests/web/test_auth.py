@@ -149,7 +149,7 @@ class TestWrongKeys:
         headers = {} if authorization is None else {"authorization": authorization}
         head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
         try:
-            return self.authenticator.of_request(head, "192.0.2.1", False, access).user
+            return self.authenticator.authenticate_request(head, "192.0.2.1", False, access).user
         except CallFSError as error:
             return error.code
 
@@ -192,7 +192,7 @@ class TestPasswords:
         head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
         authenticator = Authenticator(keys(), basic_over_http=allowed)
         try:
-            found = authenticator.of_request(head, address, secure, Access.MOUNT).user
+            found = authenticator.authenticate_request(head, address, secure, Access.MOUNT).user
         except CallFSError as error:
             found = error.code
         assert found == expected

@@ -6,7 +6,7 @@ import pytest
 
 from callfs.model import Principal
 from callfs.web.browser_session import (
-    LIFE_SECONDS,
+    LIFETIME_SECONDS,
     BrowserSessions,
     cookie_name,
     may_read_by_cookie,
@@ -16,7 +16,7 @@ from callfs.web.http.request_head import RequestHead
 
 ALICE, BOB = Principal("alice"), Principal("bob", is_admin=True)
 NOW = 1_800_000_000_000_000
-END = NOW + LIFE_SECONDS * 1_000_000
+END = NOW + LIFETIME_SECONDS * 1_000_000
 KEYS = [(ALICE, "alice-1"), (ALICE, "alice-2"), (BOB, "bob-1")]
 
 

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 import callfs
-from callfs.web.cors import EXPOSED_HEADERS, READ_HEADERS, CrossOrigin
+from callfs.web.cors import ALLOWED_HEADERS, EXPOSED_HEADERS, CorsPolicy
 from callfs.web.http.context import SiteSettings
 from callfs.web.messages import Policy, Request, Response
 from tests.support.site import KEY, SiteCase
@@ -17,26 +17,26 @@ ASKS = {"origin": APP, "access-control-request-method": "PUT"}
 
 def test_allowed() -> None:
     """A page of a configured origin may read answers and their headers, and show files."""
-    rules = CrossOrigin([APP])
-    found = rules.answer_headers({"origin": APP}, Policy.STORED)
+    rules = CorsPolicy([APP])
+    found = rules.response_headers({"origin": APP}, Policy.STORED)
     assert (found["Access-Control-Allow-Origin"], found["Vary"]) == (APP, "Origin")
     assert found["Cross-Origin-Resource-Policy"] == "cross-origin"
     assert "Upload-Offset" in found["Access-Control-Expose-Headers"].split(", ")
-    assert "Cross-Origin-Resource-Policy" not in rules.answer_headers({"origin": APP}, Policy.OWN)
+    assert "Cross-Origin-Resource-Policy" not in rules.response_headers({"origin": APP}, Policy.OWN)
     assert "PUT" in rules.preflight_headers(ASKS)["Access-Control-Allow-Methods"]
 
 
 def test_others() -> None:
     """Another origin, or none, gets nothing but what caches need; without configured ones nobody gets anything."""
     for headers in ({}, {"origin": "https://evil.example"}, {"origin": APP + ".evil.example"}, {"origin": "null"}):
-        assert CrossOrigin([APP]).answer_headers(headers, Policy.STORED) == {"Vary": "Origin"}
-        assert CrossOrigin([APP]).preflight_headers({**ASKS, "origin": "", **headers}) == {}
-    assert CrossOrigin().answer_headers({"origin": APP}, Policy.STORED) == {}
+        assert CorsPolicy([APP]).response_headers(headers, Policy.STORED) == {"Vary": "Origin"}
+        assert CorsPolicy([APP]).preflight_headers({**ASKS, "origin": "", **headers}) == {}
+    assert CorsPolicy().response_headers({"origin": APP}, Policy.STORED) == {}
 
 
 def test_every_origin() -> None:
     """Where every origin may, none is named, and nothing that the browser adds by itself ever counts."""
-    found = CrossOrigin(["*"]).answer_headers({"origin": APP}, Policy.OWN)
+    found = CorsPolicy(["*"]).response_headers({"origin": APP}, Policy.OWN)
     assert found["Access-Control-Allow-Origin"] == "*"
     assert "Access-Control-Allow-Credentials" not in found
 
@@ -45,7 +45,7 @@ def test_headers_are_complete() -> None:
     """Every header of CallFS's own in the code of the API is exposed, or may be sent; not those between nodes."""
     folder, between_nodes = Path(callfs.__file__).parent / "web", ("internal_blobs.py", "others.py", "own.py")
     text = "".join(path.read_text() for path in folder.rglob("*.py") if path.name not in between_nodes)
-    assert set(re.findall(r"X-CallFS-\w+(?:-\w+)*", text)) <= {*EXPOSED_HEADERS, *READ_HEADERS}
+    assert set(re.findall(r"X-CallFS-\w+(?:-\w+)*", text)) <= {*EXPOSED_HEADERS, *ALLOWED_HEADERS}
 
 
 class SiteTests(SiteCase):
@@ -57,7 +57,7 @@ class SiteTests(SiteCase):
         async def varies(request: Request) -> Response:
             return Response(headers={"Vary": "Accept"})
 
-        await self.serve(varies, SiteSettings(cross_origin=CrossOrigin([APP])))
+        await self.serve(varies, SiteSettings(cross_origin=CorsPolicy([APP])))
         lines = f"Origin: {APP}\r\nAccess-Control-Request-Method: PUT\r\n"
         asked = await self.ask(f"OPTIONS /v1/files/x HTTP/1.1\r\nHost: x\r\n{lines}\r\n".encode(), "OPTIONS")
         assert asked.status == 204

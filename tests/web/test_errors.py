@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from callfs import errors
-from callfs.web.errors import STATUS, error_answer, internal_error
+from callfs.web.errors import STATUS, error_response, internal_error
 
 
 def classes(base: type[errors.CallFSError] = errors.CallFSError) -> Iterator[type[errors.CallFSError]]:
@@ -31,7 +31,7 @@ def test_every_status_has_an_error() -> None:
 
 def test_body() -> None:
     """The body is code, message and details as JSON."""
-    answer = error_answer(errors.Conflict("it is «taken»", instance_id="b"))
+    answer = error_response(errors.Conflict("it is «taken»", instance_id="b"))
     assert answer.status == 409
     assert answer.headers == {"Content-Type": "application/json"}
     assert json.loads(answer.body) == {"code": "CONFLICT", "message": "it is «taken»", "instance_id": "b"}
@@ -39,14 +39,14 @@ def test_body() -> None:
 
 def test_headers() -> None:
     """401, 405, 416 and what can be retried carry the header that RFC 9110 wants."""
-    assert error_answer(errors.AuthenticationFailed("no")).headers["WWW-Authenticate"] == "Bearer"
-    assert error_answer(errors.MethodNotAllowed("no", ("GET", "PUT"))).headers["Allow"] == "GET, PUT"
-    assert error_answer(errors.RangeNotSatisfiable("no", 7)).headers["Content-Range"] == "bytes */7"
+    assert error_response(errors.AuthenticationFailed("no")).headers["WWW-Authenticate"] == "Bearer"
+    assert error_response(errors.MethodNotAllowed("no", ("GET", "PUT"))).headers["Allow"] == "GET, PUT"
+    assert error_response(errors.RangeNotSatisfiable("no", 7)).headers["Content-Range"] == "bytes */7"
     for seconds, header in ((0.0, "1"), (0.2, "1"), (1.0, "1"), (1.2, "2"), (60.0, "60")):
-        assert error_answer(errors.RateLimited("no", seconds)).headers["Retry-After"] == header
-    assert "Retry-After" not in error_answer(errors.OutcomeUnknown("no")).headers
+        assert error_response(errors.RateLimited("no", seconds)).headers["Retry-After"] == header
+    assert "Retry-After" not in error_response(errors.OutcomeUnknown("no")).headers
 
 
 def test_internal_error_says_nothing() -> None:
     """A fault's answer points to the log, and that is all."""
-    assert error_answer(internal_error()).status == 500
+    assert error_response(internal_error()).status == 500

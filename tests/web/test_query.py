@@ -25,7 +25,7 @@ def check(method: str, *given: str) -> None:
         for parameter in entry.parameters:
             owners.setdefault(parameter.name, []).append(entry.pattern)
     (entry,) = [row for row in TABLE if row.pattern == "/v1/files/{path}" and method in row.methods]
-    ParameterCheck(owners).refuse_mistaken(entry.parameters, given)
+    ParameterCheck(owners).reject_mistaken(entry.parameters, given)
 
 
 @pytest.mark.parametrize(
@@ -101,4 +101,4 @@ def test_the_websockets_parameters_are_known() -> None:
         application.check_parameters(entry, "PUT", ["a", "offset"])
     application.check_parameters(ENTRY, "GET", ["copy_from", "a"])
     with pytest.raises(BadRequest, match="'a'"):
-        application.check_parameters(ENTRY, "GET", ["a"], changes=True)
+        application.check_parameters(ENTRY, "GET", ["a"], mutates=True)

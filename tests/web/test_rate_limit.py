@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from callfs.web.rate_limit import RateLimiter, client_of
+from callfs.web.rate_limit import RateLimiter, client_key
 
 
 class TestRateLimiter:
@@ -119,4 +119,4 @@ class TestClients:
     @pytest.mark.parametrize("address", ["", "unix", "10.0.0.1", "fe80::1%eth0", "no:address", "2001:db8::/32"])
     def test_as_they_are(self, address: str) -> None:
         """What has no network, or is no address, stands for itself."""
-        assert client_of(address) == address
+        assert client_key(address) == address

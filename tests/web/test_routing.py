@@ -7,11 +7,11 @@ from klein import Klein
 from twisted.internet.defer import Deferred
 
 from callfs.errors import MethodNotAllowed, NotFound
-from callfs.web.application import Application, open_before_ready
+from callfs.web.application import Application, is_served_before_ready
 from callfs.web.http.headers import header_lines, static_block, status_line
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.resources.directories import DirectoryResource
-from callfs.web.resources.system import MetricsResource, OpenMetricsResource
+from callfs.web.resources.system import MetricsResource, PublicMetricsResource
 from callfs.web.routing import Access, RouteEntry, call, entries_of, route, route_table
 from tests.support.site import Health, Routes, hello
 
@@ -85,7 +85,7 @@ def test_hints() -> None:
         Application([DirectoryResource(None, "")]).match("POST", "/v1/directories/x")  # type: ignore[arg-type]
     assert caught.value.allowed == ("GET", "HEAD")
     with pytest.raises(NotFound, match=r"nothing here but /metrics.*another port"):
-        Application([OpenMetricsResource(lambda: ("", b""))]).match("GET", "/v1/files/x")
+        Application([PublicMetricsResource(lambda: ("", b""))]).match("GET", "/v1/files/x")
 
 
 def test_what_unknown_routes_need() -> None:
@@ -109,16 +109,16 @@ def test_what_unknown_routes_need() -> None:
 
 def test_what_a_public_site_needs() -> None:
     """Where no route needs credentials nobody is asked for any."""
-    application = Application([OpenMetricsResource(lambda: ("", b""))])
+    application = Application([PublicMetricsResource(lambda: ("", b""))])
     for path in ("/v1/files/x", "/v1/internal/x", "/metrics", "/"):
         assert application.required_access(path) is Access.PUBLIC, path
 
 
 def test_open_before_ready() -> None:
     """While the daemon starts, /health answers and nothing else does."""
-    assert open_before_ready("/health")
-    assert open_before_ready("/health/ready")
-    assert not open_before_ready("/healthy")
+    assert is_served_before_ready("/health")
+    assert is_served_before_ready("/health/ready")
+    assert not is_served_before_ready("/healthy")
 
 
 def test_without_a_socket() -> None:

@@ -100,15 +100,15 @@ class HandoffConnection(Protocol):
         """Report that the connection has ended."""
         self._ended(self)
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """See :class:`callfs.web.http.door.SiteConnection`. A worker is notified separately."""
         if self._local_protocol is not None:
-            self._local_protocol.finish_soon()
+            self._local_protocol.close_gracefully()
 
     def abort(self) -> None:
         """See :class:`callfs.web.http.door.SiteConnection`. A worker enforces the same deadline itself."""
         if self._local_protocol is not None:
-            self._local_protocol.cut()
+            self._local_protocol.abort()
 
 
 @implementer(IReadDescriptor)

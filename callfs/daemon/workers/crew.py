@@ -119,7 +119,7 @@ class WorkerPool(MainProcessModel):
         except FirstError as error:
             self._fall_back_to_single_process(error.subFailure.value)
             return
-        node.site.elsewhere = partial(HandoffConnection, self._distribution.hand_over)
+        node.site.handoff = partial(HandoffConnection, self._distribution.hand_over)
 
     def _fall_back_to_single_process(self, error: BaseException | None) -> None:
         """Fall back to serving everything in this process, unless workers were configured explicitly."""
@@ -189,7 +189,7 @@ class WorkerPool(MainProcessModel):
             )
             if self._node.disk is not None:
                 schedule_cleanup(self._node.disk.raw_backend, self._reactor, wall_clock())
-            if self._node.site.elsewhere is not None:
+            if self._node.site.handoff is not None:
                 delay_seconds = 0.0 if worker.pid else _REPLACEMENT_DELAY_SECONDS
                 self._reactor.callLater(delay_seconds, self._replace, worker.port)
         elif not self._workers:

@@ -59,7 +59,7 @@ class DelegatedPort(DatagramProtocol):
 class _RemoteConnection:
     """A placeholder :class:`callfs.web.http.door.SiteConnection` for a connection that a worker owns and closes."""
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """Do nothing: the worker is notified separately."""
 
     def abort(self) -> None:
@@ -89,12 +89,12 @@ class PortConnectionTracker:
     def _forget(self, number: bytes) -> None:
         connection = self._open.pop(int(number), None)
         if connection is not None:
-            self._site.forget(connection)
+            self._site.unregister(connection)
 
     def lost(self) -> None:
         """Release all connections after the worker has exited."""
         while self._open:
-            self._site.forget(self._open.popitem()[1])
+            self._site.unregister(self._open.popitem()[1])
 
 
 class RemoteAdmission:
@@ -122,9 +122,9 @@ class RemoteAdmission:
         )
         return True
 
-    def forget(self, connection: HTTP3Connection) -> None:
+    def unregister(self, connection: HTTP3Connection) -> None:
         """Stop counting a connection that has ended."""
-        self._site.forget(connection)
+        self._site.unregister(connection)
         number = self._numbers.pop(connection, None)
         if number is not None:
             self._channel.notify("forget", str(number).encode())
@@ -143,5 +143,5 @@ def serve_port(
 
     :param certificate: see :class:`callfs.web.http3.endpoint.Certificate`.
     """
-    protocol = site.datagrams(certificate, RemoteAdmission(site, channel))
+    protocol = site.build_http3_protocol(certificate, RemoteAdmission(site, channel))
     reactor.adoptDatagramPort(port.fileno(), port.family, protocol)

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from callfs.web.rate_limit import RateLimiter, client_of
+from callfs.web.rate_limit import RateLimiter, client_key
 
 _BUCKET = struct.Struct("=8sd")
 _SLOTS_PER_SET = 8
@@ -38,12 +38,12 @@ class SharedRateLimiter(RateLimiter):
     def take(self, client: str, now: float) -> float:
         """See :meth:`callfs.web.rate_limit.RateLimiter.take`. ``now`` must come from a system-wide clock."""
         with self._bucket(client) as (offset, full_at):
-            full_at, wait = self._counted(full_at, now)
+            full_at, wait = self._charge(full_at, now)
             if not wait:
                 _BUCKET.pack_into(self._memory, offset, _client_key(client), full_at)
             return wait
 
-    def give_back(self, client: str) -> None:
+    def refund(self, client: str) -> None:
         """Refund a request that was counted."""
         with self._bucket(client) as (offset, full_at):
             if full_at:
@@ -66,7 +66,7 @@ class SharedRateLimiter(RateLimiter):
 
 
 def _client_key(client: str) -> bytes:
-    return hashlib.blake2b(client_of(client).encode("utf-8", "surrogatepass"), digest_size=8).digest()
+    return hashlib.blake2b(client_key(client).encode("utf-8", "surrogatepass"), digest_size=8).digest()
 
 
 def shared_tables(count: int) -> int:

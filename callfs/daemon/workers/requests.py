@@ -27,7 +27,7 @@ from callfs.telemetry import tracing
 from callfs.web.errors import internal_error
 from callfs.web.http.exchange import error_as_response
 from callfs.web.http.request_body import BodyStream
-from callfs.web.http.response_body import PIECE_BYTES, release
+from callfs.web.http.response_body import CHUNK_BYTES, release
 from callfs.web.messages import BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
 
@@ -146,7 +146,7 @@ class RequestForwarder:
             headers=dict(request.headers),
             parameters=dict(request.parameters),
             declared_length=request.body.declared_length,
-            body=request.body.at_hand(_MAX_BUFFERED_BODY_BYTES),
+            body=request.body.read_if_buffered(_MAX_BUFFERED_BODY_BYTES),
         )
         self._bodies[number] = request.body
         try:
@@ -170,7 +170,7 @@ class RequestForwarder:
         if reply.body is not None:
             return response
         return replace(
-            response, body=self._content(number), sent=lambda whole: self._report_finished(number, whole)
+            response, body=self._content(number), on_finish=lambda whole: self._report_finished(number, whole)
         )
 
     async def _content(self, number: int) -> AsyncIterator[bytes]:
@@ -215,7 +215,7 @@ class RequestForwarder:
 class _NullBodySource:
     """A no-op :class:`callfs.web.http.request_body.BodySource` for a body that is pulled from a worker."""
 
-    def ask_for_body(self) -> None:
+    def body_requested(self) -> None:
         """Do nothing: each chunk is requested explicitly."""
 
     def pause_body(self) -> None:
@@ -224,10 +224,10 @@ class _NullBodySource:
     def resume_body(self) -> None:
         """Do nothing: chunks only arrive on request."""
 
-    def taken(self, count: int) -> None:
+    def consumed(self, count: int) -> None:
         """Do nothing: the worker counts the consumed bytes."""
 
-    def wait_for_body(self, waiting: bool) -> None:
+    def set_waiting_for_body(self, waiting: bool) -> None:
         """Do nothing: the worker waits for the client."""
 
 
@@ -246,7 +246,7 @@ class _RemoteBody(BodyStream):
         """See :data:`callfs.backends.write_next.WriteNext`."""
         if self._cancelled is not None:
             raise self._cancelled
-        if not (self.complete or self._pieces or self._error):
+        if not (self.complete or self._chunks or self._error):
             instruction = WriteInstruction(self._number, path, offset, max_bytes)
             reply, self._cancelled = await write_in_worker(self._channel, instruction)
             chunk = msgspec.msgpack.decode(reply, type=_Chunk)
@@ -299,7 +299,7 @@ class ForwardedRequestHandler:
             await release(response)
             response = Response()
         body = response.body
-        if not isinstance(body, bytes) or response.sent is not None:
+        if not isinstance(body, bytes) or response.on_finish is not None:
             self._open[forwarded.number] = response, _iter_chunks(body)
         whole = body if forwarded.number not in self._open and isinstance(body, bytes) else None
         length = body.length if isinstance(body, BlobBody) else response.content_length
@@ -372,8 +372,8 @@ class ForwardedRequestHandler:
     async def _finish(self, data: bytes) -> None:
         number, whole = msgspec.msgpack.decode(data, type=tuple[int, bool])
         response, _ = self._open.pop(number)
-        if response.sent is not None:
-            response.sent(whole)
+        if response.on_finish is not None:
+            response.on_finish(whole)
         await release(response)
 
     @returns_deferred
@@ -390,12 +390,12 @@ async def _iter_chunks(body: ResponseBody) -> AsyncIterator[bytes]:
     if isinstance(body, bytes):
         yield body
     elif isinstance(body, BlobBody):
-        for chunk in body.pieces:
+        for chunk in body.parts:
             if isinstance(chunk, bytes):
                 yield chunk
                 continue
-            for start in range(chunk.start, chunk.end, PIECE_BYTES):
-                yield await body.reader.read(start, min(PIECE_BYTES, chunk.end - start))
+            for start in range(chunk.start, chunk.end, CHUNK_BYTES):
+                yield await body.reader.read(start, min(CHUNK_BYTES, chunk.end - start))
     else:
         async for data in body:
             if data:

@@ -56,9 +56,9 @@ from callfs.web.resources.internal_blobs import InternalBlobResource
 from callfs.web.resources.link_download import DownloadResource
 from callfs.web.resources.link_upload import LinkUploadResource
 from callfs.web.resources.links import LinkResource
-from callfs.web.resources.page import PageResource, SessionResource
+from callfs.web.resources.page import SessionResource, WebUIResource
 from callfs.web.resources.shards import ShardResource
-from callfs.web.resources.system import DescriptionResource
+from callfs.web.resources.system import OpenAPIResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 
@@ -73,8 +73,8 @@ _WORKER_RESOURCES = (
     DownloadResource,
     LinkUploadResource,
     SessionResource,
-    DescriptionResource,
-    PageResource,
+    OpenAPIResource,
+    WebUIResource,
     InternalBlobResource,
     WebdavResource,
     LockResource,

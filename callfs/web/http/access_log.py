@@ -54,9 +54,9 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
     link_of: str = ""
 
 
-def report(context: Context, ended: RequestSummary, more_follow: bool = False) -> None:
+def report(context: Context, summary: RequestSummary, more_follow: bool = False) -> None:
     """Log the access event and update the metrics. ``more_follow`` means another report follows immediately."""
-    method = ended.method if ended.method in _KNOWN_METHODS else _OTHER_METHOD
+    method = summary.method if summary.method in _KNOWN_METHODS else _OTHER_METHOD
     log = context.log
     # Build the event by hand, because Logger.info would cost more than all the rest of this function. The format
     # string has no fields for the same reason.
@@ -69,34 +69,34 @@ def report(context: Context, ended: RequestSummary, more_follow: bool = False) -
         "log_time": time(),
         "event": ACCESS_EVENT,
         "method": method,
-        "route": ended.route,
-        "status": ended.status,
-        "bytes_in": ended.bytes_in,
-        "bytes_out": ended.bytes_out,
-        "duration_seconds": round(ended.duration_seconds * 1e6) / 1e6,
-        "request_id": ended.request_id,
-        "user": ended.user,
-        "client_address": ended.client_address,
-        "aborted": ended.aborted,
+        "route": summary.route,
+        "status": summary.status,
+        "bytes_in": summary.bytes_in,
+        "bytes_out": summary.bytes_out,
+        "duration_seconds": round(summary.duration_seconds * 1e6) / 1e6,
+        "request_id": summary.request_id,
+        "user": summary.user,
+        "client_address": summary.client_address,
+        "aborted": summary.aborted,
     }
-    if ended.path is not None:
-        event["path"] = ended.path
-    if ended.link_of:
-        event["link_of"] = ended.link_of
-    if ended.origin is not None:
-        event["origin_request_id"] = ended.origin.request_id
-        event["origin_user"] = ended.origin.user
-    if ended.trace_id:
-        event["trace_id"] = ended.trace_id
+    if summary.path is not None:
+        event["path"] = summary.path
+    if summary.link_of:
+        event["link_of"] = summary.link_of
+    if summary.origin is not None:
+        event["origin_request_id"] = summary.origin.request_id
+        event["origin_user"] = summary.origin.user
+    if summary.trace_id:
+        event["trace_id"] = summary.trace_id
     if more_follow:
         event[MORE_FOLLOW] = True
     log.observer(event)
     metrics = context.metrics
-    metrics.request_ended(ended.bytes_in, ended.bytes_out)
-    if ended.route.startswith(_INTERNAL):
-        metrics.internal_request(method, ended.route, ended.status)
+    metrics.request_ended(summary.bytes_in, summary.bytes_out)
+    if summary.route.startswith(_INTERNAL):
+        metrics.internal_request(method, summary.route, summary.status)
     else:
-        metrics.http_request(method, ended.route, ended.status, ended.duration_seconds)
+        metrics.http_request(method, summary.route, summary.status, summary.duration_seconds)
 
 
 def report_if_slow(context: Context, method: str, route: str, seconds: float, request_id: str, user: str) -> None:
@@ -120,7 +120,7 @@ def report_if_slow(context: Context, method: str, route: str, seconds: float, re
     )
 
 
-def report_refusal(context: Context, request_id: str, status: int, bytes_out: int, client_address: str) -> None:
+def report_rejection(context: Context, request_id: str, status: int, bytes_out: int, client_address: str) -> None:
     """Log and count a request that could not be parsed."""
     context.metrics.request_started()
     report(

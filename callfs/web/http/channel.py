@@ -28,12 +28,12 @@ from zope.interface import implementer
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.runtime.tcp import underlying_transport
-from callfs.web.http.access_log import report_refusal
+from callfs.web.http.access_log import report_rejection
 from callfs.web.http.context import Context, Upgraded
 from callfs.web.http.door import TLS_RECORD
 from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange, error_as_response
 from callfs.web.http.idle_timer import IdleTimer
-from callfs.web.http.parser import BodyDecoder, HTTP1Head, decoder, find_head, parse_head
+from callfs.web.http.parser import BodyDecoder, HTTP1Head, find_head, make_decoder, parse_head
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.response_body import head_of
 from callfs.web.http.writer import CONTINUE, ResponseWriter
@@ -42,7 +42,7 @@ _log = Logger()
 
 _READ_BYTES = 64 * 1024
 _BODY_READ_BYTES = 256 * 1024
-_KEPT_BYTES = 64 * 1024
+_MAX_PIPELINED_BYTES = 64 * 1024
 _EMPTY_LINES = re.compile(rb"(?:\r\n)+")
 
 
@@ -70,22 +70,22 @@ class Channel(ResponseWriter):
     :param secure: whether the connection uses TLS.
     """
 
-    def __init__(self, context: Context, ended: Callable[[Channel], object], *, secure: bool = False) -> None:
+    def __init__(self, context: Context, on_closed: Callable[[Channel], object], *, secure: bool = False) -> None:
         super().__init__(context)
         self.secure = secure
-        self._ended = ended
+        self._on_closed = on_closed
         self._state = _HEAD
         self._input = b""
         self._searched = 0
         self._advancing = False
         self._reading = True
-        self._client_finished = False
+        self._read_closed = False
         self._body_paused = False
         self._head: HTTP1Head | None = None
         self._decoder: BodyDecoder | None = None
         self._exchange: Exchange | None = None
         self._upgraded: Upgraded | None = None
-        self._read_timer = IdleTimer(context.clock, self._read_expired)
+        self._read_timer = IdleTimer(context.clock, self._read_timed_out)
 
     # Connection lifecycle.
 
@@ -106,16 +106,16 @@ class Channel(ResponseWriter):
                 exchange.upgrade_ended()
             else:
                 exchange.connection_lost()
-        self._ended(self)
+        self._on_closed(self)
 
     def readConnectionLost(self) -> None:
         """
         Handle a half-close by the client. It may still be reading, so a complete request still gets a response.
         """
-        self._client_finished = True
+        self._read_closed = True
         self._reading = False
         if self._state is _BODY and self._exchange is not None:
-            self._exchange.body_cut_short()
+            self._exchange.body_truncated()
         elif self._state is _UPGRADED:
             self._upgraded_read_lost()
         elif self._state is not _BUSY:
@@ -138,7 +138,7 @@ class Channel(ResponseWriter):
         """Whether the last response has finished and no new request has started."""
         return self._state is _HEAD and not self._input
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """Close the connection for shutdown: now if it is idle, otherwise after the current exchange."""
         if self.is_idle:
             self._close()
@@ -154,7 +154,7 @@ class Channel(ResponseWriter):
         elif self._state in (_HEAD, _BUSY):
             is_first = self._state is _HEAD and not self._input
             if is_first and data.startswith(TLS_RECORD):
-                self._refuse_tls()
+                self._reject_tls()
                 return
             self._input += data
             self._advance()
@@ -168,15 +168,15 @@ class Channel(ResponseWriter):
             return
         self._advancing = True
         try:
-            while self._state is _HEAD and self._input and not self.blocked and self._take_head():
+            while self._state is _HEAD and self._input and not self.blocked and self._parse_next_head():
                 pass
         finally:
             self._advancing = False
-        if self._state is _HEAD and self._client_finished and not self.blocked:
+        if self._state is _HEAD and self._read_closed and not self.blocked:
             self._close()
         self._update_reading()
 
-    def _take_head(self) -> bool:
+    def _parse_next_head(self) -> bool:
         """Parse a request head from the buffer and start its exchange. Return whether an exchange was started."""
         if self._input.startswith(b"\r\n") and (empty_lines := _EMPTY_LINES.match(self._input)) is not None:
             # RFC 9112, section 2.2: ignore empty lines before a request.
@@ -188,7 +188,7 @@ class Channel(ResponseWriter):
                 return False
             head = parse_head(self._input[:size])
         except CallFSError as error:
-            self._refuse(error)
+            self._reject(error)
             return False
         rest, self._input, self._searched = self._input[size:], b"", 0
         self._begin_exchange(head, rest)
@@ -197,7 +197,7 @@ class Channel(ResponseWriter):
     def _begin_exchange(self, head: HTTP1Head, rest: bytes) -> None:
         self._read_timer.stop()
         self._head = head
-        self.begin_answers(head.http_1_1)
+        self.reset_response(head.http_1_1)
         body = BodyStream(head.body_length, self)
         exchange = self._exchange = Exchange(self._context, self, head, body)
         if body.complete:
@@ -210,15 +210,15 @@ class Channel(ResponseWriter):
         else:
             self._state = _BODY
             self._body_paused = False
-            self._decoder = decoder(head.body_length)
+            self._decoder = make_decoder(head.body_length)
             if head.body_length is None or head.body_length > _READ_BYTES:
                 underlying_transport(self.transport).bufferSize = _BODY_READ_BYTES
             if rest:
                 self._feed(rest)
-            if self._client_finished and not body.complete:
-                exchange.body_cut_short()
-        if body.complete and self._plain is not None:
-            self._context.stages.begin(exchange.start)
+            if self._read_closed and not body.complete:
+                exchange.body_truncated()
+        if body.complete and self._plain_socket is not None:
+            self._context.batcher.start(exchange.start)
         else:
             exchange.start()
 
@@ -246,28 +246,28 @@ class Channel(ResponseWriter):
 
     def _update_reading(self) -> None:
         if self._state is _HEAD:
-            wanted = not self.blocked
+            should_read = not self.blocked
         elif self._state is _BODY:
-            wanted = not self._body_paused
+            should_read = not self._body_paused
         elif self._state is _BUSY:
-            wanted = len(self._input) < _KEPT_BYTES
+            should_read = len(self._input) < _MAX_PIPELINED_BYTES
         else:
-            wanted = self._state is _LINGER
-        if wanted != self._reading and not self._client_finished and self._state not in (_CLOSED, _UPGRADED):
-            self._reading = wanted
-            if wanted:
+            should_read = self._state is _LINGER
+        if should_read != self._reading and not self._read_closed and self._state not in (_CLOSED, _UPGRADED):
+            self._reading = should_read
+            if should_read:
                 self.transport.resumeProducing()
             else:
                 self.transport.pauseProducing()
 
     # Implementation of callfs.web.http.request_body.BodySource.
 
-    def ask_for_body(self) -> None:
+    def body_requested(self) -> None:
         """Respond to ``Expect: 100-continue``, unless the client has already started sending the body."""
         assert self._head is not None
         assert self._exchange is not None
-        if self._head.expects_continue and self._exchange.body.bytes_received == 0 and not self.begun:
-            self.put(CONTINUE)
+        if self._head.expects_continue and self._exchange.body.bytes_received == 0 and not self.headers_sent:
+            self.write_raw(CONTINUE)
 
     def pause_body(self) -> None:
         """Stop reading the body."""
@@ -279,10 +279,10 @@ class Channel(ResponseWriter):
         self._body_paused = False
         self._update_reading()
 
-    def taken(self, count: int) -> None:
+    def consumed(self, count: int) -> None:
         """Do nothing. TCP flow control throttles the client while reading is paused."""
 
-    def wait_for_body(self, waiting: bool) -> None:
+    def set_waiting_for_body(self, waiting: bool) -> None:
         """Run the read timeout only while the route is waiting for data."""
         if waiting and self._state is _BODY:
             self._read_timer.start(self._context.settings.read_timeout_seconds)
@@ -307,7 +307,7 @@ class Channel(ResponseWriter):
             self.abort()
         elif not self.close_after:
             self._next_request()
-        elif self._client_finished or (exchange.body.complete and not head.keep_alive and not self._input):
+        elif self._read_closed or (exchange.body.complete and not head.keep_alive and not self._input):
             self._close()
         else:
             exchange.body.discard()
@@ -319,9 +319,9 @@ class Channel(ResponseWriter):
         self._advance()
         if self._context.closing:
             # The response head may have been sent before shutdown began, without "Connection: close".
-            self.finish_soon()
+            self.close_gracefully()
 
-    def room_again(self) -> None:
+    def on_drained(self) -> None:
         """Start any pipelined request that was waiting for the send buffer to drain."""
         self._advance()
 
@@ -333,35 +333,35 @@ class Channel(ResponseWriter):
         self._state = _UPGRADED
         self._upgraded = upgraded
         self._read_timer.stop()
-        self.leave_transport()
-        if not self._reading and not self._client_finished:
+        self.unregister_producer()
+        if not self._reading and not self._read_closed:
             self._reading = True
             self.transport.resumeProducing()
         data, self._input = self._head.raw + self._input, b""
         upgraded.protocol.makeConnection(self.transport)
         upgraded.protocol.dataReceived(data)
-        if self._client_finished:
+        if self._read_closed:
             self._upgraded_read_lost()
 
-    def _refuse_tls(self) -> None:
+    def _reject_tls(self) -> None:
         """Reject a TLS handshake in plain HTTP. Clients show the message or at least report a plain HTTP reply."""
         _log.warn(
             "{client_address} sent a TLS handshake to a plain HTTP port",
             event="wrong_scheme",
             client_address=self.peer_host,
         )
-        self._refuse(BadRequest("this port speaks plain HTTP, not TLS: begin the URL with http://"))
+        self._reject(BadRequest("this port speaks plain HTTP, not TLS: begin the URL with http://"))
 
-    def _refuse(self, error: CallFSError) -> None:
+    def _reject(self, error: CallFSError) -> None:
         """Send an error response for an unparsable request, then close the connection."""
         self._input = b""
         self._read_timer.stop()
-        self.begin_answers(http_1_1=True)
+        self.reset_response(http_1_1=True)
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
         response = error_as_response(error)
         self.begin(head_of(response, request_id, ""), response.body if isinstance(response.body, bytes) else b"")
         self.end()
-        report_refusal(self._context, request_id, response.status, self.bytes_sent, self.peer_host)
+        report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host)
         self._linger()
 
     def _linger(self) -> None:
@@ -384,13 +384,13 @@ class Channel(ResponseWriter):
             self._read_timer.stop()
             self.close_when_sent()
 
-    def _read_expired(self) -> None:
+    def _read_timed_out(self) -> None:
         if self._state is _BODY and self._exchange is not None:
             self._exchange.body.fail(RequestTimeout("timed out waiting for the request body"))
         elif self._state is _HEAD and self._input and self.blocked:
             # Reading is paused because the client is not reading its responses. The write timeout covers that.
             self._read_timer.start(self._context.settings.read_timeout_seconds)
         elif self._state is _HEAD and self._input:
-            self._refuse(RequestTimeout("timed out waiting for the request headers"))
+            self._reject(RequestTimeout("timed out waiting for the request headers"))
         else:
             self._close()

@@ -17,11 +17,11 @@ from callfs.model import Principal
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.telemetry.metrics import Metrics
 from callfs.web.application import Application
-from callfs.web.cors import CrossOrigin
+from callfs.web.cors import CorsPolicy
 from callfs.web.http.forwarded import TrustedProxies
-from callfs.web.http.idle_timer import SLOWEST_READER
+from callfs.web.http.idle_timer import MIN_READ_RATE
 from callfs.web.http.request_head import RequestHead
-from callfs.web.http.stages import Stages
+from callfs.web.http.stages import RequestBatcher
 from callfs.web.messages import Request
 from callfs.web.routing import Access, RouteEntry
 
@@ -53,12 +53,12 @@ class SiteSettings:
 
     read_timeout_seconds: float = 30.0
     write_timeout_seconds: float = 30.0
-    slowest_reader: int = SLOWEST_READER
+    min_read_rate: int = MIN_READ_RATE
     linger_seconds: float = 2.0
     max_connections: int = 10000
-    start_patience_seconds: float = 10.0
+    startup_wait_seconds: float = 10.0
     trusted_proxies: TrustedProxies = field(default_factory=TrustedProxies)
-    cross_origin: CrossOrigin = field(default_factory=CrossOrigin)
+    cross_origin: CorsPolicy = field(default_factory=CorsPolicy)
     transport_security: str = "max-age=31536000"
     alternative_service: str = ""
     slow_request_seconds: float = 0.0
@@ -77,7 +77,7 @@ class Upgraded:
 
     protocol: IProtocol
     traffic: Callable[[], tuple[int, int]] = lambda: (0, 0)
-    changes: bool = False
+    mutates: bool = False
 
 
 class UpgradeRoute(Protocol):
@@ -89,7 +89,7 @@ class UpgradeRoute(Protocol):
     def authorization(self, headers: Mapping[str, str]) -> str | None:
         """Return the handshake's credentials, formatted as an ``Authorization`` header value."""
 
-    def changes(self, parameters: Mapping[str, str]) -> bool:
+    def mutates(self, parameters: Mapping[str, str]) -> bool:
         """Return whether a handshake with these query parameters requests, or might be meant as, a write."""
 
     async def upgrade(self, request: Request) -> Upgraded:
@@ -132,9 +132,9 @@ class Context:
     _date_line: bytes = b""
 
     def __post_init__(self) -> None:
-        self.stages = Stages(self.clock)
+        self.batcher = RequestBatcher(self.clock)
 
-    async def started(self) -> None:
+    async def wait_until_ready(self) -> None:
         """
         Wait until the site is ready to serve requests.
 
@@ -142,9 +142,7 @@ class Context:
         """
         error = ServiceUnavailable("the server is starting; try again soon")
         if not self.closing:
-            await with_timeout(
-                self.starting.wait(), self.settings.start_patience_seconds, self.clock, lambda: error
-            )
+            await with_timeout(self.starting.wait(), self.settings.startup_wait_seconds, self.clock, lambda: error)
         if not self.ready:
             raise error
 
@@ -173,6 +171,6 @@ class Context:
         The header is omitted behind a proxy, whose clients may be unable to reach this server directly.
         """
         value = self.settings.alternative_service
-        if not value or not secure or self.settings.trusted_proxies.has(peer_host):
+        if not value or not secure or self.settings.trusted_proxies.is_trusted(peer_host):
             return ""
         return "clear" if self.closing else value

@@ -27,7 +27,7 @@ from zope.interface import implementer
 
 from callfs.web.http.idle_timer import IdleTimer
 
-OPENING_SECONDS = 10.0
+HANDSHAKE_TIMEOUT_SECONDS = 10.0
 
 TLS_RECORD = b"\x16"
 """
@@ -41,14 +41,14 @@ HTTP_2 = b"h2"
 class SiteConnection(Protocol):
     """The interface that a site uses to control a connection."""
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """Close the connection for shutdown: now if it is idle, otherwise after its in-flight requests."""
 
     def abort(self) -> None:
         """Close the connection immediately."""
 
 
-class Speaker(SiteConnection, Protocol):
+class ApplicationProtocol(SiteConnection, Protocol):
     """The Twisted protocol that serves an established connection."""
 
     @property
@@ -75,24 +75,24 @@ class TLSLayer:
     def __init__(self, creator: IOpenSSLServerConnectionCreator, clock: IReactorTime) -> None:
         self._factory = TLSMemoryBIOFactory(creator, False, Factory(), clock)
 
-    def around(self, protocol: TwistedProtocol) -> Any:
+    def wrap(self, protocol: TwistedProtocol) -> Any:
         """Return a protocol that terminates TLS and passes the plaintext to ``protocol``."""
         return self._factory.protocol(self._factory, protocol)
 
 
 @implementer(IHandshakeListener)
-class _Handshake(TwistedProtocol):
+class _HandshakeListener(TwistedProtocol):
     """A placeholder protocol that waits for the TLS handshake to complete."""
 
-    def __init__(self, completed: Callable[[], None]) -> None:
-        self._completed = completed
+    def __init__(self, on_completed: Callable[[], None]) -> None:
+        self._on_completed = on_completed
 
     def handshakeCompleted(self) -> None:
         """Report that Twisted has completed the handshake."""
-        self._completed()
+        self._on_completed()
 
 
-class Door(TwistedProtocol):
+class TLSNegotiator(TwistedProtocol):
     """
     One connection to a TLS port.
 
@@ -110,20 +110,20 @@ class Door(TwistedProtocol):
         tls: TLSLayer,
         clock: IReactorTime,
         *,
-        agreed: Callable[[bytes | None], Speaker],
-        mistaken: Callable[[str], Speaker],
-        ended: Callable[[Door], object],
+        build_protocol: Callable[[bytes | None], ApplicationProtocol],
+        build_plaintext_rejection: Callable[[str], ApplicationProtocol],
+        on_closed: Callable[[TLSNegotiator], object],
     ) -> None:
         self._tls = tls
-        self._agreed = agreed
-        self._mistaken = mistaken
-        self._ended = ended
+        self._build_protocol = build_protocol
+        self._build_plaintext_rejection = build_plaintext_rejection
+        self._on_closed = on_closed
         self._layer: Any = None
-        self._speaker: Speaker | None = None
+        self._protocol: ApplicationProtocol | None = None
         self._timer = IdleTimer(clock, self.abort)
 
     def connectionMade(self) -> None:
-        self._timer.start(OPENING_SECONDS)
+        self._timer.start(HANDSHAKE_TIMEOUT_SECONDS)
 
     def dataReceived(self, data: bytes) -> None:
         if self._layer is None:
@@ -132,29 +132,31 @@ class Door(TwistedProtocol):
 
     def _open(self, first: bytes) -> None:
         if first.startswith(TLS_RECORD):
-            self._layer = self._tls.around(_Handshake(self._handshake_completed))
+            self._layer = self._tls.wrap(_HandshakeListener(self._handshake_completed))
         else:
             self._timer.stop()
-            self._layer = self._speaker = self._mistaken(getattr(self.transport.getPeer(), "host", ""))
+            self._layer = self._protocol = self._build_plaintext_rejection(
+                getattr(self.transport.getPeer(), "host", "")
+            )
         self._layer.makeConnection(self.transport)
 
     def _handshake_completed(self) -> None:
         self._timer.stop()
-        speaker = self._speaker = self._agreed(self._layer.negotiatedProtocol)
-        self._layer.wrappedProtocol = speaker
-        speaker.makeConnection(self._layer)
+        protocol = self._protocol = self._build_protocol(self._layer.negotiatedProtocol)
+        self._layer.wrappedProtocol = protocol
+        protocol.makeConnection(self._layer)
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         self._timer.close()
         if self._layer is not None:
             self._layer.connectionLost(reason)
-        self._ended(self)
+        self._on_closed(self)
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """See :class:`SiteConnection`."""
-        if self._speaker is not None:
-            is_idle = self._speaker.is_idle
-            self._speaker.finish_soon()
+        if self._protocol is not None:
+            is_idle = self._protocol.is_idle
+            self._protocol.close_gracefully()
             if is_idle:
                 # The TLS layer waits for the client's close_notify, although it need not (RFC 8446, section 6.1).
                 # Clients that keep the connection pooled never send one.
@@ -164,7 +166,7 @@ class Door(TwistedProtocol):
 
     def abort(self) -> None:
         """See :class:`SiteConnection`."""
-        if self._speaker is not None:
-            self._speaker.abort()
+        if self._protocol is not None:
+            self._protocol.abort()
         elif self.transport is not None:
             self.transport.abortConnection()

@@ -18,32 +18,39 @@ from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import from_url
 from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
-from callfs.web.application import Target, open_before_ready
+from callfs.web.application import Target, is_served_before_ready
 from callfs.web.cors import METHODS
-from callfs.web.errors import as_told, error_answer, internal_error
+from callfs.web.errors import error_response, internal_error, to_client_error
 from callfs.web.http.access_log import NO_INTERNAL_ROUTE, NO_ROUTE, RequestSummary, report, report_if_slow
 from callfs.web.http.context import Context, Upgraded, UpgradeRoute
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.request_head import RequestHead
-from callfs.web.http.response_body import ClientGone, ResponseStream, head_of, release, send, send_at_once
+from callfs.web.http.response_body import (
+    ClientDisconnected,
+    ResponseStream,
+    head_of,
+    release,
+    send,
+    try_send_immediately,
+)
 from callfs.web.messages import Request, Response
-from callfs.web.query import CHANGING_METHODS, query_parameters
+from callfs.web.query import MUTATING_METHODS, query_parameters
 from callfs.web.routing import PATH, Access
 
 CLIENT_CLOSED_REQUEST = 499
 """The status logged when the client disconnects before there is a response, following nginx."""
 
-_READ_PAST_BYTES = 64 * 1024
+_MAX_DISCARDED_BODY_BYTES = 64 * 1024
 
 T = TypeVar("T")
 
 _UPGRADE_PREFIX = "/v1/files/ws/"
 REQUEST_ID_BYTES = 8
-_NOBODY = Principal("")
+_ANONYMOUS = Principal("")
 _NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
 
 
-class Carrier(ResponseStream, Protocol):
+class ExchangeTransport(ResponseStream, Protocol):
     """The interface that an exchange needs from its connection or stream."""
 
     peer_host: str
@@ -51,10 +58,10 @@ class Carrier(ResponseStream, Protocol):
     bytes_sent: int
     """The number of response body bytes sent so far."""
 
-    begun: bool
+    headers_sent: bool
     """Whether the response headers have been sent."""
 
-    was_cut: bool
+    was_aborted: bool
     """Whether the response was aborted, by :meth:`abort` or by a timeout."""
 
     def upgrades_to(self, protocol: str) -> bool:
@@ -81,14 +88,14 @@ class Exchange:
     :param body: the request body, which the transport fills.
     """
 
-    def __init__(self, context: Context, carrier: Carrier, head: RequestHead, body: BodyStream) -> None:
+    def __init__(self, context: Context, transport: ExchangeTransport, head: RequestHead, body: BodyStream) -> None:
         self.request_id = context.token_bytes(REQUEST_ID_BYTES).hex()
         self.body = body
         self._context = context
-        self._carrier = carrier
+        self._transport = transport
         self._head = head
         self._started_at = context.clock.seconds()
-        self._client_address = context.settings.trusted_proxies.client_address(carrier.peer_host, head.headers)
+        self._client_address = context.settings.trusted_proxies.client_address(transport.peer_host, head.headers)
         self._route = NO_ROUTE
         self._changed_path: str | None = None
         self._link_of = ""
@@ -96,85 +103,89 @@ class Exchange:
         self._origin: tracing.Origin | None = None
         self._trace_id = ""
         self._status = 0
-        self._gone = False
-        self._cut_short = False
-        self._running: Task[None] | None = None
+        self._disconnected = False
+        self._truncated = False
+        self._task: Task[None] | None = None
         self._cancellable = False
         self._upgraded: Upgraded | None = None
 
     def start(self) -> None:
         """Start handling the request. The headers are complete, but the body may still be arriving."""
         self._context.metrics.request_started()
-        if self._gone:
+        if self._disconnected:
             self._finish()  # the client disconnected while the request was queued
         else:
-            self._running = Task(self._run(), self._ran)
+            self._task = Task(self._run(), self._task_done)
 
     def connection_lost(self) -> None:
         """Handle a client disconnect. A route waiting for the body gets an error; any other route is canceled."""
-        self._gone = True
-        told = self.body.fail(BadRequest("the client disconnected before the request was complete"))
-        if self._cancellable and self._running is not None and not told:
-            self._running.cancel()
+        self._disconnected = True
+        notified = self.body.fail(BadRequest("the client disconnected before the request was complete"))
+        if self._cancellable and self._task is not None and not notified:
+            self._task.cancel()
 
-    def body_cut_short(self) -> None:
+    def body_truncated(self) -> None:
         """
         Handle a client that stopped sending before the end of the body. It may still read a response.
 
         A route that reads the body gets an error when it does so. Other routes continue normally.
         """
-        self._cut_short = True
+        self._truncated = True
         self.body.fail(BadRequest("the request ended before its body was complete"))
 
     async def _run(self) -> None:
-        at_hand = self.body.complete
+        body_was_complete = self.body.complete
         try:
-            response = await self._answer()
+            response = await self._dispatch()
         except Exception as error:
-            response = self._instead(error)
+            response = self._response_for_exception(error)
         if self._upgraded is not None:
             return
-        if at_hand:
+        if body_was_complete:
             seconds = self._context.clock.seconds() - self._started_at
             report_if_slow(self._context, self._head.method, self._route, seconds, self.request_id, self._user)
         if response is not None:
             if self._context.settings.cross_origin:
-                response = self._for_other_origins(response)
+                response = self._add_cors_headers(response)
             self._status, self._link_of = response.status, response.link_of
             self._changed_path = response.path or self._changed_path
-            if response.begun is not None:
-                response.begun(self._carrier)
-            whole = await self._deliver(response)
-            if response.sent is not None:
-                response.sent(whole and await self._taken_whole())
+            if response.on_start is not None:
+                response.on_start(self._transport)
+            delivered = await self._deliver(response)
+            if response.on_finish is not None:
+                response.on_finish(delivered and await self._wait_until_acked())
         self._finish()
 
-    def _for_other_origins(self, response: Response) -> Response:
-        more = self._context.settings.cross_origin.answer_headers(self._head.headers, response.policy)
-        varies = ", ".join(found for headers in (response.headers, more) if (found := headers.get("Vary")))
-        return replace(response, headers={**response.headers, **more, **({"Vary": varies} if varies else {})})
+    def _add_cors_headers(self, response: Response) -> Response:
+        cors_headers = self._context.settings.cross_origin.response_headers(self._head.headers, response.policy)
+        vary = ", ".join(found for headers in (response.headers, cors_headers) if (found := headers.get("Vary")))
+        return replace(response, headers={**response.headers, **cors_headers, **({"Vary": vary} if vary else {})})
 
-    async def _taken_whole(self) -> bool:
+    async def _wait_until_acked(self) -> bool:
         """Wait for the client to acknowledge the last byte, and return whether it did."""
         try:
-            return await self._waiting_for(self._carrier.taken_whole())
+            return await self._await_cancellable(self._transport.wait_until_acked())
         except CancelledError:
             return False
 
-    def _instead(self, error: Exception) -> Response | None:
+    def _response_for_exception(self, error: Exception) -> Response | None:
         """Return the response for the exception being handled, or ``None`` if the client has disconnected."""
         if isinstance(error, CallFSError):
-            return None if self._gone else error_as_response(as_told(self._head.path, self._head.method, error))
-        return None if self._gone and isinstance(error, CancelledError) else self._failed()
+            return (
+                None
+                if self._disconnected
+                else error_as_response(to_client_error(self._head.path, self._head.method, error))
+            )
+        return None if self._disconnected and isinstance(error, CancelledError) else self._internal_error_response()
 
-    async def _answer(self) -> Response | None:
+    async def _dispatch(self) -> Response | None:
         """Dispatch the request and return the route's response, or ``None`` after an upgrade."""
         context, head = self._context, self._head
         if head.method == "OPTIONS":
             return self._options()
-        if not context.ready and not open_before_ready(head.path):
-            await self._waiting_for(context.started())
-        if "upgrade" in head.headers and self._asks_for_upgrade():
+        if not context.ready and not is_served_before_ready(head.path):
+            await self._await_cancellable(context.wait_until_ready())
+        if "upgrade" in head.headers and self._is_upgrade_request():
             await self._upgrade()
             return None
         try:
@@ -191,46 +202,46 @@ class Exchange:
             principal = self._authenticate(head, route.entry.access)
         except AuthenticationFailed:
             if route.entry.access is Access.MOUNT:
-                await self._read_past()
+                await self._discard_body()
             raise
         request = self._request(principal, route.target())
         # In a request made through a link, the path is relative to the link's directory.
-        if head.method in CHANGING_METHODS and PATH in route.entry.captures and principal is not _NOBODY:
+        if head.method in MUTATING_METHODS and PATH in route.entry.captures and principal is not _ANONYMOUS:
             self._changed_path = request.path
         if request.parameters:
             context.application.check_parameters(route.entry, head.method, request.parameters)
-        return await self._waiting_for(route.call(request))
+        return await self._await_cancellable(route.call(request))
 
-    async def _read_past(self) -> None:
+    async def _discard_body(self) -> None:
         """Discard a small body so that a file manager can retry with credentials on the same connection."""
         length = self._head.body_length
-        if length is not None and length <= _READ_PAST_BYTES and not self._head.expects_continue:
+        if length is not None and length <= _MAX_DISCARDED_BODY_BYTES and not self._head.expects_continue:
             with suppress(CallFSError):
-                await self._waiting_for(self.body.read(length))
+                await self._await_cancellable(self.body.read(length))
 
     def _options(self) -> Response:
         """Respond to OPTIONS identically for all clients, revealing neither existence nor permissions."""
         preflight = self._context.settings.cross_origin.preflight_headers(self._head.headers)
-        own = self._context.application.options(self._head.path)
-        return Response(status=204, headers={"Allow": METHODS, **own, **preflight})
+        resource_headers = self._context.application.options(self._head.path)
+        return Response(status=204, headers={"Allow": METHODS, **resource_headers, **preflight})
 
     def _authenticate(self, head: RequestHead, access: Access) -> Principal:
         if access is Access.PUBLIC:
-            return _NOBODY
-        proxies, peer = self._context.settings.trusted_proxies, self._carrier.peer_host
-        secure = self._carrier.secure or (access is Access.MOUNT and proxies.has_tls(peer, head.headers))
+            return _ANONYMOUS
+        proxies, peer = self._context.settings.trusted_proxies, self._transport.peer_host
+        secure = self._transport.secure or (access is Access.MOUNT and proxies.client_uses_tls(peer, head.headers))
         principal = self._context.authenticate(head, self._client_address, secure, access)
         self._user = principal.user
         return principal
 
-    def _asks_for_upgrade(self) -> bool:
+    def _is_upgrade_request(self) -> bool:
         head = self._head
         return (
             self._context.upgrade is not None
             and head.method == "GET"
             and head.body_length == 0
             and head.path.startswith(_UPGRADE_PREFIX)
-            and self._carrier.upgrades_to("websocket")
+            and self._transport.upgrades_to("websocket")
         )
 
     async def _upgrade(self) -> None:
@@ -241,15 +252,15 @@ class Exchange:
         path, directory_expected = from_url(self._head.path[len(_UPGRADE_PREFIX) :].encode("latin-1"))
         request = self._request(principal, Target(path, directory_expected, {}))
         self._context.application.check_parameters(
-            upgrade.entry, request.method, request.parameters, upgrade.changes(request.parameters)
+            upgrade.entry, request.method, request.parameters, upgrade.mutates(request.parameters)
         )
-        upgraded = await self._waiting_for(upgrade.upgrade(request))
-        if self._gone:
+        upgraded = await self._await_cancellable(upgrade.upgrade(request))
+        if self._disconnected:
             raise CancelledError
         self._upgraded = upgraded
-        self._changed_path = path if upgraded.changes else None
+        self._changed_path = path if upgraded.mutates else None
         self._status = 101
-        self._carrier.hand_over(upgraded)
+        self._transport.hand_over(upgraded)
 
     def _with_credentials(self, upgrade: UpgradeRoute) -> RequestHead:
         """Return the request head with the handshake's credentials in the ``Authorization`` header."""
@@ -259,7 +270,7 @@ class Exchange:
         return msgspec.structs.replace(self._head, headers={**self._head.headers, "authorization": authorization})
 
     def _request(self, principal: Principal, target: Target) -> Request:
-        head, carrier = self._head, self._carrier
+        head, transport = self._head, self._transport
         self._trace(principal)
         return Request(
             method=head.method,
@@ -269,7 +280,7 @@ class Exchange:
             principal=principal,
             request_id=self.request_id,
             client_address=self._client_address,
-            secure=carrier.secure,
+            secure=transport.secure,
             host=head.host,
             headers=head.headers,
             parameters=query_parameters(head.query) if head.query else _NO_PARAMETERS,
@@ -284,7 +295,7 @@ class Exchange:
         self._trace_id = (self._origin or own).trace_id
         tracing.enter(self._origin or own)
 
-    async def _waiting_for(self, work: Awaitable[T]) -> T:
+    async def _await_cancellable(self, work: Awaitable[T]) -> T:
         """Await ``work``, allowing a client disconnect to cancel it."""
         self._cancellable = True
         try:
@@ -295,34 +306,34 @@ class Exchange:
     async def _deliver(self, response: Response) -> bool:
         """Send the response, and return whether all of it reached the transport."""
         try:
-            if self._gone:
+            if self._disconnected:
                 return False
             head = head_of(response, self.request_id, self._head.method)
-            if not send_at_once(self._carrier, head):
-                await self._waiting_for(send(self._carrier, head))
-            return not self._gone
-        except (CancelledError, ClientGone):
-            self._carrier.abort()
+            if not try_send_immediately(self._transport, head):
+                await self._await_cancellable(send(self._transport, head))
+            return not self._disconnected
+        except (CancelledError, ClientDisconnected):
+            self._transport.abort()
             return False
         except Exception as error:
-            self._not_delivered(error)
+            self._delivery_failed(error)
             return False
         finally:
             if not isinstance(response.body, bytes):
                 await self._release(response)
 
-    def _not_delivered(self, error: Exception) -> None:
+    def _delivery_failed(self, error: Exception) -> None:
         """Handle a failed response body: send an error response if no headers were sent yet, otherwise abort."""
-        if self._gone:
+        if self._disconnected:
             return
         if not isinstance(error, CallFSError):
             self._log_failure()
-        if self._carrier.begun:
-            self._carrier.abort()
+        if self._transport.headers_sent:
+            self._transport.abort()
             return
         response = error_as_response(error if isinstance(error, CallFSError) else internal_error())
         self._status = response.status
-        send_at_once(self._carrier, head_of(response, self.request_id, self._head.method))
+        try_send_immediately(self._transport, head_of(response, self.request_id, self._head.method))
 
     async def _release(self, response: Response) -> None:
         try:
@@ -330,31 +341,31 @@ class Exchange:
         except Exception:
             self._log_failure()
 
-    def _failed(self) -> Response:
+    def _internal_error_response(self) -> Response:
         self._log_failure()
-        return error_as_response(as_told(self._head.path, self._head.method, internal_error()))
+        return error_as_response(to_client_error(self._head.path, self._head.method, internal_error()))
 
     def _log_failure(self) -> None:
         self._context.log.failure("request {request_id} failed", request_id=self.request_id)
 
-    def _ran(self, failure: Failure | None) -> None:
+    def _task_done(self, failure: Failure | None) -> None:
         """Abort the connection if the exchange itself failed, so that a bug in this module cannot leak it."""
         if failure is not None:
             self._context.log.failure("request {request_id} failed", failure, request_id=self.request_id)
-            self._carrier.abort()
+            self._transport.abort()
 
     def upgrade_ended(self) -> None:
         """Finish the exchange after the upgraded connection has closed."""
-        self._gone = False
+        self._disconnected = False
         self._finish()
 
     def _finish(self) -> None:
         if not self._status:
             self._status = CLIENT_CLOSED_REQUEST
-        received, sent = self.body.bytes_received, self._carrier.bytes_sent
+        received, sent = self.body.bytes_received, self._transport.bytes_sent
         if self._upgraded is not None:
             received, sent = self._upgraded.traffic()
-        ended = RequestSummary(
+        summary = RequestSummary(
             method=self._head.method,
             route=self._route,
             status=self._status,
@@ -364,17 +375,17 @@ class Exchange:
             request_id=self.request_id,
             user=self._user,
             client_address=self._client_address,
-            aborted=self._gone or self._cut_short or self._carrier.was_cut,
+            aborted=self._disconnected or self._truncated or self._transport.was_aborted,
             origin=self._origin,
             trace_id=self._trace_id,
             path=self._changed_path,
             link_of=self._link_of,
         )
-        self._context.stages.report(partial(report, self._context, ended))
-        self._carrier.exchange_ended()
+        self._context.batcher.report(partial(report, self._context, summary))
+        self._transport.exchange_ended()
 
 
 def error_as_response(error: CallFSError) -> Response:
     """Convert an error to the response sent to the client."""
-    answer = error_answer(error)
-    return Response(status=answer.status, headers=answer.headers, body=answer.body)
+    rendered = error_response(error)
+    return Response(status=rendered.status, headers=rendered.headers, body=rendered.body)

@@ -41,38 +41,38 @@ class TrustedProxies:
         """
         if not self._networks:
             return peer
-        address = _parsed(peer)
+        address = _parse_address(peer)
         if address is None or not self._trusts(address):
             return peer
-        found = {self._nearest_client(address, hops) for hops in _lists(headers)}
+        found = {self._nearest_client(address, hops) for hops in _hop_lists(headers)}
         return str(found.pop() if len(found) == 1 else address)
 
-    def has_tls(self, peer: str, headers: Mapping[str, str]) -> bool:
+    def client_uses_tls(self, peer: str, headers: Mapping[str, str]) -> bool:
         """Return whether a trusted proxy reports that the client connected to it over TLS."""
-        if not self.has(peer):
+        if not self.is_trusted(peer):
             return False
-        said = headers.get("x-forwarded-proto", "").rpartition(",")[2].strip().lower()
+        reported = headers.get("x-forwarded-proto", "").rpartition(",")[2].strip().lower()
         found = _FORWARDED_PROTO.findall(headers.get("forwarded", ""))
-        return "https" in (said, found[-1].lower() if found else "")
+        return "https" in (reported, found[-1].lower() if found else "")
 
-    def has(self, peer: str) -> bool:
+    def is_trusted(self, peer: str) -> bool:
         """Return whether an address belongs to a trusted proxy."""
-        address = _parsed(peer)
+        address = _parse_address(peer)
         return address is not None and self._trusts(address)
 
     def _nearest_client(self, address: _Address, hops: Sequence[str]) -> _Address:
         for hop in reversed(hops):
-            following = _parsed(hop) if self._trusts(address) else None
-            if following is None:
+            next_address = _parse_address(hop) if self._trusts(address) else None
+            if next_address is None:
                 break
-            address = following
+            address = next_address
         return address
 
     def _trusts(self, address: _Address) -> bool:
         return any(address in network for network in self._networks)
 
 
-def plain_address(host: str) -> str:
+def normalize_address(host: str) -> str:
     """
     Return a peer address in canonical form.
 
@@ -80,11 +80,11 @@ def plain_address(host: str) -> str:
     are converted to IPv4 so that rate limits, logs and proxy lists treat them consistently. A string that is not an
     IP address is returned unchanged.
     """
-    address = _parsed(host)
+    address = _parse_address(host)
     return host if address is None else str(address)
 
 
-def _lists(headers: Mapping[str, str]) -> Iterator[list[str]]:
+def _hop_lists(headers: Mapping[str, str]) -> Iterator[list[str]]:
     """Yield the list of hops from each forwarding header that is present."""
     if (forwarded := headers.get("forwarded")) is not None:
         found = [_FORWARDED_FOR.search(element) for element in forwarded.split(",")]
@@ -93,7 +93,7 @@ def _lists(headers: Mapping[str, str]) -> Iterator[list[str]]:
         yield listed.split(",")
 
 
-def _parsed(text: str) -> _Address | None:
+def _parse_address(text: str) -> _Address | None:
     """Parse an address, stripping any port and brackets and converting an IPv4-mapped address to IPv4."""
     text = text.strip()
     if text.startswith("["):

@@ -82,12 +82,12 @@ def header_lines(headers: Mapping[str, str]) -> bytes:
         outside Latin-1.
     """
     if type(headers) is SharedHeaders:
-        headers.lines = headers.lines or _lines(headers)
+        headers.lines = headers.lines or _serialize(headers)
         return headers.lines
-    return _lines(headers)
+    return _serialize(headers)
 
 
-def _lines(headers: Mapping[str, str]) -> bytes:
+def _serialize(headers: Mapping[str, str]) -> bytes:
     lines = [f"{name}: {value}" for name, value in headers.items()]
     if _UNSAFE.search("".join(lines)) is not None:
         raise ValueError("a response header has a control character")

@@ -7,13 +7,13 @@ from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-SLOWEST_READER = 16 * 1024
+MIN_READ_RATE = 16 * 1024
 """A client that reads faster than this many bytes per second never times out, however much its OS buffers."""
 
 MAX_EARNED_SECONDS = 600.0
 """The maximum extra time a client can earn. At :data:`MIN_READ_RATE` it covers about 10 MiB of buffers."""
 
-_CHECKS_PER_LIMIT = 4
+_CHECKS_PER_TIMEOUT = 4
 
 
 class IdleTimer:
@@ -31,17 +31,17 @@ class IdleTimer:
         self._expired = expired
         self._running = False
         self._since = 0.0
-        self._limit = 0.0
+        self._timeout = 0.0
         self._call: IDelayedCall | None = None
         self._due = 0.0
         self._closed = False
 
-    def start(self, limit_seconds: float) -> None:
+    def start(self, timeout_seconds: float) -> None:
         """Start or restart the timer with the given timeout. Do nothing if the timer is closed."""
         if self._closed:
             return
         self._running = True
-        self._limit = limit_seconds
+        self._timeout = timeout_seconds
         self._since = self._clock.seconds()
         due = self._since + self._interval()
         if self._call is not None and self._due > due:
@@ -64,22 +64,22 @@ class IdleTimer:
 
     def _interval(self) -> float:
         """Return the time between checks."""
-        return self._limit
+        return self._timeout
 
-    def _last_sign(self, now: float) -> float:
+    def _last_activity(self, now: float) -> float:
         """Return the time from which the timeout is measured."""
         return self._since
 
     def _schedule(self, due: float) -> None:
         self._due = due
-        self._call = self._clock.callLater(max(0.0, due - self._clock.seconds()), self._look)
+        self._call = self._clock.callLater(max(0.0, due - self._clock.seconds()), self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._call = None
         if not self._running:
             return
         now = self._clock.seconds()
-        end = self._last_sign(now) + self._limit
+        end = self._last_activity(now) + self._timeout
         if now >= end:
             self._running = False
             self._expired()
@@ -87,7 +87,7 @@ class IdleTimer:
             self._schedule(min(end, now + self._interval()))
 
 
-class ReaderTimer(IdleTimer):
+class SlowReaderTimer(IdleTimer):
     """
     A write timer that extends the timeout by the time a slow client needs to read what it has buffered.
 
@@ -104,34 +104,34 @@ class ReaderTimer(IdleTimer):
         self,
         clock: IReactorTime,
         expired: Callable[[], Any],
-        taken: Callable[[], int],
-        slowest_reader: int = SLOWEST_READER,
+        acked_bytes: Callable[[], int],
+        min_read_rate: int = MIN_READ_RATE,
     ) -> None:
         super().__init__(clock, expired)
-        self._taken = taken
-        self._slowest_reader = slowest_reader
-        self._seen = 0
+        self._acked_bytes = acked_bytes
+        self._min_read_rate = min_read_rate
+        self._last_acked = 0
         self._earned_until = 0.0
 
-    def start(self, limit_seconds: float) -> None:
+    def start(self, timeout_seconds: float) -> None:
         """Start the timer like :meth:`IdleTimer.start`, keeping any time already earned."""
         if not self._closed:
             self._earn(self._clock.seconds())
-        super().start(limit_seconds)
+        super().start(timeout_seconds)
 
     def _interval(self) -> float:
-        return self._limit / _CHECKS_PER_LIMIT
+        return self._timeout / _CHECKS_PER_TIMEOUT
 
-    def _last_sign(self, now: float) -> float:
+    def _last_activity(self, now: float) -> float:
         if self._earn(now):
             self._since = now
         return max(self._since, self._earned_until)
 
     def _earn(self, now: float) -> bool:
         """Credit the bytes accepted since the last check, and return whether there were any."""
-        taken = self._taken()
-        new, self._seen = taken - self._seen, taken
+        acked_bytes = self._acked_bytes()
+        new, self._last_acked = acked_bytes - self._last_acked, acked_bytes
         if new > 0:
-            earned = max(self._earned_until, now) + new / self._slowest_reader
+            earned = max(self._earned_until, now) + new / self._min_read_rate
             self._earned_until = min(earned, now + MAX_EARNED_SECONDS)
         return new > 0

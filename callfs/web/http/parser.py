@@ -108,8 +108,8 @@ def parse_head(raw: bytes) -> HTTP1Head:
     :raises callfs.errors.UriTooLong: the request target is too long.
     :raises callfs.errors.HeadersTooLarge: a header is too long, or there are too many.
     """
-    is_remembered = len(raw) <= _MOST_REMEMBERED_BYTES and not raw.startswith(b"PUT")
-    return _remembered_head(raw) if is_remembered else _parse_head(raw)
+    is_cacheable = len(raw) <= _MAX_CACHED_HEAD_BYTES and not raw.startswith(b"PUT")
+    return _parse_head_cached(raw) if is_cacheable else _parse_head(raw)
 
 
 def _parse_head(raw: bytes) -> HTTP1Head:
@@ -121,7 +121,7 @@ def _parse_head(raw: bytes) -> HTTP1Head:
     check_target_length(len(target))
     http_1_1 = minor == b"1"
     # Consecutive requests from a client usually have the same headers.
-    parse = _remembered_fields if len(fields) <= _MOST_REMEMBERED_BYTES else _parse_fields
+    parse = _parse_fields_cached if len(fields) <= _MAX_CACHED_HEAD_BYTES else _parse_fields
     headers, host, body_length, keep_alive = parse(fields, http_1_1)
     authority, path, query = _split_target(target.decode("latin-1"))
     return HTTP1Head(
@@ -144,9 +144,9 @@ def _parse_fields(fields: bytes, http_1_1: bool) -> tuple[dict[str, str], str, i
     return headers, _host(headers, http_1_1), _body_length(headers, http_1_1), keep_alive
 
 
-_MOST_REMEMBERED_BYTES = 1024
-_remembered_head = lru_cache(2048)(_parse_head)
-_remembered_fields = lru_cache(256)(_parse_fields)
+_MAX_CACHED_HEAD_BYTES = 1024
+_parse_head_cached = lru_cache(2048)(_parse_head)
+_parse_fields_cached = lru_cache(256)(_parse_fields)
 
 
 def _parse_headers(lines: list[bytes]) -> dict[str, str]:
@@ -228,7 +228,7 @@ class BodyDecoder(Protocol):
         """
 
 
-class FixedLength:
+class FixedLengthDecoder:
     """A decoder for a body delimited by ``Content-Length``."""
 
     def __init__(self, length: int) -> None:
@@ -253,7 +253,7 @@ class _Expect(enum.Enum):
     TRAILER = enum.auto()
 
 
-class Chunked:
+class ChunkedDecoder:
     """
     A decoder for the chunked transfer coding. Chunk extensions and trailers are skipped.
 
@@ -278,23 +278,23 @@ class Chunked:
         self._trailer_bytes = 0
 
     def feed(self, data: bytes) -> tuple[bytes, bytes]:
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         position = 0
         while position < len(data) and not self.complete:
             if self._expect is _Expect.DATA:
-                piece = data[position : position + self._remaining]
-                pieces.append(piece)
-                position += len(piece)
-                self._remaining -= len(piece)
+                chunk = data[position : position + self._remaining]
+                chunks.append(chunk)
+                position += len(chunk)
+                self._remaining -= len(chunk)
                 if self._remaining == 0:
                     self._expect = _Expect.DATA_END
             elif self._expect is _Expect.SIZE and not self._line:
-                position = self._take_line(data, self._take_chunks(data, position, pieces))
+                position = self._consume_line(data, self._consume_chunks(data, position, chunks))
             else:
-                position = self._take_line(data, position)
-        return (pieces[0] if len(pieces) == 1 else b"".join(pieces)), data[position:] if self.complete else b""
+                position = self._consume_line(data, position)
+        return (chunks[0] if len(chunks) == 1 else b"".join(chunks)), data[position:] if self.complete else b""
 
-    def _take_chunks(self, data: bytes, position: int, pieces: list[bytes]) -> int:
+    def _consume_chunks(self, data: bytes, position: int, chunks: list[bytes]) -> int:
         """
         Consume all complete chunks, and return the position of the remaining data.
 
@@ -307,11 +307,11 @@ class Chunked:
             too_long = start - position > _MAX_CHUNK_LINE_BYTES
             if end == start or too_long or not data.startswith(_CRLF, end):
                 break
-            pieces.append(data[start:end])
+            chunks.append(data[start:end])
             position = end + len(_CRLF)
         return position
 
-    def _take_line(self, data: bytes, position: int) -> int:
+    def _consume_line(self, data: bytes, position: int) -> int:
         """Consume a complete or partial line, and return the position of the remaining data."""
         end = data.find(b"\n", position) + 1
         self._line += data[position : end or len(data)]
@@ -342,6 +342,6 @@ class Chunked:
                 raise BadRequest("the chunked body is malformed: bad trailer")
 
 
-def decoder(length: int | None) -> BodyDecoder:
+def make_decoder(length: int | None) -> BodyDecoder:
     """Return a decoder for a body of ``length`` bytes, or for a chunked body if ``length`` is ``None``."""
-    return Chunked() if length is None else FixedLength(length)
+    return ChunkedDecoder() if length is None else FixedLengthDecoder(length)

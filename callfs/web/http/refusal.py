@@ -7,11 +7,11 @@ from collections.abc import Callable
 from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, ServiceUnavailable
-from callfs.web.errors import as_told
+from callfs.web.errors import to_client_error
 from callfs.web.http.context import Context
 from callfs.web.http.exchange import REQUEST_ID_BYTES, error_as_response
 from callfs.web.http.idle_timer import IdleTimer
-from callfs.web.http.response_body import head_of, send_at_once
+from callfs.web.http.response_body import head_of, try_send_immediately
 from callfs.web.http.writer import ResponseWriter
 
 
@@ -25,7 +25,7 @@ def wrong_scheme() -> CallFSError:
     return BadRequest("plain HTTP request sent to an HTTPS port: begin the URL with https://")
 
 
-_PATIENCE_SECONDS = 1.0
+_REQUEST_WAIT_SECONDS = 1.0
 
 
 class RefusedConnection(ResponseWriter):
@@ -41,7 +41,7 @@ class RefusedConnection(ResponseWriter):
     def __init__(
         self,
         context: Context,
-        ended: Callable[[RefusedConnection], object],
+        on_closed: Callable[[RefusedConnection], object],
         error: CallFSError,
         *,
         secure: bool = False,
@@ -49,23 +49,23 @@ class RefusedConnection(ResponseWriter):
         super().__init__(context)
         self.secure = secure
         self._error = error
-        self._is_answered = False
-        self._ended = ended
+        self._has_responded = False
+        self._on_closed = on_closed
         self._linger_timer = IdleTimer(context.clock, self.close_when_sent)
-        self._patience = IdleTimer(context.clock, self._answer)
+        self._request_timer = IdleTimer(context.clock, self._respond)
 
     def connectionMade(self) -> None:
         super().connectionMade()
-        self._patience.start(_PATIENCE_SECONDS)
+        self._request_timer.start(_REQUEST_WAIT_SECONDS)
 
-    def _answer(self, beginning: bytes = b"") -> None:
-        self._patience.close()
-        method, _, rest = beginning.partition(b" ")
+    def _respond(self, first_data: bytes = b"") -> None:
+        self._request_timer.close()
+        method, _, rest = first_data.partition(b" ")
         path = rest.partition(b" ")[0].decode("latin-1")
-        error = as_told(path, method.decode("latin-1"), self._error)
+        error = to_client_error(path, method.decode("latin-1"), self._error)
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
-        self._is_answered = True
-        send_at_once(self, head_of(error_as_response(error), request_id, "GET"))
+        self._has_responded = True
+        try_send_immediately(self, head_of(error_as_response(error), request_id, "GET"))
         self.half_close()
         self._linger_timer.start(self._context.settings.linger_seconds)
 
@@ -75,16 +75,16 @@ class RefusedConnection(ResponseWriter):
 
     is_idle = False
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """Do nothing, because the connection is about to close anyway."""
 
     def dataReceived(self, data: bytes) -> None:
         """Respond to the first data and discard the rest, so that closing does not reset the connection."""
-        if not self._is_answered:
-            self._answer(data)
+        if not self._has_responded:
+            self._respond(data)
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         super().connectionLost(reason)
         self._linger_timer.close()
-        self._patience.close()
-        self._ended(self)
+        self._request_timer.close()
+        self._on_closed(self)

@@ -13,14 +13,14 @@ from callfs.errors import CallFSError, PayloadTooLarge
 HIGH_WATER_BYTES = 1024 * 1024
 """The connection is paused while at least this many bytes are buffered for the route."""
 
-MAX_PIECE_BYTES = 1024 * 1024
-_SMALL_PIECE_BYTES = 16 * 1024
+MAX_CHUNK_BYTES = 1024 * 1024
+_SMALL_CHUNK_BYTES = 16 * 1024
 
 
 class BodySource(Protocol):
     """The interface that a request body needs from its connection."""
 
-    def ask_for_body(self) -> None:
+    def body_requested(self) -> None:
         """Handle the route's first wait for the body by responding to ``Expect: 100-continue``."""
 
     def pause_body(self) -> None:
@@ -29,10 +29,10 @@ class BodySource(Protocol):
     def resume_body(self) -> None:
         """Resume reading the body."""
 
-    def taken(self, count: int) -> None:
+    def consumed(self, count: int) -> None:
         """Let the client send ``count`` more bytes, because that many were read by the route or discarded."""
 
-    def wait_for_body(self, waiting: bool) -> None:
+    def set_waiting_for_body(self, waiting: bool) -> None:
         """Set whether the route is waiting for the client. The read timeout runs only while it is."""
 
 
@@ -52,9 +52,9 @@ class BodyStream:
         self.complete = declared_length == 0
         self.bytes_received = 0
         self._source = source
-        self._pieces: deque[bytes | bytearray] = deque()
+        self._chunks: deque[bytes | bytearray] = deque()
         self._buffered = 0
-        self._asked = False
+        self._requested = False
         self._paused = False
         self._error: CallFSError | None = None
         self._waiter: Deferred[None] | None = None
@@ -65,21 +65,21 @@ class BodyStream:
         """Append data to the body. ``last`` marks the end of the body."""
         self.complete = last
         if data:
-            self._keep(data)
+            self._append(data)
         if data or last:
             self._wake()
 
-    def _keep(self, data: bytes) -> None:
+    def _append(self, data: bytes) -> None:
         self.bytes_received += len(data)
         self._buffered += len(data)
-        last = self._pieces[-1] if self._pieces else None
-        if last is not None and len(data) < _SMALL_PIECE_BYTES and len(last) < MAX_PIECE_BYTES - _SMALL_PIECE_BYTES:
+        last = self._chunks[-1] if self._chunks else None
+        if last is not None and len(data) < _SMALL_CHUNK_BYTES and len(last) < MAX_CHUNK_BYTES - _SMALL_CHUNK_BYTES:
             # Coalesce tiny chunks, because a list of them would use many times their size in memory.
             if not isinstance(last, bytearray):
-                last = self._pieces[-1] = bytearray(last)
+                last = self._chunks[-1] = bytearray(last)
             last += data
         else:
-            self._pieces.append(data)
+            self._chunks.append(data)
         if self._buffered >= HIGH_WATER_BYTES and not self._paused:
             self._paused = True
             self._source.pause_body()
@@ -100,15 +100,15 @@ class BodyStream:
 
     def discard(self) -> None:
         """Discard the buffered data."""
-        self._pieces.clear()
-        thrown_away, self._buffered = self._buffered, 0
-        if thrown_away:
-            self._source.taken(thrown_away)
+        self._chunks.clear()
+        discarded, self._buffered = self._buffered, 0
+        if discarded:
+            self._source.consumed(discarded)
 
     def _wake(self) -> None:
         waiter, self._waiter = self._waiter, None
         if waiter is not None:
-            self._source.wait_for_body(False)
+            self._source.set_waiting_for_body(False)
             waiter.callback(None)
 
     # Methods called by the route.
@@ -120,56 +120,56 @@ class BodyStream:
         while True:
             if self._error is not None:
                 raise self._error
-            if self._pieces:
-                return self._take()
+            if self._chunks:
+                return self._pop_chunk()
             if self.complete:
                 raise StopAsyncIteration
             await self._wait()
 
-    def at_hand(self, max_bytes: int) -> bytes | None:
-        untouched = self._buffered == self.bytes_received
-        if not (self.complete and untouched and self._buffered <= min(max_bytes, MAX_PIECE_BYTES)):
+    def read_if_buffered(self, max_bytes: int) -> bytes | None:
+        is_unread = self._buffered == self.bytes_received
+        if not (self.complete and is_unread and self._buffered <= min(max_bytes, MAX_CHUNK_BYTES)):
             return None
-        return self._take() if self._pieces else b""
+        return self._pop_chunk() if self._chunks else b""
 
     async def read(self, max_bytes: int) -> bytes:
         too_large = PayloadTooLarge(f"the body is longer than {max_bytes} bytes")
         if self.declared_length is not None and self.declared_length > max_bytes:
             raise too_large
-        pieces = []
+        chunks = []
         size = 0
-        async for piece in self:
-            size += len(piece)
+        async for chunk in self:
+            size += len(chunk)
             if size > max_bytes:
                 raise too_large
-            pieces.append(piece)
-        return b"".join(pieces)
+            chunks.append(chunk)
+        return b"".join(chunks)
 
     async def _wait(self) -> None:
-        if not self._asked:
-            self._asked = True
-            self._source.ask_for_body()
+        if not self._requested:
+            self._requested = True
+            self._source.body_requested()
         waiter: Deferred[None] = Deferred()
         self._waiter = waiter
-        self._source.wait_for_body(True)
+        self._source.set_waiting_for_body(True)
         try:
             await waiter
         except CancelledError:
             if self._waiter is waiter:
                 self._waiter = None
-                self._source.wait_for_body(False)
+                self._source.set_waiting_for_body(False)
             raise
 
-    def _take(self) -> bytes:
-        taken = [self._pieces.popleft()]
-        size = len(taken[0])
-        while self._pieces and size + len(self._pieces[0]) <= MAX_PIECE_BYTES:
-            taken.append(self._pieces.popleft())
-            size += len(taken[-1])
+    def _pop_chunk(self) -> bytes:
+        chunks = [self._chunks.popleft()]
+        size = len(chunks[0])
+        while self._chunks and size + len(self._chunks[0]) <= MAX_CHUNK_BYTES:
+            chunks.append(self._chunks.popleft())
+            size += len(chunks[-1])
         self._buffered -= size
-        self._source.taken(size)
+        self._source.consumed(size)
         if self._paused and self._buffered < HIGH_WATER_BYTES:
             self._paused = False
             self._source.resume_body()
-        first = taken[0]
-        return first if len(taken) == 1 and isinstance(first, bytes) else b"".join(taken)
+        first = chunks[0]
+        return first if len(chunks) == 1 and isinstance(first, bytes) else b"".join(chunks)

@@ -12,21 +12,21 @@ from callfs.backends.interfaces import DetachedSocket, IBlobReader, ILazyReader,
 from callfs.model import ByteRange
 from callfs.web.messages import BlobBody, Response, ResponseBody
 
-PIECE_BYTES = 256 * 1024
+CHUNK_BYTES = 256 * 1024
 SMALL_BODY_BYTES = 64 * 1024
 """A body up to this size is sent in the same write as the headers."""
 
-_RELAYED_BYTES = 4 * 1024 * 1024
+_MIN_SPLICE_BYTES = 4 * 1024 * 1024
 """The minimum range size for splicing, which costs a new connection to the node that holds the blob."""
 
-_WITHOUT_BODY = frozenset((204, 304))
+_BODYLESS_STATUSES = frozenset((204, 304))
 
 
 class SourceFailed(Exception):
     """The source of a body produced the wrong number of bytes, so the response cannot be completed."""
 
 
-class ClientGone(Exception):
+class ClientDisconnected(Exception):
     """The connection closed while the response was being sent."""
 
 
@@ -65,7 +65,7 @@ class ResponseStream(Protocol):
         :raises ClientDisconnected: the connection closed.
         """
 
-    def relays(self) -> bool:
+    def can_splice(self) -> bool:
         """Return whether this connection supports :meth:`send_socket`."""
 
     def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
@@ -80,13 +80,13 @@ class ResponseStream(Protocol):
     def end(self) -> None:
         """Mark the body as complete."""
 
-    def taken_whole(self) -> Deferred[bool]:
+    def wait_until_acked(self) -> Deferred[bool]:
         """Fire with true once the client has acknowledged the last byte, or with false if it never will."""
 
 
 def is_bodyless(method: str, response: Response) -> bool:
     """Return whether the response must be sent without a body (RFC 9110, section 6.4.1)."""
-    return method == "HEAD" or response.status in _WITHOUT_BODY
+    return method == "HEAD" or response.status in _BODYLESS_STATUSES
 
 
 def head_of(response: Response, request_id: str, method: str) -> ResponseHead:
@@ -110,7 +110,7 @@ def _length(body: ResponseBody, has_body: bool) -> int | None:
     return body.length if isinstance(body, BlobBody) else None
 
 
-def send_at_once(stream: ResponseStream, head: ResponseHead) -> bool:
+def try_send_immediately(stream: ResponseStream, head: ResponseHead) -> bool:
     """Send the response if its body is small and in memory, and return whether it was sent."""
     body = head.response.body if head.has_body else b""
     if not isinstance(body, bytes) or len(body) > SMALL_BODY_BYTES:
@@ -132,7 +132,7 @@ async def send(stream: ResponseStream, head: ResponseHead) -> None:
         await _send_blob(stream, head, body)
     elif isinstance(body, bytes):
         stream.begin(head, body)
-        await _room(stream)
+        await _wait_for_drain(stream)
     else:
         await _send_iterator(stream, head, body)
     stream.end()
@@ -140,34 +140,34 @@ async def send(stream: ResponseStream, head: ResponseHead) -> None:
 
 async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody) -> None:
     if body.length <= SMALL_BODY_BYTES:
-        pieces = [piece if isinstance(piece, bytes) else await _read(body.reader, piece) for piece in body.pieces]
-        stream.begin(head, pieces[0] if len(pieces) == 1 else b"".join(pieces))
+        parts = [part if isinstance(part, bytes) else await _read(body.reader, part) for part in body.parts]
+        stream.begin(head, parts[0] if len(parts) == 1 else b"".join(parts))
         return
     if ILazyReader.providedBy(body.reader):
         # Open the source before sending the headers, so that a read failure can still set the status.
-        first = next(piece for piece in body.pieces if isinstance(piece, ByteRange))
+        first = next(part for part in body.parts if isinstance(part, ByteRange))
         await body.reader.prepare(first.start, first.length)
     stream.begin(head)
-    for piece in body.pieces:
-        if isinstance(piece, bytes):
-            stream.write(piece)
-        elif piece.length <= SMALL_BODY_BYTES:
-            stream.write(await _read(body.reader, piece))
+    for part in body.parts:
+        if isinstance(part, bytes):
+            stream.write(part)
+        elif part.length <= SMALL_BODY_BYTES:
+            stream.write(await _read(body.reader, part))
         else:
-            await _send_range(stream, body.reader, piece)
-        await _room(stream)
+            await _send_range(stream, body.reader, part)
+        await _wait_for_drain(stream)
 
 
-async def _send_range(stream: ResponseStream, reader: IBlobReader, piece: ByteRange) -> None:
+async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> None:
     descriptor = reader.fileno()
-    sending = None if descriptor is None else stream.send_file(descriptor, piece.start, piece.length)
+    sending = None if descriptor is None else stream.send_file(descriptor, part.start, part.length)
     if sending is None:
-        await _copy_range(stream, reader, await _relayed(stream, reader, piece))
-    elif await sending != piece.length:
+        await _copy_range(stream, reader, await _splice_range(stream, reader, part))
+    elif await sending != part.length:
         raise SourceFailed("the file is shorter than its blob")
 
 
-async def _relayed(stream: ResponseStream, reader: IBlobReader, piece: ByteRange) -> ByteRange:
+async def _splice_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> ByteRange:
     """
     Splice a range from a remote source to the client, if both support it.
 
@@ -176,63 +176,63 @@ async def _relayed(stream: ResponseStream, reader: IBlobReader, piece: ByteRange
 
     :return: the range that remains to be sent, which the caller must read again.
     """
-    if piece.length < _RELAYED_BYTES or not stream.relays() or not ISocketReader.providedBy(reader):
-        return piece
-    first = ByteRange(piece.start, piece.start + PIECE_BYTES)
+    if part.length < _MIN_SPLICE_BYTES or not stream.can_splice() or not ISocketReader.providedBy(reader):
+        return part
+    first = ByteRange(part.start, part.start + CHUNK_BYTES)
     stream.write(await _read(reader, first))
-    await _room(stream)
-    handed = reader.detach_socket(first.end, piece.end - first.end)
-    if handed is None:
-        return ByteRange(first.end, piece.end)
-    stream.write(handed.buffered)
-    await _room(stream)
-    position = first.end + len(handed.buffered)
-    sending = stream.send_socket(handed, piece.end - position)
-    return ByteRange(position + (await sending if sending is not None else 0), piece.end)
+    await _wait_for_drain(stream)
+    detached = reader.detach_socket(first.end, part.end - first.end)
+    if detached is None:
+        return ByteRange(first.end, part.end)
+    stream.write(detached.buffered)
+    await _wait_for_drain(stream)
+    position = first.end + len(detached.buffered)
+    sending = stream.send_socket(detached, part.end - position)
+    return ByteRange(position + (await sending if sending is not None else 0), part.end)
 
 
-async def _copy_range(stream: ResponseStream, reader: IBlobReader, piece: ByteRange) -> None:
+async def _copy_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> None:
     """Copy a range to the stream, reading the next chunk while the previous one is being sent."""
-    position = piece.start
+    position = part.start
     data = b""
-    while position < piece.end or data:
+    while position < part.end or data:
         if data:
             stream.write(data)
-        length = min(PIECE_BYTES, piece.end - position)
+        length = min(CHUNK_BYTES, part.end - position)
         data = await _read(reader, ByteRange(position, position + length)) if length else b""
         position += length
-        await _room(stream)
+        await _wait_for_drain(stream)
 
 
 async def _send_iterator(stream: ResponseStream, head: ResponseHead, body: AsyncIterator[bytes]) -> None:
     remaining = head.length
-    begun = False
+    headers_sent = False
     async for data in body:
         if remaining is not None:
             remaining -= len(data)
             if remaining < 0:
                 raise SourceFailed("the body is longer than its declared length")
-        if begun:
+        if headers_sent:
             stream.write(data)
         else:
-            begun = True
+            headers_sent = True
             stream.begin(head, data)
-        await _room(stream)
+        await _wait_for_drain(stream)
     if remaining:
         raise SourceFailed("the body is shorter than its declared length")
-    if not begun:
+    if not headers_sent:
         stream.begin(head)
 
 
-async def _room(stream: ResponseStream) -> None:
+async def _wait_for_drain(stream: ResponseStream) -> None:
     waiting = stream.drained()
     if waiting is not None:
         await waiting
 
 
-async def _read(reader: IBlobReader, piece: ByteRange) -> bytes:
-    data = await reader.read(piece.start, piece.length)
-    if len(data) != piece.length:
+async def _read(reader: IBlobReader, part: ByteRange) -> bytes:
+    data = await reader.read(part.start, part.length)
+    if len(data) != part.length:
         raise SourceFailed("the blob is shorter than its recorded size")
     return data
 

@@ -37,13 +37,13 @@ from callfs.runtime.deferreds import with_timeout
 
 
 @implementer(IReadDescriptor, IWriteDescriptor)
-class _Readiness:
+class _ReadinessWatcher:
     """A one-shot watcher that fires when a descriptor is ready and then removes itself from the reactor."""
 
-    def __init__(self, descriptor: int, leave: Callable[[_Readiness], None]) -> None:
+    def __init__(self, descriptor: int, unregister: Callable[[_ReadinessWatcher], None]) -> None:
         self._descriptor = descriptor
-        self._leave = leave
-        self.fired: Deferred[None] = Deferred(lambda _: leave(self))
+        self._unregister = unregister
+        self.fired: Deferred[None] = Deferred(lambda _: unregister(self))
 
     def fileno(self) -> int:
         """Return the descriptor for the reactor to watch."""
@@ -66,7 +66,7 @@ class _Readiness:
         self._ready()
 
     def _ready(self) -> None:
-        self._leave(self)
+        self._unregister(self)
         if not self.fired.called:
             self.fired.callback(None)
 
@@ -77,7 +77,7 @@ def writable(reactor: IReactorFDSet, descriptor: int) -> Deferred[None]:
 
     :param descriptor: must stay open until the Deferred fires or is canceled.
     """
-    readiness = _Readiness(descriptor, reactor.removeWriter)
+    readiness = _ReadinessWatcher(descriptor, reactor.removeWriter)
     reactor.addWriter(readiness)
     return readiness.fired
 
@@ -88,7 +88,7 @@ def readable(reactor: IReactorFDSet, descriptor: int) -> Deferred[None]:
 
     :param descriptor: must stay open until the Deferred fires or is canceled.
     """
-    readiness = _Readiness(descriptor, reactor.removeReader)
+    readiness = _ReadinessWatcher(descriptor, reactor.removeReader)
     reactor.addReader(readiness)
     return readiness.fired
 
@@ -107,7 +107,7 @@ class DuplicatedFds:
     def __init__(self, originals: Sequence[int]) -> None:
         self._lock = threading.Lock()
         self._in_use = False
-        self._given_up = False
+        self._released = False
         self.descriptors: list[int] = []
         try:
             for original in originals:
@@ -123,7 +123,7 @@ class DuplicatedFds:
     def use(self, job: Callable[[], T], otherwise: T) -> T:
         """Run a job, or return ``otherwise`` if already released. Call this from one pool thread at a time."""
         with self._lock:
-            if self._given_up:
+            if self._released:
                 return otherwise
             self._in_use = True
         try:
@@ -134,13 +134,13 @@ class DuplicatedFds:
     def _job_ended(self) -> None:
         with self._lock:
             self._in_use = False
-            if self._given_up:
+            if self._released:
                 self._close()
 
-    def give_up(self) -> None:
+    def release(self) -> None:
         """Close the descriptors now, or when the running job finishes."""
         with self._lock:
-            self._given_up = True
+            self._released = True
             if not self._in_use:
                 self._close()
 
@@ -155,23 +155,23 @@ SLICE_BYTES = 1024 * 1024
 _JOB_BYTES = 16 * SLICE_BYTES
 """A job returns after moving this many bytes, so that other jobs get a pool thread."""
 
-_PATIENCE_MILLISECONDS = {select.POLLIN: 8, select.POLLOUT: 2}
+_POLL_TIMEOUT_MILLISECONDS = {select.POLLIN: 8, select.POLLOUT: 2}
 """
 How long a pool thread polls each end before falling back to the reactor. The wait is shorter for the client, which
 can be slow for a long time, than for a peer node.
 """
 
 
-class Stop(enum.Enum):
+class StopReason(enum.Enum):
     """The reason a job returned."""
 
-    TURN_OVER = enum.auto()
-    NOTHING_CAME = enum.auto()
-    NOTHING_TAKEN = enum.auto()
-    ENDED = enum.auto()
+    LIMIT_REACHED = enum.auto()
+    SOURCE_EMPTY = enum.auto()
+    TARGET_FULL = enum.auto()
+    SOURCE_ENDED = enum.auto()
 
 
-class _Silent(Exception):
+class _SourceTimeout(Exception):
     """The source sent nothing within the timeout."""
 
 
@@ -182,11 +182,11 @@ class Flow(Protocol):
     ``fds`` owns ``source``, ``target`` and any intermediate descriptors.
     """
 
-    ends: DuplicatedFds
+    fds: DuplicatedFds
     target: int
     source: int
 
-    def move(self, length: int) -> tuple[int, Stop]:
+    def move(self, length: int) -> tuple[int, StopReason]:
         """
         Move up to ``length`` bytes while both ends are ready. This runs in a pool thread.
 
@@ -199,7 +199,7 @@ def poll_briefly(descriptor: int, event: int) -> bool:
     """Wait briefly for a descriptor and return whether it became ready. This runs in a pool thread."""
     poll = select.poll()
     poll.register(descriptor, event)
-    return bool(poll.poll(_PATIENCE_MILLISECONDS[event]))
+    return bool(poll.poll(_POLL_TIMEOUT_MILLISECONDS[event]))
 
 
 def plain_tcp_socket(transport: Any) -> socket.socket | None:
@@ -222,13 +222,13 @@ class Sender:
         self,
         reactor: Any,
         pool: ThreadPool,
-        sent: Callable[[int], object],
-        waiting: Callable[[bool], object],
+        on_sent: Callable[[int], object],
+        on_waiting: Callable[[bool], object],
     ) -> None:
         self._reactor = reactor
         self._pool = pool
-        self._sent = sent
-        self._waiting = waiting
+        self._on_sent = on_sent
+        self._on_waiting = on_waiting
 
     async def send(self, flow: Flow, length: int, timeout_seconds: float = 0.0) -> int:
         """
@@ -241,32 +241,32 @@ class Sender:
         total = 0
         try:
             while total < length:
-                count, stop = await self._job(flow, min(length - total, _JOB_BYTES))
+                count, stop = await self._run_job(flow, min(length - total, _JOB_BYTES))
                 total += count
-                self._sent(count)
-                if stop is Stop.ENDED or not await self._ready(flow, stop, timeout_seconds):
+                self._on_sent(count)
+                if stop is StopReason.SOURCE_ENDED or not await self._wait_until_ready(flow, stop, timeout_seconds):
                     break
         finally:
-            flow.ends.give_up()
+            flow.fds.release()
         return total
 
-    def _job(self, flow: Flow, length: int) -> Deferred[tuple[int, Stop]]:
+    def _run_job(self, flow: Flow, length: int) -> Deferred[tuple[int, StopReason]]:
         job = partial(flow.move, length)
-        return deferToThreadPool(self._reactor, self._pool, flow.ends.use, job, (0, Stop.ENDED))
+        return deferToThreadPool(self._reactor, self._pool, flow.fds.use, job, (0, StopReason.SOURCE_ENDED))
 
-    async def _ready(self, flow: Flow, stop: Stop, timeout_seconds: float) -> bool:
+    async def _wait_until_ready(self, flow: Flow, stop: StopReason, timeout_seconds: float) -> bool:
         """Wait until the end that blocked the job is ready. Return false if the source timed out."""
-        if stop is Stop.NOTHING_TAKEN:
-            self._waiting(True)
+        if stop is StopReason.TARGET_FULL:
+            self._on_waiting(True)
             try:
                 await writable(self._reactor, flow.target)
             finally:
-                self._waiting(False)
-        elif stop is Stop.NOTHING_CAME:
-            came = readable(self._reactor, flow.source)
+                self._on_waiting(False)
+        elif stop is StopReason.SOURCE_EMPTY:
+            source_ready = readable(self._reactor, flow.source)
             try:
-                await with_timeout(came, timeout_seconds, self._reactor, _Silent)
-            except _Silent:
+                await with_timeout(source_ready, timeout_seconds, self._reactor, _SourceTimeout)
+            except _SourceTimeout:
                 return False
         return True
 
@@ -292,22 +292,22 @@ class FileFlow:
     """
 
     def __init__(self, target: int, source: int, start: int) -> None:
-        self.ends = DuplicatedFds((target, source))
-        self.target, self.source = self.ends.descriptors
-        self._at = start
+        self.fds = DuplicatedFds((target, source))
+        self.target, self.source = self.fds.descriptors
+        self._offset = start
 
-    def move(self, length: int) -> tuple[int, Stop]:
+    def move(self, length: int) -> tuple[int, StopReason]:
         """Send until the socket buffer stays full for a brief poll. Only disk reads can block for longer."""
         sent = 0
         while sent < length:
             try:
-                count = os.sendfile(self.target, self.source, self._at, min(SLICE_BYTES, length - sent))
+                count = os.sendfile(self.target, self.source, self._offset, min(SLICE_BYTES, length - sent))
             except BlockingIOError:
                 if not poll_briefly(self.target, select.POLLOUT):
-                    return sent, Stop.NOTHING_TAKEN
+                    return sent, StopReason.TARGET_FULL
                 continue
             if count == 0:
-                return sent, Stop.ENDED
-            self._at += count
+                return sent, StopReason.SOURCE_ENDED
+            self._offset += count
             sent += count
-        return sent, Stop.TURN_OVER
+        return sent, StopReason.LIMIT_REACHED

@@ -18,10 +18,10 @@ from callfs.telemetry.metrics import Metrics
 from callfs.web.application import Application
 from callfs.web.http.channel import Channel
 from callfs.web.http.context import Authenticate, Context, SiteSettings, UpgradeRoute
-from callfs.web.http.door import HTTP_2, Door, SiteConnection, Speaker, TLSLayer
+from callfs.web.http.door import HTTP_2, ApplicationProtocol, SiteConnection, TLSLayer, TLSNegotiator
 from callfs.web.http.refusal import RefusedConnection, too_many_connections, wrong_scheme
 from callfs.web.http2.connection import HTTP2Connection
-from callfs.web.rate_limit import client_of
+from callfs.web.rate_limit import client_key
 from callfs.web.routing import RouteEntry
 
 if TYPE_CHECKING:
@@ -31,12 +31,12 @@ MAX_REFUSED = 64
 """The maximum number of refused connections that receive an error response at once. The rest are just closed."""
 
 
-_LARGEST_SHARE = 0.9
+_MAX_CLIENT_SHARE = 0.9
 """The fraction of all connections that one client may hold, so that it cannot lock out the others."""
 
 _log = Logger()
 
-Elsewhere = Callable[[Callable[[Callable[[Any], object]], Any], Callable[[Any], object]], Any]
+Handoff = Callable[[Callable[[Callable[[Any], object]], Any], Callable[[Any], object]], Any]
 """
 A factory for the local proxy of a connection that another process serves.
 
@@ -45,7 +45,7 @@ and the callback to call when the connection closes.
 """
 
 
-def _nobody_asks(_connection: object) -> None:
+def _ignore_close(_connection: object) -> None:
     """Do nothing. The :class:`TLSNegotiator` reports when its connection closes."""
 
 
@@ -102,8 +102,8 @@ class CallFSSite(Factory):
         self._refused: set[SiteConnection] = set()
         self._stopped: Deferred[None] | None = None
         self._deadline: IDelayedCall | None = None
-        self.elsewhere: Elsewhere | None = None
-        self.connection_ended: Callable[[Any], object] = _nobody_asks
+        self.handoff: Handoff | None = None
+        self.connection_ended: Callable[[Any], object] = _ignore_close
 
     @property
     def table(self) -> tuple[RouteEntry, ...]:
@@ -137,26 +137,28 @@ class CallFSSite(Factory):
 
     def buildProtocol(self, addr: IAddress | None) -> IProtocol | None:  # type: ignore[override]
         """Build the protocol that serves or refuses a new connection."""
-        client = client_of(getattr(addr, "host", ""))
-        refuses = self._context.closing or self._is_full(client)
-        if refuses:
+        client = client_key(getattr(addr, "host", ""))
+        refuse = self._context.closing or self._is_full(client)
+        if refuse:
             self._context.metrics.connection_refused()
             if len(self._refused) >= MAX_REFUSED:
                 return None
-        connection = self._connection(refuses)
+        connection = self._build_connection(refuse)
         connection.factory = self
-        if refuses:
+        if refuse:
             self._refused.add(connection)
         else:
-            self._count(connection, client)
+            self._register(connection, client)
         return connection  # type: ignore[no-any-return]
 
-    def _count(self, connection: SiteConnection, client: str) -> None:
+    def _register(self, connection: SiteConnection, client: str) -> None:
         self._open[connection] = client
         self._by_client[client] += 1
         self._context.metrics.connections(len(self._open))
 
-    def datagrams(self, certificate: Callable[[], Any], admission: Admission | None = None) -> DatagramProtocol:
+    def build_http3_protocol(
+        self, certificate: Callable[[], Any], admission: Admission | None = None
+    ) -> DatagramProtocol:
         """
         Return a protocol that serves this site over HTTP/3.
 
@@ -171,14 +173,14 @@ class CallFSSite(Factory):
 
     def admit(self, connection: SiteConnection, address: str) -> bool:
         """Register a non-TCP connection if the limits allow it, and return whether they do."""
-        client = client_of(address)
+        client = client_key(address)
         if self._context.closing or self._is_full(client):
             self._context.metrics.connection_refused()
             return False
-        self._count(connection, client)
+        self._register(connection, client)
         return True
 
-    def forget(self, connection: SiteConnection) -> None:
+    def unregister(self, connection: SiteConnection) -> None:
         """Unregister a closed connection."""
         self._connection_ended(connection)
 
@@ -187,44 +189,46 @@ class CallFSSite(Factory):
         settings = self._context.settings
         if len(self._open) >= settings.max_connections:
             return True
-        largest_share = settings.max_connections * _LARGEST_SHARE
-        if self._by_client[client] < largest_share:
+        max_per_client = settings.max_connections * _MAX_CLIENT_SHARE
+        if self._by_client[client] < max_per_client:
             return False
-        return bool(client) and not settings.trusted_proxies.has(client)
+        return bool(client) and not settings.trusted_proxies.is_trusted(client)
 
-    def _connection(self, refuses: bool) -> Any:
-        if refuses or self.elsewhere is None:
-            return self._served_here(refuses, self._connection_ended)
-        return self.elsewhere(partial(self._served_here, False), self._connection_ended)
+    def _build_connection(self, refuse: bool) -> Any:
+        if refuse or self.handoff is None:
+            return self._build_local_connection(refuse, self._connection_ended)
+        return self.handoff(partial(self._build_local_connection, False), self._connection_ended)
 
-    def _served_here(self, refuses: bool, ended: Callable[[Any], object]) -> Any:
+    def _build_local_connection(self, refuse: bool, on_closed: Callable[[Any], object]) -> Any:
         if self._tls is None:
-            return self._speaker(refuses, ended)
-        return Door(
+            return self._build_http1_protocol(refuse, on_closed)
+        return TLSNegotiator(
             self._tls,
             self._context.clock,
-            agreed=lambda protocol: self._secure_speaker(refuses, protocol),
-            mistaken=self._answer_to_plain_http,
-            ended=ended,
+            build_protocol=lambda protocol: self._build_negotiated_protocol(refuse, protocol),
+            build_plaintext_rejection=self._reject_plain_http,
+            on_closed=on_closed,
         )
 
-    def _speaker(self, refuses: bool, ended: Callable[[Any], object], secure: bool = False) -> Speaker:
-        if refuses:
-            return RefusedConnection(self._context, ended, too_many_connections(), secure=secure)
-        return Channel(self._context, ended, secure=secure)
+    def _build_http1_protocol(
+        self, refuse: bool, on_closed: Callable[[Any], object], secure: bool = False
+    ) -> ApplicationProtocol:
+        if refuse:
+            return RefusedConnection(self._context, on_closed, too_many_connections(), secure=secure)
+        return Channel(self._context, on_closed, secure=secure)
 
-    def _secure_speaker(self, refuses: bool, protocol: bytes | None) -> Speaker:
+    def _build_negotiated_protocol(self, refuse: bool, protocol: bytes | None) -> ApplicationProtocol:
         if protocol == HTTP_2:
-            return HTTP2Connection(self._context, too_many_connections if refuses else None)
-        return self._speaker(refuses, _nobody_asks, secure=True)
+            return HTTP2Connection(self._context, too_many_connections if refuse else None)
+        return self._build_http1_protocol(refuse, _ignore_close, secure=True)
 
-    def _answer_to_plain_http(self, client_address: str) -> Speaker:
+    def _reject_plain_http(self, client_address: str) -> ApplicationProtocol:
         _log.warn(
             "{client_address} sent plain HTTP to an HTTPS port",
             event="wrong_scheme",
             client_address=client_address,
         )
-        return RefusedConnection(self._context, _nobody_asks, wrong_scheme())
+        return RefusedConnection(self._context, _ignore_close, wrong_scheme())
 
     def _connection_ended(self, connection: SiteConnection) -> None:
         self._refused.discard(connection)
@@ -249,7 +253,7 @@ class CallFSSite(Factory):
         self._context.closing = True
         self._context.starting.fire()
         for connection in tuple(self._open):
-            connection.finish_soon()
+            connection.close_gracefully()
         if not self._open:
             return succeed(None)
         self._stopped = Deferred()

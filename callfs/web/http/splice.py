@@ -11,7 +11,7 @@ import fcntl
 import os
 import select
 
-from callfs.web.http.sendfile import SLICE_BYTES, DuplicatedFds, Sender, Stop, poll_briefly
+from callfs.web.http.sendfile import SLICE_BYTES, DuplicatedFds, Sender, StopReason, poll_briefly
 
 AVAILABLE = hasattr(os, "splice")
 
@@ -43,50 +43,50 @@ class _SocketFlow:
     """
 
     def __init__(self, target: int, source: int) -> None:
-        self.ends = DuplicatedFds((target, source))
-        self.target, self.source = self.ends.descriptors
+        self.fds = DuplicatedFds((target, source))
+        self.target, self.source = self.fds.descriptors
         try:
-            self._outlet, self._inlet = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+            self._pipe_read, self._pipe_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError:
-            self.ends.give_up()
+            self.fds.release()
             raise
-        self.ends.add((self._outlet, self._inlet))
-        self._held = 0
-        _widen(self._inlet)
+        self.fds.add((self._pipe_read, self._pipe_write))
+        self._buffered = 0
+        _enlarge_pipe(self._pipe_write)
 
-    def move(self, length: int) -> tuple[int, Stop]:
+    def move(self, length: int) -> tuple[int, StopReason]:
         """Forward data while both sockets are ready."""
         sent = 0
         while sent < length:
-            if not self._held and (stop := self._fill(length - sent)) is not None:
+            if not self._buffered and (stop := self._fill(length - sent)) is not None:
                 return sent, stop
             try:
-                count = os.splice(self._outlet, self.target, self._held, flags=os.SPLICE_F_NONBLOCK)
+                count = os.splice(self._pipe_read, self.target, self._buffered, flags=os.SPLICE_F_NONBLOCK)
             except BlockingIOError:
                 if not poll_briefly(self.target, select.POLLOUT):
-                    return sent, Stop.NOTHING_TAKEN
+                    return sent, StopReason.TARGET_FULL
                 continue
-            self._held -= count
+            self._buffered -= count
             sent += count
-        return sent, Stop.TURN_OVER
+        return sent, StopReason.LIMIT_REACHED
 
-    def _fill(self, length: int) -> Stop | None:
+    def _fill(self, length: int) -> StopReason | None:
         """Fill the empty pipe with at most ``length`` bytes. Excess data could not be returned to the source."""
         while True:
             try:
-                self._held = os.splice(
-                    self.source, self._inlet, min(length, SLICE_BYTES), flags=os.SPLICE_F_NONBLOCK
+                self._buffered = os.splice(
+                    self.source, self._pipe_write, min(length, SLICE_BYTES), flags=os.SPLICE_F_NONBLOCK
                 )
             except BlockingIOError:
                 if not poll_briefly(self.source, select.POLLIN):
-                    return Stop.NOTHING_CAME
+                    return StopReason.SOURCE_EMPTY
             except OSError:
-                return Stop.ENDED
+                return StopReason.SOURCE_ENDED
             else:
-                return None if self._held else Stop.ENDED
+                return None if self._buffered else StopReason.SOURCE_ENDED
 
 
-def _widen(pipe: int) -> None:
+def _enlarge_pipe(pipe: int) -> None:
     """Try to enlarge a pipe to reduce the number of system calls. The default size also works."""
     try:
         fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, SLICE_BYTES)

@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-MOST_ANSWERS = 16
+MAX_PENDING_RESPONSES = 16
 """The maximum number of queued responses, so that a long iteration does not delay its first response."""
 
-TRIAL_TURNS = 16
+PROBE_INTERVAL = 16
 """After this many single-request iterations, only one request in this many waits to see whether others arrive."""
 
 Step = Callable[[], None]
@@ -26,64 +26,64 @@ Report = Callable[[bool], None]
 _log = Logger()
 
 
-class Stages:
+class RequestBatcher:
     """A scheduler that runs queued steps before the reactor next polls, in arrival order within each kind."""
 
     def __init__(self, reactor: IReactorTime) -> None:
         self._reactor = reactor
-        self._beginnings: list[Step] = []
+        self._starts: list[Step] = []
         self._reports: list[Report] = []
-        self._answers: list[Step] = []
-        self._is_due = False
-        self._lone_turns = 0
+        self._responses: list[Step] = []
+        self._is_scheduled = False
+        self._single_request_streak = 0
 
-    def begin(self, step: Step) -> None:
+    def start(self, step: Step) -> None:
         """Start a request after this iteration's reads, or immediately while requests are arriving singly."""
-        self._beginnings.append(step)
-        if self._is_due:
+        self._starts.append(step)
+        if self._is_scheduled:
             return
-        if self._lone_turns > TRIAL_TURNS and self._lone_turns % TRIAL_TURNS:
+        if self._single_request_streak > PROBE_INTERVAL and self._single_request_streak % PROBE_INTERVAL:
             # Scheduling a call would add significantly to the latency of a lone request.
-            self._is_due = True
-            self._end_turn()
+            self._is_scheduled = True
+            self._run_batch()
         else:
             self._schedule()
 
-    def answer(self, step: Step) -> None:
+    def respond(self, step: Step) -> None:
         """Send a response at the end of the iteration, or earlier if the queue fills up."""
-        if len(self._answers) >= MOST_ANSWERS:
+        if len(self._responses) >= MAX_PENDING_RESPONSES:
             self._send()
-        self._answers.append(step)
-        if not self._is_due:
+        self._responses.append(step)
+        if not self._is_scheduled:
             self._schedule()
 
     def report(self, step: Report) -> None:
         """Log and count a request before the queued responses are sent, or immediately if there are none."""
-        if self._answers:
+        if self._responses:
             self._reports.append(step)
         else:
             step(False)
 
     def _schedule(self) -> None:
-        self._is_due = True
-        self._reactor.callLater(0, self._end_turn)
+        self._is_scheduled = True
+        self._reactor.callLater(0, self._run_batch)
 
-    def _end_turn(self) -> None:
-        beginnings, self._beginnings = self._beginnings, []
-        self._lone_turns = self._lone_turns + len(beginnings) if len(beginnings) < 2 else 0
-        _run(beginnings)
+    def _run_batch(self) -> None:
+        starts, self._starts = self._starts, []
+        self._single_request_streak = self._single_request_streak + len(starts) if len(starts) < 2 else 0
+        _run(starts)
         self._send()
-        self._is_due = False
-        if self._beginnings:
+        self._is_scheduled = False
+        if self._starts:
             # These requests were pipelined behind others, so they join the next batch.
             self._schedule()
 
     def _send(self) -> None:
-        self.write_reports()
-        answers, self._answers = self._answers, []
-        _run(answers)
+        self.flush_reports()
+        responses, self._responses = self._responses, []
+        _run(responses)
 
-    def write_reports(self) -> None:
+    def flush_reports(self) -> None:
         """Run the queued reports. Call this before sending a response."""
         if self._reports:
             reports, self._reports = self._reports, []

@@ -17,20 +17,20 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport, wait_until_acked
 from callfs.web.http import splice
 from callfs.web.http.context import Context
-from callfs.web.http.forwarded import plain_address
+from callfs.web.http.forwarded import normalize_address
 from callfs.web.http.headers import header_lines, static_block, status_line
-from callfs.web.http.idle_timer import ReaderTimer
-from callfs.web.http.response_body import ClientGone, ResponseHead
+from callfs.web.http.idle_timer import SlowReaderTimer
+from callfs.web.http.response_body import ClientDisconnected, ResponseHead
 from callfs.web.http.sendfile import Sender, plain_tcp_socket, send_file
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
 
-_NO_LENGTH = 204
-_MOST_HELD_BYTES = 16 * 1024
+_NO_CONTENT = 204
+_MAX_BATCHED_BODY_BYTES = 16 * 1024
 
 
-def wire_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunked: bool, close: bool) -> bytes:
+def serialize_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunked: bool, close: bool) -> bytes:
     """
     Serialize the status line and headers, including the final empty line.
 
@@ -50,7 +50,7 @@ def wire_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunked: b
     ]
     if chunked:
         parts.append(b"Transfer-Encoding: chunked\r\n")
-    elif head.length is not None and response.status != _NO_LENGTH:
+    elif head.length is not None and response.status != _NO_CONTENT:
         parts.append(b"Content-Length: %d\r\n" % head.length)
     if close:
         parts.append(b"Connection: close\r\n")
@@ -63,7 +63,7 @@ def chunk(data: bytes) -> list[bytes]:
     return [b"%x\r\n" % len(data), data, b"\r\n"]
 
 
-_Beside = Callable[[Sender, int], Coroutine[Deferred[Any], Any, int]]
+_DirectSend = Callable[[Sender, int], Coroutine[Deferred[Any], Any, int]]
 """A function that uses a :class:`Sender` to write to a socket descriptor."""
 
 
@@ -84,50 +84,50 @@ class ResponseWriter(Protocol):
         self.secure = False
         self.peer_host = ""
         self.bytes_sent = 0
-        self.begun = False
+        self.headers_sent = False
         self.complete = False
-        self.was_cut = False
+        self.was_aborted = False
         self.close_after = False
         self.blocked = False
         self._http_1_1 = True
         self._chunked = False
-        self._owed: int | None = None
-        self._room: Deferred[None] | None = None
+        self._remaining: int | None = None
+        self._drain_waiter: Deferred[None] | None = None
         # Bypassing the transport requires a plain TCP socket, but progress can also be measured underneath TLS.
-        self._plain: socket.socket | None = None
+        self._plain_socket: socket.socket | None = None
         self._socket: socket.socket | None = None
-        self._on_transport = False
-        self._empty = True
-        self._held = b""
-        self._given = 0
+        self._is_producer = False
+        self._buffer_empty = True
+        self._pending_response = b""
+        self._written = 0
         self._flushed = 0
-        self._write_timer = ReaderTimer(
-            context.clock, self._write_expired, self._taken, context.settings.slowest_reader
+        self._write_timer = SlowReaderTimer(
+            context.clock, self._write_timed_out, self._count_acked, context.settings.min_read_rate
         )
 
     def connectionMade(self) -> None:
-        self.peer_host = plain_address(getattr(self.transport.getPeer(), "host", ""))
-        self._plain = plain_tcp_socket(self.transport)
+        self.peer_host = normalize_address(getattr(self.transport.getPeer(), "host", ""))
+        self._plain_socket = plain_tcp_socket(self.transport)
         self._socket = underlying_socket(self.transport)
         if ITCPTransport.providedBy(underlying_transport(self.transport)):
             self.transport.setTcpNoDelay(True)
-        self._join_transport()
+        self._register_producer()
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         self._write_timer.close()
-        self._on_transport = False
-        self._plain = self._socket = None
-        self._held = b""
+        self._is_producer = False
+        self._plain_socket = self._socket = None
+        self._pending_response = b""
 
-    def _join_transport(self) -> None:
-        self._on_transport = True
+    def _register_producer(self) -> None:
+        self._is_producer = True
         self.transport.registerProducer(self, True)
 
-    def leave_transport(self) -> None:
+    def unregister_producer(self) -> None:
         """Unregister as the producer, which lets the transport close as soon as its buffer is empty."""
-        self._send_held()
-        if self._on_transport:
-            self._on_transport = False
+        self._flush_pending_response()
+        if self._is_producer:
+            self._is_producer = False
             self.transport.unregisterProducer()
         self.blocked = False
         self._write_timer.stop()
@@ -138,11 +138,11 @@ class ResponseWriter(Protocol):
         """Return whether the connection must close after the response that is about to start."""
         raise NotImplementedError
 
-    def begin_answers(self, http_1_1: bool) -> None:
+    def reset_response(self, http_1_1: bool) -> None:
         """Reset the response state for a new request."""
-        self._send_held()
+        self._flush_pending_response()
         self._http_1_1 = http_1_1
-        self.begun = self.complete = self.was_cut = self.close_after = False
+        self.headers_sent = self.complete = self.was_aborted = self.close_after = False
         self.bytes_sent = 0
 
     def begin(self, head: ResponseHead, first: bytes = b"") -> None:
@@ -151,50 +151,50 @@ class ResponseWriter(Protocol):
         self._chunked = unknown_length and self._http_1_1
         # HTTP/1.0 has no chunked coding, so closing the connection marks the end of the body.
         self.close_after = self.must_close() or (unknown_length and not self._http_1_1)
-        self._owed = head.length if head.has_body else 0
+        self._remaining = head.length if head.has_body else 0
         security = self._context.transport_security(self.secure)
         alternative = self._context.alternative_service(self.secure, self.peer_host)
-        data = wire_head(
+        data = serialize_head(
             head,
             self._context.date_line(),
             static_block(head.response.policy, security, alternative),
             chunked=self._chunked,
             close=self.close_after,
         )
-        self.begun = True
+        self.headers_sent = True
         if self._chunked:
-            self.put(data)
+            self.write_raw(data)
             self.write(first)
             return
-        self._sent(len(first))
-        if self._owed != 0 or not self._empty or self._plain is None:
-            self.put(data, first)
+        self._count_sent(len(first))
+        if self._remaining != 0 or not self._buffer_empty or self._plain_socket is None:
+            self.write_raw(data, first)
             return
-        self._held = data + first
-        if len(first) > _MOST_HELD_BYTES:
-            self._send_held()
+        self._pending_response = data + first
+        if len(first) > _MAX_BATCHED_BODY_BYTES:
+            self._flush_pending_response()
         else:
-            self._context.stages.answer(self._send_held)
+            self._context.batcher.respond(self._flush_pending_response)
 
-    def _send_held(self) -> None:
+    def _flush_pending_response(self) -> None:
         """Send the response that is waiting for its batch, if any. This must precede any other output."""
-        if self._held:
-            self._context.stages.write_reports()
-            whole, self._held = self._held, b""
-            if not self._sent_directly(whole):
-                self.put(whole)
+        if self._pending_response:
+            self._context.batcher.flush_reports()
+            response, self._pending_response = self._pending_response, b""
+            if not self._try_direct_write(response):
+                self.write_raw(response)
 
     def write(self, data: bytes) -> None:
         """Send more body data."""
         if not data:
             return
-        self._sent(len(data))
+        self._count_sent(len(data))
         if self._chunked:
-            self.put(*chunk(data))
-        elif not self._empty or not self._sent_directly(data):
-            self.put(data)
+            self.write_raw(*chunk(data))
+        elif not self._buffer_empty or not self._try_direct_write(data):
+            self.write_raw(data)
 
-    def _sent_directly(self, whole: bytes) -> bool:
+    def _try_direct_write(self, data: bytes) -> bool:
         """
         Write data directly to the socket. The caller must ensure that the transport's buffer is empty.
 
@@ -204,50 +204,50 @@ class ResponseWriter(Protocol):
 
         :return: whether the data was handled. If not, nothing was sent.
         """
-        if self._plain is None:
+        if self._plain_socket is None:
             return False
         try:
-            count = self._plain.send(whole)
+            count = self._plain_socket.send(data)
         except OSError:
             return False
-        if count < len(whole):
-            self.put(whole[count:])
+        if count < len(data):
+            self.write_raw(data[count:])
         return True
 
-    def put(self, *data: bytes) -> None:
+    def write_raw(self, *data: bytes) -> None:
         """Write data to the transport."""
-        self._empty = False
+        self._buffer_empty = False
         self.transport.writeSequence(data)
 
-    def _sent(self, count: int) -> None:
+    def _count_sent(self, count: int) -> None:
         self.bytes_sent += count
-        self._given += count
-        if self._owed is not None:
-            self._owed -= count
+        self._written += count
+        if self._remaining is not None:
+            self._remaining -= count
 
     def drained(self) -> Deferred[None] | None:
         """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
         if not self.blocked:
             return None
-        self._room = Deferred()
-        return self._room
+        self._drain_waiter = Deferred()
+        return self._drain_waiter
 
     def end(self) -> None:
         """Mark the body as complete. Abort the connection if the body does not match its declared length."""
-        if self._owed:
+        if self._remaining:
             self.abort()
             return
         if self._chunked:
-            self.put(LAST_CHUNK)
+            self.write_raw(LAST_CHUNK)
         self.complete = True
 
     def send_file(self, descriptor: int, start: int, length: int) -> Deferred[int] | None:
         """Send a range of a file with zero-copy I/O, if the connection is plain TCP."""
         return self._bypass_transport(lambda sender, target: send_file(sender, target, descriptor, start, length))
 
-    def relays(self) -> bool:
+    def can_splice(self) -> bool:
         """Return whether this connection supports :meth:`send_socket`."""
-        return splice.AVAILABLE and self._can_go_beside()
+        return splice.AVAILABLE and self._can_bypass_transport()
 
     def send_socket(self, source: DetachedSocket, length: int) -> Deferred[int] | None:
         """Forward data from a socket with zero-copy I/O, if the connection is plain TCP."""
@@ -257,41 +257,43 @@ class ResponseWriter(Protocol):
             )
         )
 
-    def _can_go_beside(self) -> bool:
-        return self._plain is not None and self._context.pool is not None and not self._chunked
+    def _can_bypass_transport(self) -> bool:
+        return self._plain_socket is not None and self._context.pool is not None and not self._chunked
 
-    def _bypass_transport(self, send: _Beside) -> Deferred[int] | None:
+    def _bypass_transport(self, send: _DirectSend) -> Deferred[int] | None:
         """Let ``send`` write directly to the socket once the transport's buffer is empty."""
-        return Deferred.fromCoroutine(self._sent_beside(send)) if self._can_go_beside() else None
+        return (
+            Deferred.fromCoroutine(self._send_bypassing_transport(send)) if self._can_bypass_transport() else None
+        )
 
-    async def _sent_beside(self, send: _Beside) -> int:
-        if not self._empty and self._plain is not None:
-            await self._emptied()
-        if self._plain is None or self._context.pool is None:
-            raise ClientGone
-        sender = Sender(self._context.clock, self._context.pool, self._sent, self._wait_for_client)
+    async def _send_bypassing_transport(self, send: _DirectSend) -> int:
+        if not self._buffer_empty and self._plain_socket is not None:
+            await self._wait_for_flush()
+        if self._plain_socket is None or self._context.pool is None:
+            raise ClientDisconnected
+        sender = Sender(self._context.clock, self._context.pool, self._count_sent, self._wait_for_client)
         try:
-            return await send(sender, self._plain.fileno())
+            return await send(sender, self._plain_socket.fileno())
         except (ConnectionError, TimeoutError):
-            raise ClientGone from None
+            raise ClientDisconnected from None
 
-    async def _emptied(self) -> None:
+    async def _wait_for_flush(self) -> None:
         """Wait until the transport has passed all buffered data to the kernel."""
-        self.leave_transport()
+        self.unregister_producer()
         self._write_timer.start(self._context.settings.write_timeout_seconds)
         try:
-            await _Emptied(self.transport).fired
-            self._empty = True
+            await _FlushWaiter(self.transport).fired
+            self._buffer_empty = True
         finally:
             self._write_timer.stop()
-            if self._plain is not None:
+            if self._plain_socket is not None:
                 self.transport.unregisterProducer()
-                self._join_transport()
+                self._register_producer()
 
     @returns_deferred
-    async def taken_whole(self) -> bool:
+    async def wait_until_acked(self) -> bool:
         """Fire with true once the client has acknowledged the last byte, or with false if it never will."""
-        self._send_held()
+        self._flush_pending_response()
         self._wait_for_client(True)
         try:
             return await wait_until_acked(self.transport, self._context.clock)
@@ -308,18 +310,18 @@ class ResponseWriter(Protocol):
     def resumeProducing(self) -> None:
         """Resume writing. Twisted calls this when the transport's buffer is empty."""
         self.blocked = False
-        self._empty = True
-        self._flushed = self._given
+        self._buffer_empty = True
+        self._flushed = self._written
         self._write_timer.stop()
-        room, self._room = self._room, None
-        if room is not None and not room.called:
-            room.callback(None)
-        self.room_again()
+        waiter, self._drain_waiter = self._drain_waiter, None
+        if waiter is not None and not waiter.called:
+            waiter.callback(None)
+        self.on_drained()
 
     def stopProducing(self) -> None:
         """Do nothing. The lost connection is handled in :meth:`connectionLost`."""
 
-    def room_again(self) -> None:
+    def on_drained(self) -> None:
         """Handle the transport's buffer becoming empty. Subclasses may override this."""
 
     def _wait_for_client(self, waiting: bool) -> None:
@@ -328,41 +330,41 @@ class ResponseWriter(Protocol):
         else:
             self._write_timer.stop()
 
-    def _taken(self) -> int:
+    def _count_acked(self) -> int:
         """Return the bytes acknowledged by the client or, without a TCP socket, flushed by the transport."""
         acknowledged = None if self._socket is None else bytes_acked(self._socket)
         return self._flushed if acknowledged is None else acknowledged
 
     def acked_bytes(self) -> int:
         """Return a counter that increases as long as the client keeps acknowledging response data."""
-        return self._taken()
+        return self._count_acked()
 
-    def _write_expired(self) -> None:
+    def _write_timed_out(self) -> None:
         self.abort()
 
     # Closing.
 
     def abort(self) -> None:
         """Abort the connection, so that the client cannot mistake a partial response for a complete one."""
-        self.was_cut = True
-        self._send_held()
+        self.was_aborted = True
+        self._flush_pending_response()
         self.transport.abortConnection()
 
     def half_close(self) -> None:
         """Close the sending side, if the transport supports that, and continue reading."""
-        self.leave_transport()
-        if self._plain is not None:
+        self.unregister_producer()
+        if self._plain_socket is not None:
             self.transport.loseWriteConnection()
 
     def close_when_sent(self) -> None:
         """Close the connection once the client has read everything, or when the write timeout expires."""
-        self.leave_transport()
+        self.unregister_producer()
         self._write_timer.start(self._context.settings.write_timeout_seconds)
         self.transport.loseConnection()
 
 
 @implementer(IPullProducer)
-class _Emptied:
+class _FlushWaiter:
     """A pull producer that fires when a transport has written all its buffered data."""
 
     def __init__(self, transport: Any) -> None:

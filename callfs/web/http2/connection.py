@@ -44,21 +44,21 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError
 from callfs.runtime.tcp import bytes_acked, underlying_socket, wait_until_acked
-from callfs.web.errors import as_told
+from callfs.web.errors import to_client_error
 from callfs.web.http.context import Context
-from callfs.web.http.forwarded import plain_address
-from callfs.web.http.idle_timer import IdleTimer, ReaderTimer
-from callfs.web.http2.library import LAST_OF_ALL, RESETS, ServerSide
-from callfs.web.streams.flood import MAX_IDLE_FRAMES, MAX_RESETS, FloodGuard
+from callfs.web.http.forwarded import normalize_address
+from callfs.web.http.idle_timer import IdleTimer, SlowReaderTimer
+from callfs.web.http2.library import MAX_STREAM_ID, RESET_ERROR_CODES, ServerH2Connection
+from callfs.web.streams.flood import MAX_OVERHEAD_FRAMES, MAX_RESETS, FloodGuard
 from callfs.web.streams.request import request_head
-from callfs.web.streams.reset import Reset
+from callfs.web.streams.reset import ResetReason
 from callfs.web.streams.stream import MAX_STREAMS, Stream
 
-FIRST_CREDIT_BYTES = 65_535
-WIDE_CREDIT_BYTES = 1024 * 1024
-MAX_WIDE_STREAMS = 8
-CONNECTION_CREDIT_BYTES = 16 * 1024 * 1024
-GOODBYE_SECONDS = 1.0
+INITIAL_WINDOW_BYTES = 65_535
+LARGE_WINDOW_BYTES = 1024 * 1024
+MAX_LARGE_WINDOW_STREAMS = 8
+CONNECTION_WINDOW_BYTES = 16 * 1024 * 1024
+GOAWAY_GRACE_SECONDS = 1.0
 """The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""
 
 
@@ -66,7 +66,7 @@ class State(enum.Enum):
     """The connection state; see the module docstring."""
 
     SERVING = enum.auto()
-    LEAVING = enum.auto()
+    DRAINING = enum.auto()
     CLOSING = enum.auto()
 
 
@@ -85,32 +85,34 @@ class HTTP2Connection(Protocol):
         self.peer_host = ""
         self._context = context
         self._refusal = refusal
-        self._library = ServerSide()
+        self._h2 = ServerH2Connection()
         self._state = State.SERVING
         self._streams: dict[int, Stream] = {}
-        self._wide: set[int] = set()
-        self._turns: deque[Stream] = deque()
+        self._large_window_streams: set[int] = set()
+        self._send_queue: deque[Stream] = deque()
         self._is_pumping = False
         self._is_reading = False
         self._is_blocked = False
         self._socket: Any = None
         self._resets = FloodGuard(MAX_RESETS)
-        self._idle_frames = FloodGuard(MAX_IDLE_FRAMES)
-        self._goodbye: Any = None
-        self._last_said = False
-        self._idle_timer = IdleTimer(context.clock, self.finish_soon)
-        self._write_timer = ReaderTimer(context.clock, self.abort, self._taken, context.settings.slowest_reader)
+        self._overhead_frames = FloodGuard(MAX_OVERHEAD_FRAMES)
+        self._final_goaway_call: Any = None
+        self._final_goaway_sent = False
+        self._idle_timer = IdleTimer(context.clock, self.close_gracefully)
+        self._write_timer = SlowReaderTimer(
+            context.clock, self.abort, self._count_acked, context.settings.min_read_rate
+        )
 
     # Connection lifecycle.
 
     def connectionMade(self) -> None:
-        self.peer_host = plain_address(getattr(self.transport.getPeer(), "host", ""))
+        self.peer_host = normalize_address(getattr(self.transport.getPeer(), "host", ""))
         self._socket = underlying_socket(self.transport)
         if self._socket is not None:
             self.transport.setTcpNoDelay(True)
         self.transport.registerProducer(self, True)
-        self._library.initiate_connection()
-        self._library.increment_flow_control_window(CONNECTION_CREDIT_BYTES - FIRST_CREDIT_BYTES)
+        self._h2.initiate_connection()
+        self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES - INITIAL_WINDOW_BYTES)
         self._flush()
         self._idle_timer.start(self._context.settings.read_timeout_seconds)
 
@@ -119,9 +121,9 @@ class HTTP2Connection(Protocol):
         self._socket = None
         self._idle_timer.close()
         self._write_timer.close()
-        if self._goodbye is not None:
-            self._goodbye.cancel()
-            self._goodbye = None
+        if self._final_goaway_call is not None:
+            self._final_goaway_call.cancel()
+            self._final_goaway_call = None
         for stream in tuple(self._streams.values()):
             stream.lost()
 
@@ -134,29 +136,29 @@ class HTTP2Connection(Protocol):
         """Whether no request is in flight."""
         return self._state is State.SERVING and not self._streams
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """
         Close the connection now if it is idle, otherwise after its in-flight requests (RFC 9113, section 6.8).
         """
         if self._state is not State.SERVING:
             return
-        self._state = State.LEAVING
+        self._state = State.DRAINING
         if not self._streams:
-            self._say_last()
+            self._send_final_goaway()
             return
-        self._library.say_goodbye(LAST_OF_ALL)
+        self._h2.send_goaway(MAX_STREAM_ID)
         self._flush()
-        self._goodbye = self._context.clock.callLater(GOODBYE_SECONDS, self._say_last)
+        self._final_goaway_call = self._context.clock.callLater(GOAWAY_GRACE_SECONDS, self._send_final_goaway)
 
-    def _say_last(self) -> None:
-        self._goodbye = None
-        self._last_said = True
-        self._library.say_goodbye(self._library.highest_inbound_stream_id)
+    def _send_final_goaway(self) -> None:
+        self._final_goaway_call = None
+        self._final_goaway_sent = True
+        self._h2.send_goaway(self._h2.highest_inbound_stream_id)
         self._flush()
         self._close_if_done()
 
     def _close_if_done(self) -> None:
-        if self._state is State.LEAVING and self._goodbye is None and not self._streams:
+        if self._state is State.DRAINING and self._final_goaway_call is None and not self._streams:
             self._close()
 
     def _close(self) -> None:
@@ -170,9 +172,9 @@ class HTTP2Connection(Protocol):
         for stream in tuple(self._streams.values()):
             stream.lost()
 
-    def _end_with(self, error: ErrorCodes) -> None:
+    def _close_with_error(self, error: ErrorCodes) -> None:
         """Send GOAWAY with an error code and close the connection, because the client misbehaved."""
-        self._library.say_goodbye(self._library.highest_inbound_stream_id, error)
+        self._h2.send_goaway(self._h2.highest_inbound_stream_id, error)
         self._close()
 
     # Input.
@@ -181,54 +183,54 @@ class HTTP2Connection(Protocol):
         if self._state is State.CLOSING:
             return
         try:
-            events = self._library.receive_data(data)
+            events = self._h2.receive_data(data)
         except ProtocolError:
             # h2 has already queued a GOAWAY with the error code.
             self._close()
             return
         self._is_reading = True
         try:
-            self._take_events(events)
+            self._handle_events(events)
         finally:
             self._is_reading = False
         self._pump()
 
-    def _take_events(self, events: Iterable[Event]) -> None:
-        begun = []
+    def _handle_events(self, events: Iterable[Event]) -> None:
+        new_streams = []
         for event in events:
             if self._state is State.CLOSING:
                 return
             if isinstance(event, RequestReceived):
-                begun.append(self._request_received(event))
+                new_streams.append(self._request_received(event))
             elif isinstance(event, DataReceived):
                 self._data_received(event)
             elif isinstance(event, StreamEnded):
                 self._stream_ended(event.stream_id)
             elif isinstance(event, WindowUpdated):
-                self._credit_came(event.stream_id)
+                self._window_updated(event.stream_id)
             elif isinstance(event, StreamReset):
                 self._stream_reset(event.stream_id)
             elif isinstance(event, RemoteSettingsChanged):
-                self._credit_came(0)
-                self._count_idle_frame()
+                self._window_updated(0)
+                self._count_overhead_frame()
             elif isinstance(event, PingReceived):
-                self._count_idle_frame()
+                self._count_overhead_frame()
             elif isinstance(event, ConnectionTerminated):
-                self._client_leaves()
+                self._goaway_received()
         # Start streams last, so that a small body sent with its headers is buffered before the route runs.
-        for stream in begun:
+        for stream in new_streams:
             if stream is not None:
                 stream.start()
 
     def _request_received(self, event: RequestReceived) -> Stream | None:
         stream_id, has_body = event.stream_id, event.stream_ended is None
         assert stream_id is not None
-        if self._last_said:
+        if self._final_goaway_sent:
             # The client retries this request on another connection, so serving it here would execute it twice.
-            self.reset(stream_id, Reset.REFUSED)
+            self.reset(stream_id, ResetReason.REFUSED)
             return None
         if len(self._streams) >= MAX_STREAMS:
-            self.reset(stream_id, Reset.REFUSED)
+            self.reset(stream_id, ResetReason.REFUSED)
             self._count_reset()
             return None
         self._idle_timer.stop()
@@ -236,10 +238,10 @@ class HTTP2Connection(Protocol):
         try:
             head = request_head(event.headers, has_body)
             if self._refusal is not None:
-                raise as_told(head.path, head.method, self._refusal())
+                raise to_client_error(head.path, head.method, self._refusal())
             stream.begin_exchange(head)
         except CallFSError as error:
-            stream.refuse(error)
+            stream.reject(error)
             return None
         return stream
 
@@ -248,11 +250,11 @@ class HTTP2Connection(Protocol):
         assert stream_id is not None
         is_last = event.stream_ended is not None
         if not data and not is_last:
-            self._count_idle_frame()
-        self.give_credit((event.flow_controlled_length or 0) - len(data), stream_id)
+            self._count_overhead_frame()
+        self.release_credit((event.flow_controlled_length or 0) - len(data), stream_id)
         stream = self._streams.get(stream_id)
         if stream is None:
-            self.give_credit(len(data), stream_id)
+            self.release_credit(len(data), stream_id)
         elif data or is_last:
             stream.received(data, is_last)
 
@@ -268,19 +270,19 @@ class HTTP2Connection(Protocol):
         if stream is not None:
             stream.lost()
 
-    def _client_leaves(self) -> None:
+    def _goaway_received(self) -> None:
         """Handle the client's GOAWAY. It starts no new requests but still expects its pending responses."""
         if self._state is State.SERVING:
-            self._state = State.LEAVING
+            self._state = State.DRAINING
         self._close_if_done()
 
     def _count_reset(self) -> None:
         if self._resets.count(self._context.clock.seconds()):
-            self._end_with(ErrorCodes.ENHANCE_YOUR_CALM)
+            self._close_with_error(ErrorCodes.ENHANCE_YOUR_CALM)
 
-    def _count_idle_frame(self) -> None:
-        if self._idle_frames.count(self._context.clock.seconds()):
-            self._end_with(ErrorCodes.ENHANCE_YOUR_CALM)
+    def _count_overhead_frame(self) -> None:
+        if self._overhead_frames.count(self._context.clock.seconds()):
+            self._close_with_error(ErrorCodes.ENHANCE_YOUR_CALM)
 
     # Methods called by streams. h2 may already have closed a stream whose reset event is later in the current
     # batch.
@@ -288,7 +290,7 @@ class HTTP2Connection(Protocol):
     def send_headers(self, stream_id: int, fields: list[tuple[str, str]], is_last: bool) -> None:
         """Send the headers of an interim or final response."""
         with suppress(StreamClosedError):
-            self._library.send_headers(stream_id, fields, end_stream=is_last)
+            self._h2.send_headers(stream_id, fields, end_stream=is_last)
         self._flush()
 
     def send_data(self, stream_id: int, data: bytes | memoryview, is_last: bool) -> None:
@@ -296,49 +298,52 @@ class HTTP2Connection(Protocol):
         if (stream := self._streams.pop(stream_id, None)) is not None:
             # Move the stream to the end, so that it is served last when the connection window reopens.
             self._streams[stream_id] = stream
-        self._library.send_data(stream_id, data, end_stream=is_last)
+        self._h2.send_data(stream_id, data, end_stream=is_last)
 
-    def credit(self, stream_id: int) -> int:
+    def send_window(self, stream_id: int) -> int:
         """Return the maximum number of bytes that can be sent in the next frame."""
-        return min(self._library.local_flow_control_window(stream_id), self._library.max_outbound_frame_size)
+        return min(self._h2.local_flow_control_window(stream_id), self._h2.max_outbound_frame_size)
 
-    def reset(self, stream_id: int, why: Reset) -> None:
+    def reset(self, stream_id: int, reason: ResetReason) -> None:
         """Reset a stream with RST_STREAM."""
         if self._state is not State.CLOSING:
             with suppress(StreamClosedError):
-                self._library.reset_stream(stream_id, RESETS[why])
+                self._h2.reset_stream(stream_id, RESET_ERROR_CODES[reason])
             self._flush()
 
-    def give_credit(self, count: int, stream_id: int) -> None:
+    def release_credit(self, count: int, stream_id: int) -> None:
         """Return ``count`` bytes of flow-control credit to the client."""
         if count and self._state is not State.CLOSING:
-            self._library.acknowledge_received_data(count, stream_id)
+            self._h2.acknowledge_received_data(count, stream_id)
             self._flush()
 
-    def throw_away(self, count: int) -> None:
+    def release_connection_credit(self, count: int) -> None:
         """Return the credit for discarded data to the connection window, but not to the stream's window."""
         if count and self._state is not State.CLOSING:
-            self._library.increment_flow_control_window(count)
+            self._h2.increment_flow_control_window(count)
             self._flush()
 
-    def widen(self, stream: Stream) -> None:
+    def enlarge_window(self, stream: Stream) -> None:
         """Enlarge a stream's receive window, unless too many streams already have a large one."""
-        if len(self._wide) < MAX_WIDE_STREAMS and stream.id not in self._wide:
-            self._wide.add(stream.id)
+        if (
+            len(self._large_window_streams) < MAX_LARGE_WINDOW_STREAMS
+            and stream.id not in self._large_window_streams
+        ):
+            self._large_window_streams.add(stream.id)
             with suppress(StreamClosedError):
-                self._library.increment_flow_control_window(WIDE_CREDIT_BYTES - FIRST_CREDIT_BYTES, stream.id)
+                self._h2.increment_flow_control_window(LARGE_WINDOW_BYTES - INITIAL_WINDOW_BYTES, stream.id)
             self._flush()
 
     def stream_ended(self, stream: Stream) -> None:
         """Remove a stream once its exchange has ended and its send queue is closed."""
-        if not stream.is_over or self._streams.pop(stream.id, None) is None:
+        if not stream.is_finished or self._streams.pop(stream.id, None) is None:
             return
-        self._wide.discard(stream.id)
+        self._large_window_streams.discard(stream.id)
         if not self._streams and self._state is State.SERVING:
             self._idle_timer.start(self._context.settings.read_timeout_seconds)
         self._close_if_done()
 
-    async def all_taken(self, stream_id: int) -> bool:
+    async def wait_until_acked(self, stream_id: int) -> bool:
         """
         Wait for the whole connection, because TCP has no per-stream acknowledgments.
 
@@ -348,25 +353,25 @@ class HTTP2Connection(Protocol):
 
     # Output.
 
-    def has_data(self, stream: Stream, first: bool = False) -> None:
+    def schedule(self, stream: Stream, first: bool = False) -> None:
         """Schedule a stream for sending. ``first`` puts it at the front of the queue."""
-        if not stream.is_waiting and stream not in self._turns:
+        if not stream.is_blocked and stream not in self._send_queue:
             if first:
-                self._turns.appendleft(stream)
+                self._send_queue.appendleft(stream)
             else:
-                self._turns.append(stream)
+                self._send_queue.append(stream)
         self._pump()
 
-    def _credit_came(self, stream_id: int | None) -> None:
+    def _window_updated(self, stream_id: int | None) -> None:
         for stream in tuple(self._streams.values()) if not stream_id else (self._streams.get(stream_id),):
-            if stream is not None and stream.is_waiting and self._has_credit(stream.id):
-                stream.credit_came()
-                self._turns.append(stream)
+            if stream is not None and stream.is_blocked and self._can_send(stream.id):
+                stream.window_opened()
+                self._send_queue.append(stream)
 
-    def _has_credit(self, stream_id: int) -> bool:
+    def _can_send(self, stream_id: int) -> bool:
         """Return whether a stream can send. If its own window is exhausted, its write timeout must keep running."""
         try:
-            return self.credit(stream_id) > 0
+            return self.send_window(stream_id) > 0
         except StreamClosedError:
             return False
 
@@ -375,16 +380,16 @@ class HTTP2Connection(Protocol):
             return
         self._is_pumping = True
         try:
-            while self._turns and not self._is_blocked and self._state is not State.CLOSING:
-                stream = self._turns.popleft()
-                if stream.take_turn() and stream not in self._turns:
-                    self._turns.append(stream)
+            while self._send_queue and not self._is_blocked and self._state is not State.CLOSING:
+                stream = self._send_queue.popleft()
+                if stream.send_queued() and stream not in self._send_queue:
+                    self._send_queue.append(stream)
                 self._flush()
         finally:
             self._is_pumping = False
 
     def _flush(self) -> None:
-        data = self._library.data_to_send()
+        data = self._h2.data_to_send()
         if data and self._state is not State.CLOSING:
             self.transport.write(data)
 
@@ -402,6 +407,6 @@ class HTTP2Connection(Protocol):
     def stopProducing(self) -> None:
         """Do nothing. The lost connection is handled in :meth:`connectionLost`."""
 
-    def _taken(self) -> int:
+    def _count_acked(self) -> int:
         """Return the number of bytes that the client has acknowledged."""
         return 0 if self._socket is None else bytes_acked(self._socket) or 0

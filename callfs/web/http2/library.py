@@ -21,23 +21,23 @@ from h2.connection import ConnectionState, H2Connection
 from h2.errors import ErrorCodes
 from hyperframe.frame import GoAwayFrame
 
-from callfs.web.streams.reset import Reset
+from callfs.web.streams.reset import ResetReason
 
-LAST_OF_ALL = 2**31 - 1
+MAX_STREAM_ID = 2**31 - 1
 """The highest stream ID. A GOAWAY with this ID announces shutdown without refusing in-flight requests."""
 
-RESETS = {
-    Reset.UNWANTED: ErrorCodes.NO_ERROR,
-    Reset.FAILED: ErrorCodes.INTERNAL_ERROR,
-    Reset.CANCELLED: ErrorCodes.CANCEL,
-    Reset.REFUSED: ErrorCodes.REFUSED_STREAM,
+RESET_ERROR_CODES = {
+    ResetReason.UNWANTED: ErrorCodes.NO_ERROR,
+    ResetReason.FAILED: ErrorCodes.INTERNAL_ERROR,
+    ResetReason.CANCELLED: ErrorCodes.CANCEL,
+    ResetReason.REFUSED: ErrorCodes.REFUSED_STREAM,
 }
 
 
-MOST_HEADER_BYTES = 256 * 1024
+MAX_HEADER_BLOCK_BYTES = 256 * 1024
 
 
-class ServerSide(H2Connection):
+class ServerH2Connection(H2Connection):
     """The server side of an HTTP/2 connection."""
 
     def __init__(self) -> None:
@@ -52,11 +52,11 @@ class ServerSide(H2Connection):
             )
         )
 
-        self.decoder.max_header_list_size = MOST_HEADER_BYTES
+        self.decoder.max_header_list_size = MAX_HEADER_BLOCK_BYTES
 
     def _begin_new_stream(self, stream_id: int, allowed_ids: Any) -> Any:
         stream = super()._begin_new_stream(stream_id, allowed_ids)
-        stream._initialize_content_length = _look_at_no_length  # type: ignore[method-assign, assignment]
+        stream._initialize_content_length = _skip_content_length_check  # type: ignore[method-assign, assignment]
         return stream
 
     def _receive_goaway_frame(self, frame: GoAwayFrame) -> Any:
@@ -64,7 +64,7 @@ class ServerSide(H2Connection):
         self.state_machine.state = ConnectionState.SERVER_OPEN
         return received
 
-    def say_goodbye(self, last_stream_id: int, error: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
+    def send_goaway(self, last_stream_id: int, error: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
         """Send GOAWAY, and continue serving streams up to ``last_stream_id``."""
         frame = GoAwayFrame(0)
         frame.last_stream_id = last_stream_id
@@ -72,5 +72,5 @@ class ServerSide(H2Connection):
         self._prepare_for_sending([frame])
 
 
-def _look_at_no_length(_headers: object) -> None:
+def _skip_content_length_check(_headers: object) -> None:
     """Do nothing, replacing the ``Content-Length`` check in ``h2``."""

@@ -31,29 +31,29 @@ from twisted.internet.interfaces import IDelayedCall
 from callfs.errors import CallFSError, HeadersTooLarge
 from callfs.runtime.deferreds import Signal
 from callfs.web.http.context import Context
-from callfs.web.http.forwarded import plain_address
+from callfs.web.http.forwarded import normalize_address
 from callfs.web.http.idle_timer import IdleTimer
 from callfs.web.http.request_head import MAX_HEAD_BYTES
 from callfs.web.http3.datagrams import Address, Datagram
-from callfs.web.http3.library import HeadersTooLong, ServerHTTP
-from callfs.web.http3.quic import ServerQUIC, delivered, unsent
+from callfs.web.http3.library import HeadersTooLong, ServerH3Connection
+from callfs.web.http3.quic import ServerQuicConnection, delivered, unsent_bytes
 from callfs.web.streams.flood import MAX_RESETS, FloodGuard
 from callfs.web.streams.request import request_head
-from callfs.web.streams.reset import Reset
+from callfs.web.streams.reset import ResetReason
 from callfs.web.streams.stream import MAX_STREAMS, Stream
 
-MAX_WIDE_STREAMS = 8
-GOODBYE_SECONDS = 1.0
+MAX_LARGE_WINDOW_STREAMS = 8
+GOAWAY_GRACE_SECONDS = 1.0
 """The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""
 
-SIGN_OF_LIFE_SECONDS = 10.0
+KEEPALIVE_SECONDS = 10.0
 """The interval between PING frames while a request is in flight, which keep a silent connection alive."""
 
-_ERRORS = {
-    Reset.UNWANTED: ErrorCode.H3_NO_ERROR,
-    Reset.FAILED: ErrorCode.H3_INTERNAL_ERROR,
-    Reset.CANCELLED: ErrorCode.H3_REQUEST_CANCELLED,
-    Reset.REFUSED: ErrorCode.H3_REQUEST_REJECTED,
+_RESET_ERROR_CODES = {
+    ResetReason.UNWANTED: ErrorCode.H3_NO_ERROR,
+    ResetReason.FAILED: ErrorCode.H3_INTERNAL_ERROR,
+    ResetReason.CANCELLED: ErrorCode.H3_REQUEST_CANCELLED,
+    ResetReason.REFUSED: ErrorCode.H3_REQUEST_REJECTED,
 }
 
 
@@ -61,7 +61,7 @@ class State(enum.Enum):
     """The connection state; see the module docstring."""
 
     SERVING = enum.auto()
-    LEAVING = enum.auto()
+    DRAINING = enum.auto()
     ENDED = enum.auto()
 
 
@@ -80,35 +80,35 @@ class Port(Protocol):
     def send(self, datagrams: Sequence[Datagram]) -> None:
         """Send datagrams."""
 
-    def ended(self, connection: HTTP3Connection) -> None:
+    def connection_ended(self, connection: HTTP3Connection) -> None:
         """Unregister a closed connection."""
 
 
 class HTTP3Connection:
     """One HTTP/3 connection of a site, which implements :class:`callfs.web.streams.stream.Connection`."""
 
-    def __init__(self, context: Context, port: Port, quic: ServerQUIC, address: Address) -> None:
-        self.peer_host = plain_address(address[0])
-        self.is_open = False
+    def __init__(self, context: Context, port: Port, quic: ServerQuicConnection, address: Address) -> None:
+        self.peer_host = normalize_address(address[0])
+        self.is_established = False
         """Whether the handshake has completed."""
 
         self._context = context
         self._port = port
         self._quic = quic
-        self._http: ServerHTTP | None = None
+        self._http: ServerH3Connection | None = None
         self._state = State.SERVING
         self._streams: dict[int, Stream] = {}
         self._senders: dict[int, QuicStreamSender] = {}
-        self._wide: set[int] = set()
-        self._turns: dict[int, Stream] = {}
+        self._large_window_streams: set[int] = set()
+        self._send_queue: dict[int, Stream] = {}
         self._is_pumping = False
         self._acknowledged = Signal()
         self._resets = FloodGuard(MAX_RESETS)
-        self._goodbye: IDelayedCall | None = None
-        self._is_last_wait = False
+        self._final_goaway_call: IDelayedCall | None = None
+        self._awaiting_final_acks = False
         self._timer: IDelayedCall | None = None
-        self._idle_timer = IdleTimer(context.clock, self.finish_soon)
-        self._life_timer = IdleTimer(context.clock, self._ask_for_life)
+        self._idle_timer = IdleTimer(context.clock, self.close_gracefully)
+        self._keepalive_timer = IdleTimer(context.clock, self._send_keepalive)
         self._write_timer = IdleTimer(context.clock, self.abort)
         self._idle_timer.start(context.settings.read_timeout_seconds)
 
@@ -123,24 +123,24 @@ class HTTP3Connection:
         self._quic.close(error_code=QuicErrorCode.CONNECTION_REFUSED, frame_type=QuicFrameType.PADDING)
         self._port.wake(self)
 
-    def finish_soon(self) -> None:
+    def close_gracefully(self) -> None:
         """
         Close the connection now if it is idle, otherwise after its in-flight requests (RFC 9114, section 5.2).
         """
         if self._state is not State.SERVING:
             return
-        self._state = State.LEAVING
+        self._state = State.DRAINING
         if self._http is None:
             self.abort()
         elif self._streams:
-            self._http.announce_end()
+            self._http.announce_shutdown()
             self._port.wake(self)
-            self._goodbye = self._context.clock.callLater(GOODBYE_SECONDS, self._say_last)
+            self._final_goaway_call = self._context.clock.callLater(GOAWAY_GRACE_SECONDS, self._send_final_goaway)
         else:
-            self._say_last()
+            self._send_final_goaway()
 
-    def _say_last(self) -> None:
-        self._goodbye = None
+    def _send_final_goaway(self) -> None:
+        self._final_goaway_call = None
         if self._http is not None:
             with suppress(H3Error):
                 self._http.send_goaway()
@@ -148,14 +148,16 @@ class HTTP3Connection:
 
     def _close_if_done(self) -> None:
         """Close a draining connection once everything is acknowledged. Closing earlier would discard data."""
-        if self._state is not State.LEAVING or self._goodbye is not None or self._streams:
+        if self._state is not State.DRAINING or self._final_goaway_call is not None or self._streams:
             return
-        answers, rest = self._quic.undelivered
-        if not answers and not rest:
+        responses, rest = self._quic.undelivered
+        if not responses and not rest:
             self._close(ErrorCode.H3_NO_ERROR)
-        elif not self._is_last_wait:
-            self._is_last_wait = True
-            self._write_timer.start(self._context.settings.write_timeout_seconds if answers else GOODBYE_SECONDS)
+        elif not self._awaiting_final_acks:
+            self._awaiting_final_acks = True
+            self._write_timer.start(
+                self._context.settings.write_timeout_seconds if responses else GOAWAY_GRACE_SECONDS
+            )
 
     def _close(self, error: ErrorCode) -> None:
         self._quic.close(error_code=error)
@@ -164,12 +166,12 @@ class HTTP3Connection:
     def abandon(self) -> None:
         """Discard the connection without notifying the client."""
         self._state = State.ENDED
-        for timer in (self._idle_timer, self._life_timer, self._write_timer):
+        for timer in (self._idle_timer, self._keepalive_timer, self._write_timer):
             timer.close()
-        for call in (self._goodbye, self._timer):
+        for call in (self._final_goaway_call, self._timer):
             if call is not None and call.active():
                 call.cancel()
-        self._port.ended(self)
+        self._port.connection_ended(self)
         self._acknowledged.fire()
         for stream in tuple(self._streams.values()):
             stream.lost()
@@ -181,18 +183,18 @@ class HTTP3Connection:
         self._quic.receive_datagram(data, address, self._context.clock.seconds())
         self._port.wake(self)
 
-    def turn(self) -> None:
+    def process(self) -> None:
         """Handle pending events and send pending output."""
         if self._state is State.ENDED:
             return
-        self._take_events()
+        self._handle_events()
         self._acknowledged.fire()
-        self._credit_came()
+        self._window_updated()
         self._close_if_done()
         now = self._context.clock.seconds()
         self._port.send(self._quic.datagrams_to_send(now))
         # Sending can issue new connection IDs.
-        self._take_events()
+        self._handle_events()
         if self._quic.is_closing():
             self.abandon()
         else:
@@ -207,9 +209,9 @@ class HTTP3Connection:
             if self._timer.getTime() <= due:
                 return
             self._timer.cancel()
-        self._timer = self._context.clock.callLater(max(0.0, due - now), self._time_has_come)
+        self._timer = self._context.clock.callLater(max(0.0, due - now), self._timer_fired)
 
-    def _time_has_come(self) -> None:
+    def _timer_fired(self) -> None:
         now, due = self._context.clock.seconds(), self._quic.get_timer()
         if due is not None and now >= due:
             self._quic.handle_timer(now)
@@ -217,56 +219,56 @@ class HTTP3Connection:
         else:
             self._set_timer(due)
 
-    def _take_events(self) -> None:
-        begun: list[Stream] = []
+    def _handle_events(self) -> None:
+        new_streams: list[Stream] = []
         while (event := self._quic.next_event()) is not None:
             if self._http is not None:
                 for part in self._http.handle_event(event):
-                    self._take(part, begun)
-            self._take_of_connection(event)
+                    self._handle_http_event(part, new_streams)
+            self._handle_quic_event(event)
         # Start streams last, so that a small body sent with its headers is buffered before the route runs.
-        for stream in begun:
+        for stream in new_streams:
             stream.start()
 
-    def _take_of_connection(self, event: QuicEvent) -> None:
+    def _handle_quic_event(self, event: QuicEvent) -> None:
         if isinstance(event, ConnectionIdIssued):
             self._port.id_issued(event.connection_id, self)
         elif isinstance(event, ConnectionIdRetired):
             self._port.id_retired(event.connection_id)
         elif isinstance(event, ProtocolNegotiated):
-            self.is_open = True
+            self.is_established = True
             if event.alpn_protocol in H3_ALPN:
-                self._http = ServerHTTP(self._quic)
+                self._http = ServerH3Connection(self._quic)
             else:
                 self._close(ErrorCode.H3_VERSION_FALLBACK)
 
-    def _take(self, event: H3Event, begun: list[Stream]) -> None:
+    def _handle_http_event(self, event: H3Event, new_streams: list[Stream]) -> None:
         if isinstance(event, DataReceived):
             self._data_received(event)
         elif isinstance(event, HeadersReceived):
-            self._request_received(event, begun)
+            self._request_received(event, new_streams)
         elif isinstance(event, HeadersTooLong):
             stream = self._new_stream(event.stream_id, has_body=True)
             if stream is not None:
-                stream.refuse(HeadersTooLarge(f"the headers are longer than {MAX_HEAD_BYTES} bytes in all"))
+                stream.reject(HeadersTooLarge(f"the headers are longer than {MAX_HEAD_BYTES} bytes in all"))
         elif isinstance(event, ResetReceived | StopReceived):
-            self._taken_back(event.stream_id)
+            self._cancelled_by_client(event.stream_id)
 
     # Requests.
 
     def _new_stream(self, stream_id: int, *, has_body: bool) -> Stream | None:
         sender = self._quic.sender(stream_id)
         if len(self._streams) >= MAX_STREAMS or sender is None:
-            self.reset(stream_id, Reset.REFUSED)
+            self.reset(stream_id, ResetReason.REFUSED)
             self._count_reset()
             return None
         self._idle_timer.stop()
-        self._life_timer.start(SIGN_OF_LIFE_SECONDS)
+        self._keepalive_timer.start(KEEPALIVE_SECONDS)
         self._senders[stream_id] = sender
         stream = self._streams[stream_id] = Stream(self, self._context, stream_id, has_body=has_body)
         return stream
 
-    def _request_received(self, event: HeadersReceived, begun: list[Stream]) -> None:
+    def _request_received(self, event: HeadersReceived, new_streams: list[Stream]) -> None:
         has_body = not event.stream_ended
         stream = self._new_stream(event.stream_id, has_body=has_body)
         if stream is None:
@@ -274,9 +276,9 @@ class HTTP3Connection:
         try:
             stream.begin_exchange(request_head(event.headers, has_body))
         except CallFSError as error:
-            stream.refuse(error)
+            stream.reject(error)
         else:
-            begun.append(stream)
+            new_streams.append(stream)
 
     def _data_received(self, event: DataReceived) -> None:
         stream = self._streams.get(event.stream_id)
@@ -284,10 +286,10 @@ class HTTP3Connection:
             self._quic.hold(event.stream_id, len(event.data))
             stream.received(event.data, event.stream_ended)
 
-    def _taken_back(self, stream_id: int) -> None:
+    def _cancelled_by_client(self, stream_id: int) -> None:
         """Cancel a request after the client sends RESET_STREAM or STOP_SENDING."""
         self._count_reset()
-        self.reset(stream_id, Reset.CANCELLED)
+        self.reset(stream_id, ResetReason.CANCELLED)
         stream = self._streams.get(stream_id)
         if stream is not None:
             stream.lost()
@@ -296,11 +298,11 @@ class HTTP3Connection:
         if self._resets.count(self._context.clock.seconds()):
             self._close(ErrorCode.H3_EXCESSIVE_LOAD)
 
-    def _ask_for_life(self) -> None:
+    def _send_keepalive(self) -> None:
         if self._streams:
             self._quic.send_ping(0)
             self._port.wake(self)
-            self._life_timer.start(SIGN_OF_LIFE_SECONDS)
+            self._keepalive_timer.start(KEEPALIVE_SECONDS)
 
     # Methods called by streams. aioquic may already have closed a stream whose reset event is later in the current
     # batch.
@@ -320,47 +322,47 @@ class HTTP3Connection:
                 self._http.send_data(stream_id, bytes(data), end_stream=is_last)
             self._port.wake(self)
 
-    def credit(self, stream_id: int) -> int:
+    def send_window(self, stream_id: int) -> int:
         """Return the maximum number of bytes that can be sent in the next frame."""
-        return self._quic.room(stream_id)
+        return self._quic.send_window(stream_id)
 
-    def reset(self, stream_id: int, why: Reset) -> None:
+    def reset(self, stream_id: int, reason: ResetReason) -> None:
         """Reset a stream."""
         if self._http is not None and self._state is not State.ENDED:
-            self._http.end_request(stream_id, _ERRORS[why])
+            self._http.end_request(stream_id, _RESET_ERROR_CODES[reason])
             self._port.wake(self)
 
-    def give_credit(self, count: int, stream_id: int) -> None:
+    def release_credit(self, count: int, stream_id: int) -> None:
         """Return ``count`` bytes of flow-control credit to the client."""
         if count:
             self._quic.release(stream_id, count)
             self._port.wake(self)
 
-    def throw_away(self, count: int) -> None:
+    def release_connection_credit(self, count: int) -> None:
         """Return the credit for discarded data to the connection window, but not to the stream's window."""
-        self._quic.throw_away(count)
+        self._quic.release_connection_credit(count)
 
-    def widen(self, stream: Stream) -> None:
+    def enlarge_window(self, stream: Stream) -> None:
         """Enlarge a stream's receive window, unless too many streams already have a large one."""
-        if len(self._wide) < MAX_WIDE_STREAMS:
-            self._wide.add(stream.id)
-            self._quic.widen(stream.id)
+        if len(self._large_window_streams) < MAX_LARGE_WINDOW_STREAMS:
+            self._large_window_streams.add(stream.id)
+            self._quic.enlarge_window(stream.id)
             self._port.wake(self)
 
     def stream_ended(self, stream: Stream) -> None:
         """Remove a stream once its exchange has ended and its send queue is closed."""
-        if not stream.is_over or self._streams.pop(stream.id, None) is None:
+        if not stream.is_finished or self._streams.pop(stream.id, None) is None:
             return
-        self._wide.discard(stream.id)
+        self._large_window_streams.discard(stream.id)
         self._senders.pop(stream.id, None)
-        self._quic.forget(stream.id)
+        self._quic.forget_request(stream.id)
         if not self._streams:
-            self._life_timer.stop()
+            self._keepalive_timer.stop()
             if self._state is State.SERVING:
                 self._idle_timer.start(self._context.settings.read_timeout_seconds)
         self._port.wake(self)
 
-    async def all_taken(self, stream_id: int) -> bool:
+    async def wait_until_acked(self, stream_id: int) -> bool:
         """Wait until the client has acknowledged all data on a stream. Return false if it never will."""
         sender = self._senders.get(stream_id)
         while sender is not None:
@@ -368,23 +370,23 @@ class HTTP3Connection:
             if outcome is not None:
                 return outcome
             if self._state is State.ENDED:
-                return not unsent(sender) and self._quic.client_is_content
+                return not unsent_bytes(sender) and self._quic.client_closed_cleanly
             await self._acknowledged.wait()
         return False
 
     # Output.
 
-    def has_data(self, stream: Stream, first: bool = False) -> None:
+    def schedule(self, stream: Stream, first: bool = False) -> None:
         """Schedule a stream for sending. ``first`` is ignored, because aioquic interleaves streams per datagram."""
-        if not stream.is_waiting:
-            self._turns[stream.id] = stream
+        if not stream.is_blocked:
+            self._send_queue[stream.id] = stream
         self._pump()
 
-    def _credit_came(self) -> None:
+    def _window_updated(self) -> None:
         for stream in tuple(self._streams.values()):
-            if stream.is_waiting and self._quic.has_room(stream.id):
-                stream.credit_came()
-                self._turns[stream.id] = stream
+            if stream.is_blocked and self._quic.has_send_window(stream.id):
+                stream.window_opened()
+                self._send_queue[stream.id] = stream
         self._pump()
 
     def _pump(self) -> None:
@@ -392,9 +394,9 @@ class HTTP3Connection:
             return
         self._is_pumping = True
         try:
-            while self._turns and self._state is not State.ENDED:
-                stream = self._turns.pop(next(iter(self._turns)))
-                if stream.take_turn():
-                    self._turns[stream.id] = stream
+            while self._send_queue and self._state is not State.ENDED:
+                stream = self._send_queue.pop(next(iter(self._send_queue)))
+                if stream.send_queued():
+                    self._send_queue[stream.id] = stream
         finally:
             self._is_pumping = False

@@ -11,32 +11,32 @@ Address = tuple[str, int]
 Datagram = tuple[bytes, Address]
 
 _UDP_SEGMENT = 103
-_MOST_SEGMENTS = 64
-_MOST_BYTES = 65_000
+_MAX_SEGMENTS = 64
+_MAX_BATCH_BYTES = 65_000
 _SIZE = struct.Struct("H")
 
 
 def batches(datagrams: Sequence[Datagram]) -> Iterator[tuple[Address, list[bytes]]]:
     """Group datagrams that can be sent in one call: same address, and same size except for the last."""
     batch: list[bytes] = []
-    to: Address | None = None
+    destination: Address | None = None
     total = 0
     for data, address in datagrams:
         fits = (
-            address == to
-            and len(batch) < _MOST_SEGMENTS
+            address == destination
+            and len(batch) < _MAX_SEGMENTS
             and len(data) <= len(batch[0])
             and len(batch[-1]) == len(batch[0])
-            and total + len(data) <= _MOST_BYTES
+            and total + len(data) <= _MAX_BATCH_BYTES
         )
         if not fits:
-            if to is not None:
-                yield to, batch
-            batch, to, total = [], address, 0
+            if destination is not None:
+                yield destination, batch
+            batch, destination, total = [], address, 0
         batch.append(data)
         total += len(data)
-    if to is not None:
-        yield to, batch
+    if destination is not None:
+        yield destination, batch
 
 
 class DatagramSender:
@@ -48,22 +48,22 @@ class DatagramSender:
 
     def __init__(self, udp: socket.socket) -> None:
         self._socket = udp
-        self._segments = True
+        self._supports_segmentation = True
 
     def send(self, datagrams: Sequence[Datagram]) -> None:
         """Send the datagrams in order."""
         for address, batch in batches(datagrams):
-            if len(batch) == 1 or not self._segments or not self._send_together(address, batch):
+            if len(batch) == 1 or not self._supports_segmentation or not self._send_batch(address, batch):
                 for data in batch:
                     self._send_one(address, data)
 
-    def _send_together(self, address: Address, batch: list[bytes]) -> bool:
+    def _send_batch(self, address: Address, batch: list[bytes]) -> bool:
         try:
             self._socket.sendmsg(batch, [(socket.IPPROTO_UDP, _UDP_SEGMENT, _SIZE.pack(len(batch[0])))], 0, address)
         except OSError as error:
             if error.errno in (errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP):
                 # The kernel is too old, or the interface lacks checksum offload.
-                self._segments = False
+                self._supports_segmentation = False
                 return False
         return True
 

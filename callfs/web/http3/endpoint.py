@@ -39,14 +39,14 @@ from twisted.logger import Logger
 from callfs.web.http.context import Context
 from callfs.web.http3.connection import HTTP3Connection
 from callfs.web.http3.datagrams import Address, Datagram, DatagramSender
-from callfs.web.http3.quic import CONNECTION_CREDIT_BYTES, FIRST_CREDIT_BYTES, ServerQUIC
-from callfs.web.http3.refusal import refusal
+from callfs.web.http3.quic import CONNECTION_WINDOW_BYTES, INITIAL_WINDOW_BYTES, ServerQuicConnection
+from callfs.web.http3.refusal import refusal_packet
 from callfs.web.streams.stream import MAX_STREAMS
 
-MAX_OPENING = 100
+MAX_PENDING_HANDSHAKES = 100
 """The number of pending handshakes at which new clients must first validate their address."""
 
-IDLE_SECONDS = 60.0
+IDLE_TIMEOUT_SECONDS = 60.0
 RECEIVE_BUFFER_BYTES = 4 * 1024 * 1024
 _ID_BYTES = 8
 
@@ -68,7 +68,7 @@ class Admission(Protocol):
     def admit(self, connection: HTTP3Connection, address: str) -> bool:
         """Register a connection if the limits allow it, and return whether they do."""
 
-    def forget(self, connection: HTTP3Connection) -> None:
+    def unregister(self, connection: HTTP3Connection) -> None:
         """Unregister a closed connection."""
 
 
@@ -92,8 +92,8 @@ class Endpoint(DatagramProtocol):
         self._ids: dict[HTTP3Connection, set[bytes]] = {}
         self._woken: dict[HTTP3Connection, None] = {}
         self._refused_id = b""
-        self._turning: HTTP3Connection | None = None
-        self._turn: IDelayedCall | None = None
+        self._processing: HTTP3Connection | None = None
+        self._process_call: IDelayedCall | None = None
         self._sender: DatagramSender | None = None
 
     # Datagram protocol.
@@ -114,11 +114,11 @@ class Endpoint(DatagramProtocol):
             header = pull_quic_header(Buffer(data=data), host_cid_length=_ID_BYTES)
         except ValueError:
             return
-        connection = self._connections.get(header.destination_cid) or self._begin(header, len(data), address)
+        connection = self._connections.get(header.destination_cid) or self._accept(header, len(data), address)
         if connection is not None:
-            self._guarded(connection, lambda: connection.receive(data, address))
+            self._run_isolated(connection, lambda: connection.receive(data, address))
 
-    def _guarded(self, connection: HTTP3Connection, step: Callable[[], None]) -> None:
+    def _run_isolated(self, connection: HTTP3Connection, step: Callable[[], None]) -> None:
         """Run a step for one connection, so that an exception affects no other connection."""
         try:
             step()
@@ -128,7 +128,7 @@ class Endpoint(DatagramProtocol):
 
     # Connections.
 
-    def _begin(self, header: QuicHeader, size: int, address: Address) -> HTTP3Connection | None:
+    def _accept(self, header: QuicHeader, size: int, address: Address) -> HTTP3Connection | None:
         versions = self._configuration().supported_versions
         if header.version is not None and header.version not in versions:
             if header.packet_type is not QuicPacketType.VERSION_NEGOTIATION and size >= SMALLEST_MAX_DATAGRAM_SIZE:
@@ -141,20 +141,20 @@ class Endpoint(DatagramProtocol):
             return None
         if header.packet_type is not QuicPacketType.INITIAL or size < SMALLEST_MAX_DATAGRAM_SIZE:
             return None
-        first_id = self._proven(header, address)
-        if first_id is None and self._is_busy():
-            self._ask_for_proof(header, address)
+        original_id = self._validate_token(header, address)
+        if original_id is None and self._is_busy():
+            self._send_retry(header, address)
             return None
         connection = None
         if header.destination_cid != self._refused_id:
-            connection = self._new_connection(header.destination_cid, first_id, address)
+            connection = self._new_connection(header.destination_cid, original_id, address)
         if connection is None:
             # A client's first flight can span several datagrams.
             self._refused_id = header.destination_cid
-            self.send([(refusal(header), address)])
+            self.send([(refusal_packet(header), address)])
         return connection
 
-    def _proven(self, header: QuicHeader, address: Address) -> bytes | None:
+    def _validate_token(self, header: QuicHeader, address: Address) -> bytes | None:
         """
         Return the client's original destination connection ID if its Retry token is valid, else ``None``.
 
@@ -171,9 +171,9 @@ class Endpoint(DatagramProtocol):
             return None
 
     def _is_busy(self) -> bool:
-        return sum(not connection.is_open for connection in self._ids) >= MAX_OPENING
+        return sum(not connection.is_established for connection in self._ids) >= MAX_PENDING_HANDSHAKES
 
-    def _ask_for_proof(self, header: QuicHeader, address: Address) -> None:
+    def _send_retry(self, header: QuicHeader, address: Address) -> None:
         source_id = secrets.token_bytes(_ID_BYTES)
         token = self._retry.create_token(
             address=address,
@@ -191,19 +191,21 @@ class Endpoint(DatagramProtocol):
         )
         self.send([(retry, address)])
 
-    def _new_connection(self, used_id: bytes, first_id: bytes | None, address: Address) -> HTTP3Connection | None:
-        quic = ServerQUIC(
+    def _new_connection(
+        self, destination_id: bytes, original_id: bytes | None, address: Address
+    ) -> HTTP3Connection | None:
+        quic = ServerQuicConnection(
             MAX_STREAMS,
             configuration=self._configuration(),
-            original_destination_connection_id=first_id or used_id,
-            retry_source_connection_id=None if first_id is None else used_id,
+            original_destination_connection_id=original_id or destination_id,
+            retry_source_connection_id=None if original_id is None else destination_id,
         )
         connection = HTTP3Connection(self._context, self, quic, address)
         if not self._admission.admit(connection, address[0]):
             connection.abandon()
             return None
         self._ids[connection] = set()
-        self.id_issued(used_id, connection)
+        self.id_issued(destination_id, connection)
         self.id_issued(quic.host_cid, connection)
         return connection
 
@@ -216,27 +218,27 @@ class Endpoint(DatagramProtocol):
             certificate_chain=list(certificate.chain[1:]),
             private_key=certificate.key,
             connection_id_length=_ID_BYTES,
-            idle_timeout=IDLE_SECONDS,
-            max_data=CONNECTION_CREDIT_BYTES,
-            max_stream_data=FIRST_CREDIT_BYTES,
+            idle_timeout=IDLE_TIMEOUT_SECONDS,
+            max_data=CONNECTION_WINDOW_BYTES,
+            max_stream_data=INITIAL_WINDOW_BYTES,
         )
 
     # Methods called by connections.
 
     def wake(self, connection: HTTP3Connection) -> None:
         """Schedule :meth:`HTTP3Connection.process`, unless it is running and will send the output anyway."""
-        if connection is not self._turning:
+        if connection is not self._processing:
             self._woken[connection] = None
-            if self._turn is None:
-                self._turn = self._context.clock.callLater(0, self._take_turns)
+            if self._process_call is None:
+                self._process_call = self._context.clock.callLater(0, self._process_woken)
 
-    def _take_turns(self) -> None:
-        self._turn = None
+    def _process_woken(self) -> None:
+        self._process_call = None
         woken, self._woken = self._woken, {}
         for connection in woken:
-            self._turning = connection
-            self._guarded(connection, connection.turn)
-        self._turning = None
+            self._processing = connection
+            self._run_isolated(connection, connection.process)
+        self._processing = None
 
     def id_issued(self, connection_id: bytes, connection: HTTP3Connection) -> None:
         """Route datagrams with this connection ID to the connection."""
@@ -254,8 +256,8 @@ class Endpoint(DatagramProtocol):
         if self._sender is not None:
             self._sender.send(datagrams)
 
-    def ended(self, connection: HTTP3Connection) -> None:
+    def connection_ended(self, connection: HTTP3Connection) -> None:
         """Unregister a closed connection."""
         for connection_id in self._ids.pop(connection, ()):
             self._connections.pop(connection_id, None)
-        self._admission.forget(connection)
+        self._admission.unregister(connection)

@@ -23,7 +23,7 @@ from aioquic.h3.connection import (
 )
 from aioquic.h3.events import DataReceived, H3Event, HeadersReceived
 
-_LAST_OF_ALL = 2**62 - 4
+_MAX_REQUEST_STREAM_ID = 2**62 - 4
 """The highest request stream ID. A GOAWAY with this ID announces shutdown without refusing in-flight requests."""
 
 
@@ -34,14 +34,14 @@ class HeadersTooLong(H3Event):
     stream_id: int
 
 
-class ServerHTTP(H3Connection):
+class ServerH3Connection(H3Connection):
     """The server side of HTTP/3 on a QUIC connection."""
 
-    def announce_end(self) -> None:
+    def announce_shutdown(self) -> None:
         """Send a GOAWAY that announces shutdown but lets in-flight requests complete."""
         assert self._local_control_stream_id is not None
         self._quic.send_stream_data(
-            self._local_control_stream_id, encode_frame(FrameType.GOAWAY, encode_uint_var(_LAST_OF_ALL))
+            self._local_control_stream_id, encode_frame(FrameType.GOAWAY, encode_uint_var(_MAX_REQUEST_STREAM_ID))
         )
 
     def end_request(self, stream_id: int, error: ErrorCode) -> None:
@@ -68,7 +68,7 @@ class ServerHTTP(H3Connection):
             stream.terminated = True
             if stream.headers_recv_state is not HeadersState.INITIAL:
                 return [DataReceived(data=b"", stream_id=stream.stream_id, stream_ended=True)]
-            self._request_begins(stream)
+            self._mark_request_started(stream)
             return [HeadersTooLong(stream.stream_id)]
 
     def _handle_request_frame(
@@ -76,16 +76,16 @@ class ServerHTTP(H3Connection):
     ) -> list[H3Event]:
         if frame_type == FrameType.HEADERS and stream.headers_recv_state is HeadersState.INITIAL:
             headers = self._decode_headers(stream.stream_id, frame_data)
-            self._request_begins(stream)
+            self._mark_request_started(stream)
             return [HeadersReceived(headers=headers, stream_id=stream.stream_id, stream_ended=stream_ended)]
         if frame_type == FrameType.HEADERS and stream.headers_recv_state is HeadersState.AFTER_HEADERS:
             # Decode and discard trailers.
             self._decode_headers(stream.stream_id, frame_data)
             stream.headers_recv_state = HeadersState.AFTER_TRAILERS
             return [DataReceived(data=b"", stream_id=stream.stream_id, stream_ended=stream_ended)]
-        answer: list[Any] = super()._handle_request_frame(frame_type, frame_data, stream, stream_ended)
-        return answer
+        events: list[Any] = super()._handle_request_frame(frame_type, frame_data, stream, stream_ended)
+        return events
 
-    def _request_begins(self, stream: H3Stream) -> None:
+    def _mark_request_started(self, stream: H3Stream) -> None:
         stream.headers_recv_state = HeadersState.AFTER_HEADERS
         self._last_request_id = max(self._last_request_id or 0, stream.stream_id)

@@ -9,7 +9,7 @@ from aioquic.quic.packet import QuicErrorCode, QuicFrameType, QuicHeader, QuicPa
 from aioquic.quic.packet_builder import QuicPacketBuilder
 
 
-def refusal(header: QuicHeader) -> bytes:
+def refusal_packet(header: QuicHeader) -> bytes:
     """
     Build the CONNECTION_REFUSED packet for a connection that was never set up (RFC 9000, section 5.2.2).
 

@@ -10,9 +10,9 @@ from callfs.web.openapi.operations import OPERATIONS, SYSTEM_OPERATIONS, UPLOAD_
 from callfs.web.openapi.schemas import ERRORS, SCHEMAS, Schema, json_content, parameter, query, ref
 from callfs.web.routing import Access, RouteEntry
 
-DESCRIBED = OPERATIONS | LINK_OPERATIONS | UPLOAD_OPERATIONS | SYSTEM_OPERATIONS
+ALL_OPERATIONS = OPERATIONS | LINK_OPERATIONS | UPLOAD_OPERATIONS | SYSTEM_OPERATIONS
 
-_ANYTIME_ERRORS = ("503",)
+_COMMON_ERRORS = ("503",)
 _INTRODUCTION = (
     "Files and directories over HTTP. Every error is JSON with a stable code; every response has an X-Request-ID. "
     "In the paths of files and directories, slashes are part of the parameter and aren't encoded."
@@ -53,16 +53,16 @@ def _paths(rows: Iterable[RouteEntry]) -> Schema:
         if row.access is Access.INTERNAL:
             continue
         for method in row.methods:
-            if (row.pattern, method) not in DESCRIBED:
+            if (row.pattern, method) not in ALL_OPERATIONS:
                 raise LookupError(f"the route {method} {row.pattern} has no description")
             item = found.setdefault(row.pattern, {})
-            item[method.lower()] = _operation(row, DESCRIBED[row.pattern, method])
+            item[method.lower()] = _operation(row, ALL_OPERATIONS[row.pattern, method])
     return found
 
 
 def _operation(row: RouteEntry, operation: Operation) -> Schema:
     is_public = row.access is Access.PUBLIC
-    parameters = [parameter("path", name, operation.path_note) for name in row.captures]
+    parameters = [parameter("path", name, operation.path_description) for name in row.captures]
     parameters += [query(each.name, each.description, dict(each.schema)) for each in row.parameters]
     parameters += operation.parameters
     described: Schema = {
@@ -81,7 +81,7 @@ def _operation(row: RouteEntry, operation: Operation) -> Schema:
 
 
 def _responses(operation: Operation, is_public: bool) -> Schema:
-    statuses = {*operation.errors, *_ANYTIME_ERRORS, *(() if is_public else ("401",))} - operation.results.keys()
+    statuses = {*operation.errors, *_COMMON_ERRORS, *(() if is_public else ("401",))} - operation.results.keys()
     results: Schema = {
         status: {"description": description} | ({"content": content} if content else {})
         for status, (description, content) in operation.results.items()

@@ -38,7 +38,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         description="Transfers in progress are allowed to finish.",
         results={"204": ("The link was revoked.", {})},
         errors=("404",),
-        path_note="The ID of the link, as returned by GET /v1/links.",
+        path_description="The ID of the link, as returned by GET /v1/links.",
     ),
     (_DOWNLOAD, "GET"): Operation(
         id="redeemLink",
@@ -56,7 +56,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
             header("Range", "Resumes an interrupted download."),
             header("If-Range", "Apply Range only if this entity tag or date is current."),
         ),
-        path_note=_NOTE,
+        path_description=_NOTE,
     ),
     (_DOWNLOAD, "HEAD"): Operation(
         id="headLink",
@@ -64,7 +64,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Get the headers that GET would send, without consuming a use",
         results={"200": ("The link can be used.", {})},
         errors=("400", "403", "404", "410", "429"),
-        path_note=_NOTE,
+        path_description=_NOTE,
     ),
     (_DOWNLOAD, "POST"): Operation(
         id="unlockLink",
@@ -78,7 +78,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         },
         errors=("400", "403", "404", "410", "429"),
         body={"required": True, "content": _FORM},
-        path_note=_NOTE,
+        path_description=_NOTE,
     ),
     (_UPLOAD, "PUT"): Operation(
         id="uploadByLink",
@@ -88,6 +88,6 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         results={"201": ("Stored.", {})},
         errors=("400", "403", "404", "409", "410", "413", "415", "429", "507"),
         body=BYTES_BODY,
-        path_note="The token of the link, and the path of the file relative to the link's directory.",
+        path_description="The token of the link, and the path of the file relative to the link's directory.",
     ),
 }

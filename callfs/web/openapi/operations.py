@@ -37,11 +37,11 @@ class Operation:
     errors: tuple[str, ...] = ()
     parameters: tuple[Schema, ...] = ()
     body: Schema | None = None
-    path_note: str = field(default="The percent-encoded path. Slashes are not encoded.")
+    path_description: str = field(default="The percent-encoded path. Slashes are not encoded.")
 
 
 _ANY_JSON: Schema = {"description": "For a file: the uploaded content."}
-_CHANGES = ("409", "412", "423", "504")
+_WRITE_ERRORS = ("409", "412", "423", "504")
 _CONDITIONS = (
     header("If-Match", "Proceed only if the entity tag is one of these; * matches any."),
     header(
@@ -104,7 +104,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "201": ("Created. Returns Location and, for a file, ETag.", {}),
             "200": ("The directory already exists.", {}),
         },
-        errors=("400", *_CHANGES, "413", "415", "507"),
+        errors=("400", *_WRITE_ERRORS, "413", "415", "507"),
         parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS),
         body=BYTES_BODY,
     ),
@@ -117,7 +117,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "201": ("Created. Returns Location and ETag.", {}),
             "200": ("Replaced. Returns Location and ETag.", {}),
         },
-        errors=("400", "403", *_CHANGES, "413", "415", "507"),
+        errors=("400", "403", *_WRITE_ERRORS, "413", "415", "507"),
         parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS),
         body=BYTES_BODY,
     ),
@@ -127,7 +127,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Rename, move, or change attributes",
         description="A directory and its whole subtree are renamed atomically.",
         results={"200": ("Done.", json_content(ref("Changed")))},
-        errors=("400", "403", "404", *_CHANGES, "413"),
+        errors=("400", "403", "404", *_WRITE_ERRORS, "413"),
         parameters=_CONDITIONS,
         body=json_body(ref("Change"), "The changes to apply. At most 1 MiB."),
     ),
@@ -136,7 +136,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         tag="files",
         summary="Delete a file or directory",
         results={"204": ("Deleted.", {})},
-        errors=("400", "403", "404", *_CHANGES),
+        errors=("400", "403", "404", *_WRITE_ERRORS),
         parameters=_CONDITIONS,
     ),
     (_DIRECTORIES, "GET"): Operation(
@@ -178,9 +178,9 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
 }
 
 _UPLOADS, _UPLOAD = "/v1/uploads", "/v1/uploads/{id}"
-_UPLOAD_NOTE = "The upload ID, as returned in Location."
+_UPLOAD_ID_DESCRIPTION = "The upload ID, as returned in Location."
 _OFFSET = "Upload-Offset is the number of bytes received."
-_ADDITION = (
+_APPEND_HEADERS = (
     header(
         "Upload-Offset", "The offset of the body; 409 if it is not the upload's current offset.", integer(minimum=0)
     ),
@@ -221,7 +221,7 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
         description="Cancels any append in progress. The offset reaches the total size only once the file exists.",
         results={"200": (_OFFSET, {})},
         errors=("404", "412", "423"),
-        path_note=_UPLOAD_NOTE,
+        path_description=_UPLOAD_ID_DESCRIPTION,
     ),
     (_UPLOAD, "PATCH"): Operation(
         id="addToUpload",
@@ -230,9 +230,9 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
         description="When the last byte arrives, the file is created, or rejected with the same errors as PUT.",
         results={"204": (_OFFSET, {})},
         errors=("400", "403", "404", "409", "412", "413", "415", "423", "460", "504", "507"),
-        parameters=_ADDITION,
+        parameters=_APPEND_HEADERS,
         body=BYTES_BODY,
-        path_note=_UPLOAD_NOTE,
+        path_description=_UPLOAD_ID_DESCRIPTION,
     ),
     (_UPLOAD, "DELETE"): Operation(
         id="endUpload",
@@ -240,7 +240,7 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Terminate an upload and delete its data",
         results={"204": ("The upload was deleted.", {})},
         errors=("404", "412", "423"),
-        path_note=_UPLOAD_NOTE,
+        path_description=_UPLOAD_ID_DESCRIPTION,
     ),
     (_UPLOAD, "POST"): Operation(
         id="useUpload",
@@ -252,7 +252,7 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
             header("X-HTTP-Method-Override", "The method to use.", text(enum=["PATCH", "HEAD", "DELETE"])),
         ),
         body=BYTES_BODY,
-        path_note=_UPLOAD_NOTE,
+        path_description=_UPLOAD_ID_DESCRIPTION,
     ),
 }
 
@@ -262,7 +262,7 @@ _DESCRIPTION = json_content({"type": "object"})
 _HEAD = "Get the headers that GET would send"
 
 
-def _pair(pattern: str, get: Operation, head_id: str) -> dict[tuple[str, str], Operation]:
+def _get_and_head(pattern: str, get: Operation, head_id: str) -> dict[tuple[str, str], Operation]:
     head = Operation(
         id=head_id,
         tag=get.tag,
@@ -273,7 +273,7 @@ def _pair(pattern: str, get: Operation, head_id: str) -> dict[tuple[str, str], O
 
 
 SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
-    **_pair(
+    **_get_and_head(
         "/health",
         Operation(
             id="health",
@@ -283,7 +283,7 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
         ),
         "headHealth",
     ),
-    **_pair(
+    **_get_and_head(
         "/health/ready",
         Operation(
             id="ready",
@@ -296,7 +296,7 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
         ),
         "headReady",
     ),
-    **_pair(
+    **_get_and_head(
         "/metrics",
         Operation(
             id="metrics",
@@ -306,7 +306,7 @@ SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
         ),
         "headMetrics",
     ),
-    **_pair(
+    **_get_and_head(
         "/v1/openapi.json",
         Operation(
             id="description",

@@ -10,14 +10,14 @@ from callfs.web.semantics.representation import JSON, NDJSON
 Schema = dict[str, Any]
 
 
-def text(description: str = "", **more: Any) -> Schema:
+def text(description: str = "", **keywords: Any) -> Schema:
     """Return the schema of a string."""
-    return {"type": "string"} | ({"description": description} if description else {}) | more
+    return {"type": "string"} | ({"description": description} if description else {}) | keywords
 
 
-def integer(description: str = "", **more: Any) -> Schema:
+def integer(description: str = "", **keywords: Any) -> Schema:
     """Return the schema of an integer."""
-    return {"type": "integer"} | ({"description": description} if description else {}) | more
+    return {"type": "integer"} | ({"description": description} if description else {}) | keywords
 
 
 def boolean(description: str = "") -> Schema:
@@ -25,10 +25,12 @@ def boolean(description: str = "") -> Schema:
     return {"type": "boolean"} | ({"description": description} if description else {})
 
 
-def an_object(properties: Mapping[str, Schema], required: tuple[str, ...] | None = None, **more: Any) -> Schema:
+def object_schema(
+    properties: Mapping[str, Schema], required: tuple[str, ...] | None = None, **keywords: Any
+) -> Schema:
     """Return the schema of an object. All properties are required unless ``required`` lists the required ones."""
     names = list(properties if required is None else required)
-    return {"type": "object", "properties": dict(properties)} | ({"required": names} if names else {}) | more
+    return {"type": "object", "properties": dict(properties)} | ({"required": names} if names else {}) | keywords
 
 
 def ref(name: str) -> Schema:
@@ -48,11 +50,11 @@ def _or_null(schema: Schema) -> Schema:
 
 
 SCHEMAS: dict[str, Schema] = {
-    "Error": an_object(
+    "Error": object_schema(
         {"code": text("A stable, machine-readable error code."), "message": text("A human-readable description.")},
         additionalProperties=True,
     ),
-    "Entry": an_object(
+    "Entry": object_schema(
         {
             "name": text("The last segment of the path."),
             "path": text("The canonical path."),
@@ -67,7 +69,7 @@ SCHEMAS: dict[str, Schema] = {
             "instance_id": {"type": _NULLABLE, "description": "The node that stores the content."},
         }
     ),
-    "DirectoryPage": an_object(
+    "DirectoryPage": object_schema(
         {
             "path": text(),
             "type": text(const="directory"),
@@ -79,7 +81,7 @@ SCHEMAS: dict[str, Schema] = {
         },
         ("path", "type", "recursive", "count", "items"),
     ),
-    "Change": an_object(
+    "Change": object_schema(
         {
             "name": text("The new name within the same directory: one path segment."),
             "destination": text("The absolute path to move to. Mutually exclusive with name."),
@@ -101,8 +103,8 @@ SCHEMAS: dict[str, Schema] = {
         additionalProperties=False,
         minProperties=1,
     ),
-    "Changed": an_object({"path": text("The new canonical path.")}),
-    "LinkOrder": an_object(
+    "Changed": object_schema({"path": text("The new canonical path.")}),
+    "LinkOrder": object_schema(
         {
             "path": text("The path of a file, or of a directory if kind is set."),
             "expiry_seconds": integer(minimum=1, maximum=86_400),
@@ -117,8 +119,8 @@ SCHEMAS: dict[str, Schema] = {
         ("path", "expiry_seconds"),
         additionalProperties=False,
     ),
-    "OwnLinks": an_object({"links": {"type": "array", "items": ref("OwnLink")}}),
-    "OwnLink": an_object(
+    "OwnLinks": object_schema({"links": {"type": "array", "items": ref("OwnLink")}}),
+    "OwnLink": object_schema(
         {
             "id": text("Identifies the link for DELETE. It does not grant access to the link."),
             "path": text("The current path of the target."),
@@ -131,21 +133,21 @@ SCHEMAS: dict[str, Schema] = {
             "has_password": boolean(),
         }
     ),
-    "Link": an_object({"url": text(format="uri"), "token": text(), "expires": _TIME, "expires_at": _TIME}),
-    "Health": an_object({"status": text(const="ok")}),
-    "Readiness": an_object(
+    "Link": object_schema({"url": text(format="uri"), "token": text(), "expires": _TIME, "expires_at": _TIME}),
+    "Health": object_schema({"status": text(const="ok")}),
+    "Readiness": object_schema(
         {
             "status": text(enum=["ready", "unavailable"]),
-            "parts": {"type": "object", "additionalProperties": an_object({"ok": boolean()})},
+            "parts": {"type": "object", "additionalProperties": object_schema({"ok": boolean()})},
         }
     ),
 }
 
 
-def parameter(where: str, name: str, description: str, schema: Schema | None = None) -> Schema:
+def parameter(location: str, name: str, description: str, schema: Schema | None = None) -> Schema:
     """Describe a parameter of an operation. Path parameters are marked as required."""
-    found = {"name": name, "in": where, "description": description, "schema": schema or text()}
-    return found | ({"required": True} if where == "path" else {})
+    found = {"name": name, "in": location, "description": description, "schema": schema or text()}
+    return found | ({"required": True} if location == "path" else {})
 
 
 def query(name: str, description: str, schema: Schema | None = None) -> Schema:

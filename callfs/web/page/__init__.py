@@ -22,8 +22,8 @@ import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
-START = "index.html"
-_TYPES = {
+INDEX_FILE = "index.html"
+_CONTENT_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -59,5 +59,5 @@ def _files(pattern: str) -> dict[str, PageFile]:
     for path in Path(__file__).parent.glob(pattern):
         content = path.read_bytes()
         etag = f'"{hashlib.sha256(content).hexdigest()[:16]}"'
-        found[path.name] = PageFile(content, _TYPES[path.suffix], etag)
+        found[path.name] = PageFile(content, _CONTENT_TYPES[path.suffix], etag)
     return found

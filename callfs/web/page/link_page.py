@@ -22,7 +22,7 @@ def size_text(size: int) -> str:
     return f"{value:.{digits}f}".removesuffix(".0") + f" {_UNITS[power]}"
 
 
-def download_page(name: str, about: str, note: str) -> bytes:
+def download_page(name: str, description: str, note: str) -> bytes:
     """
     Render the page of a download link.
 
@@ -32,7 +32,7 @@ def download_page(name: str, about: str, note: str) -> bytes:
     return _page(
         name,
         f"""<h1><bdi>{escape(name)}</bdi></h1>
-<p>{escape(about)}</p>
+<p>{escape(description)}</p>
 <p><a class="main" href="?download=true">Download</a></p>
 <p class="quiet">{escape(note)}</p>""",
     )
@@ -77,7 +77,7 @@ def password_page(problem: str = "") -> bytes:
     )
 
 
-def problem_page(problem: str, advice: str) -> bytes:
+def error_page(problem: str, advice: str) -> bytes:
     """Render the error page of a link that cannot be used."""
     return _page(problem, f'<h1>{escape(problem)}</h1>\n<p class="quiet">{escape(advice)}</p>')
 

@@ -12,7 +12,7 @@ from callfs.web.messages import Request
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-def decode(raw: bytes, wanted: type[T]) -> T:
+def decode(raw: bytes, struct_type: type[T]) -> T:
     """
     Decode a JSON object into an instance of ``struct_type``.
 
@@ -21,14 +21,14 @@ def decode(raw: bytes, wanted: type[T]) -> T:
     """
     if not raw.strip(b" \t\r\n"):
         raise BadRequest("the body is empty; a JSON object is expected")
-    _refuse_unknown(_decoded(raw, dict[str, msgspec.Raw]), wanted)
-    value: T = _decoded(raw, wanted)
+    _reject_unknown_fields(_decode_json(raw, dict[str, msgspec.Raw]), struct_type)
+    value: T = _decode_json(raw, struct_type)
     return value
 
 
-def _decoded(raw: bytes, wanted: Any) -> Any:
+def _decode_json(raw: bytes, struct_type: Any) -> Any:
     try:
-        return msgspec.json.decode(raw, type=wanted)
+        return msgspec.json.decode(raw, type=struct_type)
     except msgspec.ValidationError as error:
         raise BadRequest(f"invalid JSON body: {error}") from None
     except msgspec.DecodeError as error:
@@ -39,15 +39,15 @@ def _decoded(raw: bytes, wanted: Any) -> Any:
         raise BadRequest("the JSON body is nested too deeply") from None
 
 
-def _refuse_unknown(found: dict[str, Any], wanted: type[msgspec.Struct]) -> None:
-    known = [field.encode_name for field in msgspec.structs.fields(wanted)]
+def _reject_unknown_fields(found: dict[str, Any], struct_type: type[msgspec.Struct]) -> None:
+    known = [field.encode_name for field in msgspec.structs.fields(struct_type)]
     unknown = sorted(set(found) - set(known))
     if unknown:
         shown = ", ".join(f"'{name[:64]}'" for name in unknown[:10])
         raise BadRequest(f"the JSON body has unknown fields: {shown}; the valid fields are {', '.join(known)}")
 
 
-async def refuse_body(request: Request, reason: str) -> None:
+async def reject_body(request: Request, reason: str) -> None:
     """
     Check that the request has no body.
 
@@ -62,7 +62,7 @@ async def refuse_body(request: Request, reason: str) -> None:
             raise BadRequest(reason) from None
 
 
-def refuse_form(request: Request) -> None:
+def reject_form(request: Request) -> None:
     """
     Reject a ``multipart/form-data`` body before reading any of it.
 

@@ -24,16 +24,16 @@ T = TypeVar("T")
 _NODE_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _MAX_BODY_BYTES = 4096
 _MAX_ADDRESS_LENGTH = 512
-_UNCACHED = {"Cache-Control": "no-store"}
+_NO_STORE = {"Cache-Control": "no-store"}
 
 
-class _Joining(msgspec.Struct, frozen=True):
+class _JoinBody(msgspec.Struct, frozen=True):
     node_id: str
     raft_addr: str
     api_endpoint: str = ""
 
 
-class _Chosen(msgspec.Struct, frozen=True):
+class _MemberBody(msgspec.Struct, frozen=True):
     node_id: str
 
 
@@ -55,37 +55,37 @@ class ClusterResource:
     @route(router, "/v1/internal/raft/join", methods=("POST",), access=Access.INTERNAL)
     async def join(self, request: Request) -> Response:
         """Add a node to the cluster, initially as a learner. The request is idempotent."""
-        replicator = self._present()
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Joining)
-        address, endpoint = _raft_address(asked.raft_addr), _endpoint(asked.api_endpoint)
-        await _carried_out(replicator.join(_node_id(asked.node_id), address, endpoint))
+        replicator = self._require_replicator()
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _JoinBody)
+        address, endpoint = _raft_address(body.raft_addr), _endpoint(body.api_endpoint)
+        await _await_change(replicator.join(_node_id(body.node_id), address, endpoint))
         return json_response(request, {"status": "joined", "leader_id": replicator.status().raft.leader})
 
     @route(router, "/v1/internal/raft/status", access=Access.INTERNAL)
     async def status(self, request: Request) -> Response:
         """Return this node's view of the cluster. No other node is contacted, so this works without a quorum."""
-        found = status_as_json(self._present().status(), self._tick_seconds)
-        return json_response(request, found, headers=_UNCACHED)
+        found = status_as_json(self._require_replicator().status(), self._tick_seconds)
+        return json_response(request, found, headers=_NO_STORE)
 
     @route(router, "/v1/internal/raft/remove", methods=("POST",), access=Access.INTERNAL)
     async def remove(self, request: Request) -> Response:
         """Remove a node from the cluster permanently. The request is idempotent."""
-        replicator = self._present()
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Chosen)
-        membership = await _carried_out(replicator.remove(_node_id(asked.node_id)))
-        left = sorted(member.node_id for member in membership.members)
+        replicator = self._require_replicator()
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _MemberBody)
+        membership = await _await_change(replicator.remove(_node_id(body.node_id)))
+        remaining = sorted(member.node_id for member in membership.members)
         leader = replicator.status().raft.leader
-        return json_response(request, {"status": "removed", "leader_id": leader, "members": left})
+        return json_response(request, {"status": "removed", "leader_id": leader, "members": remaining})
 
     @route(router, "/v1/internal/raft/transfer-leader", methods=("POST",), access=Access.INTERNAL)
     async def transfer(self, request: Request) -> Response:
         """Transfer leadership to a voter."""
-        replicator = self._present()
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Chosen)
-        await _carried_out(replicator.transfer(_node_id(asked.node_id)))
-        return json_response(request, {"status": "transferred", "leader_id": asked.node_id})
+        replicator = self._require_replicator()
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _MemberBody)
+        await _await_change(replicator.transfer(_node_id(body.node_id)))
+        return json_response(request, {"status": "transferred", "leader_id": body.node_id})
 
-    def _present(self) -> IReplicator:
+    def _require_replicator(self) -> IReplicator:
         if self._replicator is None:
             raise NotFound("this node is not part of a metadata cluster: its metadata_store.type is not raft")
         return self._replicator
@@ -149,7 +149,7 @@ def _peer(peer: PeerStatus, last_index: int, tick_seconds: float) -> dict[str, A
     }
 
 
-async def _carried_out(change: Awaitable[T]) -> T:
+async def _await_change(change: Awaitable[T]) -> T:
     """
     Wait for a membership or leadership change and return its result.
 

@@ -17,10 +17,10 @@ from callfs.errors import BadRequest
 from callfs.paths import MAX_PATH_BYTES, MAX_SEGMENT_BYTES
 
 _VERSION = b"\x01"
-_SUM_BYTES = 8
+_CHECKSUM_BYTES = 8
 # A listing also includes the children of a directory whose own path has the maximum length.
-_MAX_BYTES = _SUM_BYTES + MAX_PATH_BYTES + 1 + MAX_SEGMENT_BYTES
-_FORM = re.compile(rf"[A-Za-z0-9_-]{{12,{-(-_MAX_BYTES * 4 // 3)}}}")
+_MAX_BYTES = _CHECKSUM_BYTES + MAX_PATH_BYTES + 1 + MAX_SEGMENT_BYTES
+_CURSOR_PATTERN = re.compile(rf"[A-Za-z0-9_-]{{12,{-(-_MAX_BYTES * 4 // 3)}}}")
 
 
 def encode_cursor(directory: str, recursive: bool, after: str) -> str:
@@ -40,19 +40,19 @@ def decode_cursor(cursor: str, directory: str, recursive: bool) -> str:
 
     :raises BadRequest: the cursor is malformed or belongs to another listing.
     """
-    refusal = BadRequest("invalid cursor: use the next_cursor value that this listing returned")
-    if _FORM.fullmatch(cursor) is None:
-        raise refusal
+    invalid = BadRequest("invalid cursor: use the next_cursor value that this listing returned")
+    if _CURSOR_PATTERN.fullmatch(cursor) is None:
+        raise invalid
     try:
         raw = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
-        after = raw[_SUM_BYTES:].decode("utf-8")
+        after = raw[_CHECKSUM_BYTES:].decode("utf-8")
     except (binascii.Error, ValueError):
-        raise refusal from None
+        raise invalid from None
     if not after or encode_cursor(directory, recursive, after) != cursor:
-        raise refusal
+        raise invalid
     return after
 
 
 def _checksum(directory: str, recursive: bool, payload: bytes) -> bytes:
     listing = _VERSION + (b"r" if recursive else b"c") + directory.encode("utf-8") + b"\0"
-    return hashlib.sha256(listing + payload).digest()[:_SUM_BYTES]
+    return hashlib.sha256(listing + payload).digest()[:_CHECKSUM_BYTES]

@@ -21,7 +21,7 @@ from callfs.web.query import Parameter
 from callfs.web.resources.cursors import decode_cursor, encode_cursor
 from callfs.web.resources.parameters import parse_boolean, parse_integer, parse_integer_or_none
 from callfs.web.routing import route
-from callfs.web.semantics.representation import JSON, NDJSON, encoded, prefers
+from callfs.web.semantics.representation import JSON, NDJSON, encode_entries, prefers
 
 PAGE_ENTRIES = 500
 
@@ -67,7 +67,7 @@ class Listing:
         """
         page, count = first, len(first.entries)
         while True:
-            yield page, encoded(page.entries, self.instance_id)
+            yield page, encode_entries(page.entries, self.instance_id)
             if page.after is None or (limit is not None and count >= limit):
                 return
             page = await self.page(page.after, PAGE_ENTRIES if limit is None else min(limit - count, PAGE_ENTRIES))
@@ -75,12 +75,12 @@ class Listing:
 
     async def json_array(self, first: Page) -> AsyncIterator[bytes]:
         """Stream all entries as one JSON array. After an error the array is unterminated, so clients notice."""
-        before = b"["
+        separator = b"["
         async for _, entries in self.pages(first):
             if entries:
-                yield before + b",".join(entries)
-                before = b","
-        yield b"[]" if before == b"[" else b"]"
+                yield separator + b",".join(entries)
+                separator = b","
+        yield b"[]" if separator == b"[" else b"]"
 
     async def json_lines(self, first: Page, limit: int | None) -> AsyncIterator[bytes]:
         """Stream the entries as newline-delimited JSON."""
@@ -132,7 +132,7 @@ class DirectoryResource:
         recursive = parse_boolean("recursive", request.query("recursive"))
         cursor = request.query("cursor")
         limit = request.query("limit")
-        most = None if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT)
+        max_entries = None if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT)
         listing = Listing(
             filesystem=self._filesystem,
             principal=request.principal,
@@ -142,16 +142,16 @@ class DirectoryResource:
             max_depth=_max_depth(request.query("max_depth")) if recursive else None,
             after="" if cursor is None else decode_cursor(cursor, request.path, recursive),
         )
-        first = await listing.first_page(most)
+        first = await listing.first_page(max_entries)
         headers = {
             "X-CallFS-Type": "directory",
             "X-CallFS-Recursive": "true" if recursive else "false",
             "Vary": "Accept",
         }
         if prefers(request.header("accept"), NDJSON, JSON):
-            lines = b"" if request.method == "HEAD" else listing.json_lines(first, most)
+            lines = b"" if request.method == "HEAD" else listing.json_lines(first, max_entries)
             return Response(headers=headers | {"Content-Type": NDJSON}, body=lines)
-        body, count = await _page_document(listing, first, MAX_LIMIT if most is None else most)
+        body, count = await _page_document(listing, first, MAX_LIMIT if max_entries is None else max_entries)
         return Response(
             headers=headers | {"Content-Type": JSON, "X-CallFS-Count": str(count)},
             body=b"" if request.method == "HEAD" else body,

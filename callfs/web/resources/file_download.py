@@ -12,31 +12,31 @@ from callfs.web.messages import BlobBody, Policy, Request, Response, SharedHeade
 from callfs.web.semantics import conditional, ranges, representation
 
 
-def headers_only(request: Request, inode: Inode, instance_id: str, *, attached: bool = False) -> Response:
+def head_response(request: Request, inode: Inode, instance_id: str, *, as_attachment: bool = False) -> Response:
     """
     Build the response to a HEAD request for a file. ``Range`` is ignored (RFC 9110, section 14.2).
 
     :raises callfs.errors.PreconditionFailed: a precondition is not met.
     """
-    if _is_known(request, inode):
+    if _is_not_modified(request, inode):
         return _not_modified(inode, _cache_control(request, inode))
-    headers = _headers(request, inode, instance_id, attached)
+    headers = _headers(request, inode, instance_id, as_attachment)
     return Response(headers=headers, content_length=inode.size, policy=Policy.STORED)
 
 
-def unchanged(request: Request, inode: Inode, *, derived: bool = False) -> Response | None:
+def not_modified_response(request: Request, inode: Inode, *, derived: bool = False) -> Response | None:
     """
     Return a 304 response if a conditional GET needs no content, otherwise ``None``.
 
     :param derived: whether the resource, such as a shard, shares the file's entity tag but not its stored headers.
     :raises callfs.errors.PreconditionFailed: a precondition is not met.
     """
-    if not _is_known(request, inode):
+    if not _is_not_modified(request, inode):
         return None
     return _not_modified(inode, {} if derived else _cache_control(request, inode))
 
 
-def content(request: Request, opened: OpenFile, instance_id: str, *, attached: bool = False) -> Response:
+def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_attachment: bool = False) -> Response:
     """
     Build the response to a GET request for a file. Takes ownership of the reader, even on failure.
 
@@ -44,7 +44,7 @@ def content(request: Request, opened: OpenFile, instance_id: str, *, attached: b
     :raises callfs.errors.RangeNotSatisfiable: none of the requested ranges overlaps the file.
     """
     try:
-        response = _content(request, opened, instance_id, attached)
+        response = _build_get_response(request, opened, instance_id, as_attachment)
     except BaseException:
         opened.reader.close()
         raise
@@ -53,28 +53,28 @@ def content(request: Request, opened: OpenFile, instance_id: str, *, attached: b
     return response
 
 
-def all_of(opened: OpenFile) -> BlobBody:
+def full_body(opened: OpenFile) -> BlobBody:
     """Return a body that covers the whole file. The body of an empty file has no ranges."""
     size = opened.inode.size
     return BlobBody(opened.reader, (ByteRange(0, size),) if size else ())
 
 
-def _content(request: Request, opened: OpenFile, instance_id: str, attached: bool) -> Response:
+def _build_get_response(request: Request, opened: OpenFile, instance_id: str, as_attachment: bool) -> Response:
     inode = opened.inode
-    if _is_known(request, inode):
+    if _is_not_modified(request, inode):
         return _not_modified(inode, _cache_control(request, inode))
-    headers = _headers(request, inode, instance_id, attached)
-    wanted = request.header("range")
-    if wanted and conditional.range_applies(request.headers, inode.etag, representation.modified_at(inode)):
-        parts = ranges.select(wanted, inode.size)
+    headers = _headers(request, inode, instance_id, as_attachment)
+    range_header = request.header("range")
+    if range_header and conditional.range_applies(request.headers, inode.etag, representation.modified_at(inode)):
+        parts = ranges.select(range_header, inode.size)
         if parts is not None:
-            return partial(opened.reader, headers, parts, inode.size, f"callfs-{request.request_id}")
-    body = opened.reader.content if isinstance(opened.reader, ContentReader) else all_of(opened)
+            return partial_response(opened.reader, headers, parts, inode.size, f"callfs-{request.request_id}")
+    body = opened.reader.content if isinstance(opened.reader, ContentReader) else full_body(opened)
     return Response(headers=headers, body=body, policy=Policy.STORED)
 
 
-def partial(
-    reader: IBlobReader, whole: Mapping[str, str], parts: tuple[ByteRange, ...], size: int, boundary: str
+def partial_response(
+    reader: IBlobReader, full_headers: Mapping[str, str], parts: tuple[ByteRange, ...], size: int, boundary: str
 ) -> Response:
     """
     Build a 206 response for ranges of a blob. Takes ownership of the reader.
@@ -84,7 +84,7 @@ def partial(
     :param size: the size of the blob in bytes.
     :param boundary: the multipart boundary. It contains the random request ID, so stored content cannot predict it.
     """
-    headers = dict(whole)
+    headers = dict(full_headers)
     if len(parts) == 1:
         headers["Content-Range"] = ranges.content_range(parts[0], size)
         body = BlobBody(reader, parts)
@@ -94,11 +94,11 @@ def partial(
     return Response(status=206, headers=headers, body=body, policy=Policy.STORED)
 
 
-def _is_known(request: Request, inode: Inode) -> bool:
+def _is_not_modified(request: Request, inode: Inode) -> bool:
     if not conditional.is_conditional(request.headers):
         return False
-    reading = conditional.for_reading(request.headers, inode.etag, representation.modified_at(inode))
-    return reading is conditional.Reading.NOT_MODIFIED
+    reading = conditional.evaluate_read(request.headers, inode.etag, representation.modified_at(inode))
+    return reading is conditional.ReadOutcome.NOT_MODIFIED
 
 
 def _not_modified(inode: Inode, cache_control: dict[str, str]) -> Response:
@@ -107,45 +107,45 @@ def _not_modified(inode: Inode, cache_control: dict[str, str]) -> Response:
     return Response(status=304, headers=representation.validators(inode) | cache_control, policy=Policy.STORED)
 
 
-_MOST_KNOWN = 2048
-_known: dict[str, tuple[Inode, str, SharedHeaders]] = {}
+_MAX_CACHED_HEADERS = 2048
+_header_cache: dict[str, tuple[Inode, str, SharedHeaders]] = {}
 
 
 def _shared_headers(inode: Inode, instance_id: str) -> SharedHeaders:
     """Return the response headers of a file. They are cached until the inode changes."""
-    found = _known.get(inode.id)
+    found = _header_cache.get(inode.id)
     if found is not None and (found[0] is inode or found[0] == inode) and found[1] == instance_id:
         return found[2]
     headers = SharedHeaders(representation.file_headers(inode, instance_id))
-    if len(_known) >= _MOST_KNOWN:
-        _known.clear()
-    _known[inode.id] = inode, instance_id, headers
+    if len(_header_cache) >= _MAX_CACHED_HEADERS:
+        _header_cache.clear()
+    _header_cache[inode.id] = inode, instance_id, headers
     return headers
 
 
-def _headers(request: Request, inode: Inode, instance_id: str, attached: bool) -> Mapping[str, str]:
-    known = _shared_headers(inode, instance_id)
-    if not _by_cookie(request) and not attached:
-        return known
-    headers = {**known, **_cache_control(request, inode)}
-    if attached:
+def _headers(request: Request, inode: Inode, instance_id: str, as_attachment: bool) -> Mapping[str, str]:
+    shared = _shared_headers(inode, instance_id)
+    if not _uses_cookie_auth(request) and not as_attachment:
+        return shared
+    headers = {**shared, **_cache_control(request, inode)}
+    if as_attachment:
         headers["Content-Disposition"] = representation.attachment(paths.name(inode.path))
     return headers
 
 
 def _cache_control(request: Request, inode: Inode) -> dict[str, str]:
-    kept = (inode.headers or {}).get("cache-control", "")
-    if _by_cookie(request) and "public" not in kept.lower():
+    directives = (inode.headers or {}).get("cache-control", "")
+    if _uses_cookie_auth(request) and "public" not in directives.lower():
         # The request was authenticated by a cookie. Shared caches only check Authorization (RFC 9111, section 3.5)
         # and would treat the file as public. Mark it private unless its owner has marked it public.
-        kept = f"{kept}, private" if kept else "private"
-    return {"Cache-Control": kept} if kept else {}
+        directives = f"{directives}, private" if directives else "private"
+    return {"Cache-Control": directives} if directives else {}
 
 
-def only_for_reader(request: Request) -> dict[str, str]:
+def private_cache_headers(request: Request) -> dict[str, str]:
     """Return headers that keep a listing or manifest out of shared caches if the request used cookie auth."""
-    return {"Cache-Control": "private"} if _by_cookie(request) else {}
+    return {"Cache-Control": "private"} if _uses_cookie_auth(request) else {}
 
 
-def _by_cookie(request: Request) -> bool:
+def _uses_cookie_auth(request: Request) -> bool:
     return "cookie" in request.headers and "authorization" not in request.headers

@@ -13,9 +13,14 @@ from callfs.errors import BadRequest, NotADirectory, PermissionDenied
 from callfs.fs.filesystem import MoveRequest
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions, Principal
-from callfs.web.resources.placement_options import Placements
+from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.semantics.dates import parse_rfc3339
-from callfs.web.semantics.representation import KEPT_HEADERS, MOST_KEPT_CHARACTERS, servable, storable_content_type
+from callfs.web.semantics.representation import (
+    MAX_STORED_HEADER_CHARACTERS,
+    STORED_HEADERS,
+    is_safe_header_value,
+    storable_content_type,
+)
 
 _MODE = re.compile(r"[0-7]{3,4}")
 _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
@@ -41,7 +46,7 @@ def move_request(
     change: Change,
     source: Inode,
     principal: Principal,
-    placements: Placements,
+    placements: PlacementValidator,
     *,
     overwrite: bool,
     directory_expected: bool,
@@ -60,7 +65,7 @@ def move_request(
     destination = _destination(change, source)
     attributes = _attributes(change, principal)
     instance = None if change.instance is UNSET else change.instance
-    backend = None if change.backend is UNSET else placements.of_relocation(change.backend, instance)
+    backend = None if change.backend is UNSET else placements.for_relocation(change.backend, instance)
     relocates = backend is not None or instance is not None
     if destination == source.path and not relocates and not (attributes.any() and change.destination is UNSET):
         raise BadRequest("nothing to change: the file is already at that path and no other change was requested")
@@ -106,16 +111,16 @@ def _attributes(change: Change, principal: Principal) -> AttributeChanges:
 
 def _headers(changes: dict[str, str]) -> dict[str, str]:
     """Validate changes to the stored headers and key them by lowercase name. An empty value removes a header."""
-    named = {name.lower(): value.strip() for name, value in changes.items()}
-    if unknown := named.keys() - {name.lower() for name in KEPT_HEADERS}:
+    normalized = {name.lower(): value.strip() for name, value in changes.items()}
+    if unknown := normalized.keys() - {name.lower() for name in STORED_HEADERS}:
         raise BadRequest(
             f"{', '.join(sorted(unknown))} cannot be stored with a file; the supported headers are "
-            f"{', '.join(KEPT_HEADERS)}"
+            f"{', '.join(STORED_HEADERS)}"
         )
-    for name, value in named.items():
-        if not servable(value):
-            raise BadRequest(f"{name} must be at most {MOST_KEPT_CHARACTERS} visible ASCII characters")
-    return named
+    for name, value in normalized.items():
+        if not is_safe_header_value(value):
+            raise BadRequest(f"{name} must be at most {MAX_STORED_HEADER_CHARACTERS} visible ASCII characters")
+    return normalized
 
 
 def _mode(text: str) -> int:
@@ -125,10 +130,10 @@ def _mode(text: str) -> int:
 
 
 def _mtime(text: str) -> int:
-    instant = parse_rfc3339(text)
-    if instant is None:
+    timestamp = parse_rfc3339(text)
+    if timestamp is None:
         raise BadRequest('mtime must be an RFC 3339 date and time, for example "2026-01-31T08:15:00Z"')
-    return instant
+    return timestamp
 
 
 def _content_type(text: str) -> str:

@@ -19,45 +19,45 @@ from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text
 from callfs.web.query import Parameter
 from callfs.web.resources import file_download, file_patch
-from callfs.web.resources.bodies import decode, refuse_body, refuse_form
+from callfs.web.resources.bodies import decode, reject_body, reject_form
 from callfs.web.resources.directories import Listing
 from callfs.web.resources.folder_archive import archive_response
-from callfs.web.resources.folder_archive import is_wanted as is_archive_requested
+from callfs.web.resources.folder_archive import is_requested as is_archive_requested
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.resources.placement_options import PARAMETERS as PLACEMENT
-from callfs.web.resources.placement_options import Placements
+from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.resources.responses import json_response
-from callfs.web.resources.shards import manifest_of
+from callfs.web.resources.shards import build_manifest
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, digests
 from callfs.web.semantics.representation import (
     JSON,
     common_headers,
-    kept_headers,
     location,
     storable_content_type,
+    stored_headers,
     tolerance_header,
     validators,
 )
 
 PATTERN = "/v1/files/{path}"
 MAX_PATCH_BYTES = 1024 * 1024
-READING = (
+READ_PARAMETERS = (
     Parameter("download", "Adds Content-Disposition: attachment.", boolean()),
     Parameter("archive", "zip: download a directory and its contents as a ZIP archive.", text(enum=["zip"])),
     Parameter("manifest", "Return the shard manifest of an erasure-coded file; 400 for any other file.", boolean()),
 )
-CREATING = (
+CREATE_PARAMETERS = (
     Parameter("copy_from", "The path of a file to copy the content from. The request must have no body."),
     *PLACEMENT,
 )
-REPLACING = (
+PUT_PARAMETERS = (
     Parameter("overwrite", "false: only create the file, and return 412 if the path exists.", boolean()),
-    *CREATING,
+    *CREATE_PARAMETERS,
 )
-NewPlace = tuple[str | None, Coding | None]
+RequestedPlacement = tuple[str | None, Coding | None]
 """The backend and erasure coding that a client requested for a new file."""
-MAX_BYTES_AT_HAND = 64 * 1024
+MAX_BUFFERED_BODY_BYTES = 64 * 1024
 """Maximum size of a body that is passed on as bytes, without streaming, if it arrived with its headers."""
 
 
@@ -73,7 +73,7 @@ class FileResource:
     router = Klein()
 
     def __init__(
-        self, filesystem: Filesystem, placements: Placements, max_upload_bytes: int, external_url: str = ""
+        self, filesystem: Filesystem, placements: PlacementValidator, max_upload_bytes: int, external_url: str = ""
     ) -> None:
         self._filesystem = filesystem
         self._placements = placements
@@ -82,10 +82,10 @@ class FileResource:
         self._external_url = external_url
         self._base_path = urlsplit(external_url).path.rstrip("/")
 
-    @route(router, PATTERN, methods=("GET", "HEAD"), parameters=READING)
+    @route(router, PATTERN, methods=("GET", "HEAD"), parameters=READ_PARAMETERS)
     async def read(self, request: Request) -> Response:
         """Return the content of a file or the entries of a directory."""
-        attached = parse_boolean("download", request.query("download"))
+        as_attachment = parse_boolean("download", request.query("download"))
         if parse_boolean("manifest", request.query("manifest")):
             return await self._manifest(request)
         if is_archive_requested(request):
@@ -94,58 +94,61 @@ class FileResource:
             inode = await self._stat(request)
             if inode.is_directory:
                 return self._directory_head(request, inode)
-            return file_download.headers_only(request, inode, self._instance_id, attached=attached)
+            return file_download.head_response(request, inode, self._instance_id, as_attachment=as_attachment)
         if conditional.is_conditional(request.headers):
             # Evaluate the preconditions before opening the content. If it is on another node, opening it would
             # start a needless transfer, or fail if that node is unreachable.
             inode = await self._stat(request)
-            if not inode.is_directory and (answer := file_download.unchanged(request, inode)) is not None:
-                return answer
+            if (
+                not inode.is_directory
+                and (response := file_download.not_modified_response(request, inode)) is not None
+            ):
+                return response
         try:
             opened = await self._filesystem.open(request.principal, request.path, request.directory_expected)
         except NotAFile:
             return await self._list(request)
-        return file_download.content(request, opened, self._instance_id, attached=attached)
+        return file_download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
 
-    @route(router, PATTERN, methods=("POST",), parameters=CREATING)
+    @route(router, PATTERN, methods=("POST",), parameters=CREATE_PARAMETERS)
     async def create(self, request: Request) -> Response:
         """Create a file from the body or from another file, or, with a trailing slash, a directory."""
         try:
-            return self._written(await self._create(request))
+            return self._write_response(await self._create(request))
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
 
     async def _create(self, request: Request) -> Written:
-        place = self._placements.of_creation(request)
+        placement = self._placements.for_creation(request)
         source = request.query("copy_from")
         if request.directory_expected:
             if source is not None:
                 raise BadRequest("copy_from creates a file, but the path has a trailing slash")
-            await refuse_body(request, "a request that creates a directory must not have a body")
+            await reject_body(request, "a request that creates a directory must not have a body")
             return await self._filesystem.create_directory(
-                request.principal, request.path, conditional.for_writing(request.headers)
+                request.principal, request.path, conditional.write_preconditions(request.headers)
             )
-        conditions = conditional.for_writing(request.headers)
+        conditions = conditional.write_preconditions(request.headers)
         if source is not None:
-            return await self._copy(request, source, conditions, place)
-        upload = self._upload(request, conditions, place)
+            return await self._copy(request, source, conditions, placement)
+        upload = self._upload(request, conditions, placement)
         return await self._filesystem.create_file(request.principal, request.path, upload)
 
-    @route(router, PATTERN, methods=("PUT",), parameters=REPLACING)
+    @route(router, PATTERN, methods=("PUT",), parameters=PUT_PARAMETERS)
     async def put(self, request: Request) -> Response:
         """Create a file, or replace its content, from the body or from another file."""
         if request.directory_expected:
             raise NotAFile("PUT writes a file, but the path has a trailing slash")
-        place = self._placements.of_creation(request)
-        conditions = conditional.for_writing(request.headers)
+        placement = self._placements.for_creation(request)
+        conditions = conditional.write_preconditions(request.headers)
         if request.parameters:
             if not parse_boolean("overwrite", request.query("overwrite"), default=True):
                 conditions = msgspec.structs.replace(conditions, if_none_match=conditional.ANY)
             source = request.query("copy_from")
             if source is not None:
-                return self._written(await self._copy(request, source, conditions, place, replace=True))
-        upload = self._upload(request, conditions, place)
-        return self._written(await self._filesystem.put_file(request.principal, request.path, upload))
+                return self._write_response(await self._copy(request, source, conditions, placement, replace=True))
+        upload = self._upload(request, conditions, placement)
+        return self._write_response(await self._filesystem.put_file(request.principal, request.path, upload))
 
     @route(
         router,
@@ -153,17 +156,17 @@ class FileResource:
         methods=("PATCH",),
         parameters=(Parameter("overwrite", "Same as overwrite in the body.", boolean()),),
     )
-    async def change(self, request: Request) -> Response:
+    async def patch(self, request: Request) -> Response:
         """Rename or move a file or directory, or change its attributes."""
         if request.path == paths.ROOT:
             raise BadRequest("the root can't be moved or changed")
-        conditions = conditional.for_writing(request.headers)
+        conditions = conditional.write_preconditions(request.headers)
         overwrite = parse_boolean("overwrite", request.query("overwrite"))
         inode = await self._stat(request)
         if not access.may_write(request.principal, inode):
             raise PermissionDenied("only the owner may move or change this file or directory")
         check_preconditions(inode, conditions)
-        wanted = file_patch.move_request(
+        move = file_patch.move_request(
             decode(await request.body.read(MAX_PATCH_BYTES), file_patch.Change),
             inode,
             request.principal,
@@ -173,7 +176,7 @@ class FileResource:
             preconditions=conditions,
         )
         try:
-            moved = await self._filesystem.move(request.principal, wanted)
+            moved = await self._filesystem.move(request.principal, move)
         except FileAlreadyExists as error:
             raise await self._conflict(error) from error
         return json_response(request, {"path": moved.path}, headers={} if moved.is_directory else validators(moved))
@@ -191,11 +194,11 @@ class FileResource:
             request.path,
             recursive=parse_boolean("recursive", request.query("recursive")),
             directory_expected=request.directory_expected,
-            preconditions=conditional.for_writing(request.headers),
+            preconditions=conditional.write_preconditions(request.headers),
         )
         return Response(status=204)
 
-    def _written(self, written: Written) -> Response:
+    def _write_response(self, written: Written) -> Response:
         headers = {"Location": self._base_path + location(written.inode)}
         if not written.inode.is_directory:
             headers |= validators(written.inode) | tolerance_header(written.inode)
@@ -212,14 +215,14 @@ class FileResource:
 
     async def _manifest(self, request: Request) -> Response:
         inode = await self._stat(request)
-        manifest = manifest_of(inode, self._external_url, self._instance_id)
-        if (answer := file_download.unchanged(request, inode, derived=True)) is not None:
-            return answer
-        headers = validators(inode) | file_download.only_for_reader(request)
+        manifest = build_manifest(inode, self._external_url, self._instance_id)
+        if (response := file_download.not_modified_response(request, inode, derived=True)) is not None:
+            return response
+        headers = validators(inode) | file_download.private_cache_headers(request)
         return json_response(request, manifest, headers=headers)
 
     def _directory_head(self, request: Request, inode: Inode) -> Response:
-        conditional.for_reading(request.headers, None, None)
+        conditional.evaluate_read(request.headers, None, None)
         return Response(headers={"Content-Type": JSON} | common_headers(inode))
 
     async def _list(self, request: Request) -> Response:
@@ -230,24 +233,31 @@ class FileResource:
             instance_id=self._instance_id,
         )
         first = await listing.first_page()
-        conditional.for_reading(request.headers, None, None)
-        headers = {"Content-Type": JSON} | common_headers(first.directory) | file_download.only_for_reader(request)
+        conditional.evaluate_read(request.headers, None, None)
+        headers = (
+            {"Content-Type": JSON} | common_headers(first.directory) | file_download.private_cache_headers(request)
+        )
         return Response(headers=headers, body=listing.json_array(first))
 
     async def _copy(
-        self, request: Request, source: str, conditions: Preconditions, place: NewPlace, replace: bool = False
+        self,
+        request: Request,
+        source: str,
+        conditions: Preconditions,
+        placement: RequestedPlacement,
+        replace: bool = False,
     ) -> Written:
-        await refuse_body(request, "a request with copy_from must not have a body")
+        await reject_body(request, "a request with copy_from must not have a body")
         path = paths.canonical(source)
         if path == paths.ROOT or paths.indicates_directory(source):
             raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
-        backend, coding = place
+        backend, coding = placement
         return await self._filesystem.copy_file(
             request.principal, path, request.path, conditions, backend, replace=replace, coding=coding
         )
 
-    def _upload(self, request: Request, conditions: Preconditions, place: NewPlace) -> Upload:
-        refuse_form(request)
+    def _upload(self, request: Request, conditions: Preconditions, placement: RequestedPlacement) -> Upload:
+        reject_form(request)
         if "content-range" in request.headers:
             # RFC 9110, section 14.5: a server without partial PUT support must not store the part as the whole
             # file.
@@ -255,15 +265,15 @@ class FileResource:
         declared = request.body.declared_length
         if declared is not None and declared > self._max_upload_bytes:
             raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
-        at_hand = request.body.at_hand(MAX_BYTES_AT_HAND)
+        buffered = request.body.read_if_buffered(MAX_BUFFERED_BODY_BYTES)
         return Upload(
-            body=aiter(request.body) if at_hand is None else at_hand,
+            body=aiter(request.body) if buffered is None else buffered,
             max_size=self._max_upload_bytes,
             declared_size=declared,
             content_type=storable_content_type(request.header("content-type")),
-            headers=kept_headers(request.headers),
-            digests=tuple(starmap(ExpectedDigest, digests.expected(request.headers))),
+            headers=stored_headers(request.headers),
+            digests=tuple(starmap(ExpectedDigest, digests.expected_digests(request.headers))),
             preconditions=conditions,
-            backend=place[0],
-            coding=place[1],
+            backend=placement[0],
+            coding=placement[1],
         )

@@ -18,12 +18,12 @@ from callfs.web.semantics.representation import attachment
 from callfs.web.semantics.zip_stream import ZipStream
 
 ZIP = "zip"
-PIECE_BYTES = 256 * 1024
+CHUNK_BYTES = 256 * 1024
 _ROOT_NAME = "files"
-_PAGE = 500
+_PAGE_ENTRIES = 500
 _SECOND = 1_000_000
-_SENT_BYTES = 64 * 1024
-_LEFT_OUT = (FileNotFound, NotAFile, NotADirectory, PermissionDenied)
+_FLUSH_BYTES = 64 * 1024
+_SKIPPED_ERRORS = (FileNotFound, NotAFile, NotADirectory, PermissionDenied)
 """Errors that skip a file: it was removed while the archive was being built, or the user may not read it."""
 
 
@@ -32,16 +32,16 @@ def archive_name(path: str) -> str:
     return f"{paths.name(path) or _ROOT_NAME}.{ZIP}"
 
 
-def is_wanted(request: Request) -> bool:
+def is_requested(request: Request) -> bool:
     """
     Return whether the request asks for an archive.
 
     :raises callfs.errors.BadRequest: the archive format is not supported.
     """
-    wanted = request.query("archive")
-    if wanted not in (None, ZIP):
+    requested = request.query("archive")
+    if requested not in (None, ZIP):
         raise BadRequest("archive must be zip")
-    return wanted is not None
+    return requested is not None
 
 
 async def archive_response(filesystem: Filesystem, request: Request, principal: Principal, path: str) -> Response:
@@ -62,7 +62,7 @@ async def archive_response(filesystem: Filesystem, request: Request, principal: 
     return Response(headers=headers, body=body, policy=Policy.STORED)
 
 
-async def archive(filesystem: Filesystem, principal: Principal, folder: str) -> AsyncIterator[bytes]:
+async def archive(filesystem: Filesystem, principal: Principal, directory: str) -> AsyncIterator[bytes]:
     """
     Stream a ZIP archive of everything in a directory that the principal may read.
 
@@ -73,45 +73,45 @@ async def archive(filesystem: Filesystem, principal: Principal, folder: str) -> 
     """
     stream = ZipStream()
     # Batch small files into larger writes.
-    waiting, waiting_bytes = [], 0
-    async for piece in _pieces(stream, filesystem, principal, folder):
-        waiting.append(piece)
-        waiting_bytes += len(piece)
-        if waiting_bytes >= _SENT_BYTES:
-            yield b"".join(waiting)
-            waiting, waiting_bytes = [], 0
-    yield b"".join(waiting)
-    for piece in stream.finish():
-        yield piece
+    buffered, buffered_bytes = [], 0
+    async for chunk in _entry_chunks(stream, filesystem, principal, directory):
+        buffered.append(chunk)
+        buffered_bytes += len(chunk)
+        if buffered_bytes >= _FLUSH_BYTES:
+            yield b"".join(buffered)
+            buffered, buffered_bytes = [], 0
+    yield b"".join(buffered)
+    for chunk in stream.finish():
+        yield chunk
 
 
-async def _pieces(
-    stream: ZipStream, filesystem: Filesystem, principal: Principal, folder: str
+async def _entry_chunks(
+    stream: ZipStream, filesystem: Filesystem, principal: Principal, directory: str
 ) -> AsyncIterator[bytes]:
-    above = 1 if folder == paths.ROOT else len(paths.subtree_start(paths.parent(folder)))
+    prefix_length = 1 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory)))
     after: str | None = ""
     while after is not None:
-        page = await filesystem.list_page(principal, folder, recursive=True, after=after, limit=_PAGE)
-        if not after and folder != paths.ROOT:
-            yield _folder(stream, page.directory, above)
+        page = await filesystem.list_page(principal, directory, recursive=True, after=after, limit=_PAGE_ENTRIES)
+        if not after and directory != paths.ROOT:
+            yield _directory_entry(stream, page.directory, prefix_length)
         for inode in page.entries:
             if inode.is_directory:
-                yield _folder(stream, inode, above)
+                yield _directory_entry(stream, inode, prefix_length)
                 continue
             try:
                 opened = await filesystem.open(principal, inode.path)
-            except _LEFT_OUT:
+            except _SKIPPED_ERRORS:
                 continue
-            async for piece in _file(stream, opened, above):
-                yield piece
+            async for chunk in _file_entry(stream, opened, prefix_length):
+                yield chunk
         after = page.after
 
 
-def _folder(stream: ZipStream, inode: Inode, above: int) -> bytes:
-    return stream.folder(f"{inode.path[above:]}/", inode.mode, inode.mtime / _SECOND)
+def _directory_entry(stream: ZipStream, inode: Inode, prefix_length: int) -> bytes:
+    return stream.add_directory(f"{inode.path[prefix_length:]}/", inode.mode, inode.mtime / _SECOND)
 
 
-async def _file(stream: ZipStream, opened: OpenFile, above: int) -> AsyncIterator[bytes]:
+async def _file_entry(stream: ZipStream, opened: OpenFile, prefix_length: int) -> AsyncIterator[bytes]:
     """
     Stream the archive entry of one file.
 
@@ -119,9 +119,9 @@ async def _file(stream: ZipStream, opened: OpenFile, above: int) -> AsyncIterato
     """
     inode, size = opened.inode, opened.inode.size
     try:
-        yield stream.begin(inode.path[above:], inode.mode, inode.mtime / _SECOND, size)
-        for start in range(0, size, PIECE_BYTES):
-            length = min(PIECE_BYTES, size - start)
+        yield stream.begin(inode.path[prefix_length:], inode.mode, inode.mtime / _SECOND, size)
+        for start in range(0, size, CHUNK_BYTES):
+            length = min(CHUNK_BYTES, size - start)
             data = await opened.reader.read(start, length)
             if len(data) != length:
                 raise PeerUnavailable(f"the content of {inode.path} is temporarily unavailable")

@@ -26,7 +26,7 @@ from callfs.model import DEFAULT_CONTENT_TYPE, ByteRange
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.written_file import from_headers, set_written_path
-from callfs.web.errors import error_answer
+from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.resources import file_download
 from callfs.web.resources.responses import json_response
@@ -40,10 +40,10 @@ DECLARED_SIZE_HEADER = "X-CallFS-Declared-Size"
 
 _ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _SIZE = re.compile(r"[0-9]{1,18}")
-_COMPARED_BYTES = 256 * 1024
+_COMPARE_CHUNK_BYTES = 256 * 1024
 _log = Logger()
 
-Work = Callable[[IBlobBackend, str, Request], Awaitable[Response]]
+Handler = Callable[[IBlobBackend, str, Request], Awaitable[Response]]
 
 
 class InternalBlobResource:
@@ -66,43 +66,43 @@ class InternalBlobResource:
     @route(router, BLOBS, methods=("GET", "HEAD"), access=Access.INTERNAL)
     async def read(self, request: Request) -> Response:
         """Return the content of a blob, or the part that ``Range`` selects."""
-        return await self._answered(request, _head if request.method == "HEAD" else _read)
+        return await self._handle(request, _head if request.method == "HEAD" else _read)
 
     @route(router, BLOBS, methods=("PUT",), access=Access.INTERNAL)
     async def store(self, request: Request) -> Response:
         """Durably store the body as a new blob. Nothing is stored unless the whole body arrives."""
-        return await self._answered(request, _store)
+        return await self._handle(request, _store)
 
     @route(router, BLOBS, methods=("DELETE",), access=Access.INTERNAL)
     async def delete(self, request: Request) -> Response:
         """Delete a blob. Deleting a missing blob succeeds."""
-        return await self._answered(request, _delete)
+        return await self._handle(request, _delete)
 
-    async def _answered(self, request: Request, work: Work) -> Response:
+    async def _handle(self, request: Request, handler: Handler) -> Response:
         """Run ``handler`` and add this node's ID to the response."""
         try:
-            response = await work(self._local(request), _blob_id(request), request)
+            response = await handler(self._local_backend(request), _blob_id(request), request)
         except BlobMissing:
-            response = _refusal(FileNotFound("blob not found on this node"))
+            response = _error_response(FileNotFound("blob not found on this node"))
         except BlobTaken as error:
             # The peer chose the ID, so a collision is reported as a conflict.
-            response = _refusal(Conflict(error.message))
+            response = _error_response(Conflict(error.message))
         except CallFSError as error:
-            response = _refusal(error)
+            response = _error_response(error)
         return replace(response, headers={**response.headers, INSTANCE_HEADER: self._instance_id})
 
-    def _local(self, request: Request) -> IBlobBackend:
-        meant = request.header(INSTANCE_HEADER)
-        if meant is not None and meant != self._instance_id:
+    def _local_backend(self, request: Request) -> IBlobBackend:
+        addressee = request.header(INSTANCE_HEADER)
+        if addressee is not None and addressee != self._instance_id:
             raise Conflict(f"this request is addressed to another node, not {self._instance_id}")
         if self._backend is None:
             raise ServiceUnavailable(f"node {self._instance_id} does not store blobs on a local disk")
         return self._backend
 
 
-def _refusal(error: CallFSError) -> Response:
-    answer = error_answer(error)
-    return Response(status=answer.status, headers=answer.headers, body=answer.body)
+def _error_response(error: CallFSError) -> Response:
+    rendered = error_response(error)
+    return Response(status=rendered.status, headers=rendered.headers, body=rendered.body)
 
 
 def _blob_id(request: Request) -> str:
@@ -133,7 +133,7 @@ async def _read(backend: IBlobBackend, blob_id: str, request: Request) -> Respon
 def _content(reader: IBlobReader, headers: dict[str, str], request: Request) -> Response:
     parts = ranges.select(request.header("range"), reader.size)
     if parts is not None:
-        return file_download.partial(reader, headers, parts, reader.size, f"callfs-{request.request_id}")
+        return file_download.partial_response(reader, headers, parts, reader.size, f"callfs-{request.request_id}")
     body = BlobBody(reader, (ByteRange(0, reader.size),) if reader.size else ())
     return Response(headers=headers, body=body, policy=Policy.STORED)
 
@@ -153,25 +153,27 @@ async def _delete(backend: IBlobBackend, blob_id: str, request: Request) -> Resp
 async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
     if not is_blob_id(blob_id):
         raise BadRequest("this ID is not valid for a new blob")
-    wanted = digests.expected(request.headers)
+    expected_digests = digests.expected_digests(request.headers)
     try:
         existing = await backend.open(blob_id)
     except BlobMissing:
-        stored = await _stored(backend, blob_id, request, wanted)
+        stored = await _store_new(backend, blob_id, request, expected_digests)
     else:
         try:
-            stored = await _compared(existing, request)
+            stored = await _verify_existing(existing, request)
         finally:
             existing.close()
     return json_response(request, {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}, 201)
 
 
-async def _stored(
-    backend: IBlobBackend, blob_id: str, request: Request, wanted: tuple[tuple[str, bytes], ...]
+async def _store_new(
+    backend: IBlobBackend, blob_id: str, request: Request, expected_digests: tuple[tuple[str, bytes], ...]
 ) -> CommittedBlob:
     """Store the body as a new blob. An interrupted upload leaves nothing behind."""
     hashers: dict[str, Hasher] = {
-        algorithm: hashlib.new(algorithm, usedforsecurity=False) for algorithm, _ in wanted if algorithm != "sha256"
+        algorithm: hashlib.new(algorithm, usedforsecurity=False)
+        for algorithm, _ in expected_digests
+        if algorithm != "sha256"
     }
     set_written_path(from_headers(request.headers))
     try:
@@ -179,21 +181,21 @@ async def _stored(
     except ValueError:
         raise Conflict("another request is storing a blob with this ID") from None
     try:
-        async for piece in request.body:
-            await staged.write(piece)
+        async for chunk in request.body:
+            await staged.write(chunk)
     except BaseException:
         await shielded(staged.abort())
         raise
     # The body is complete, so finish even if the sender disconnects.
-    return await shielded(_finished(backend, blob_id, staged, dict(wanted), hashers))
+    return await shielded(_commit_and_verify(backend, blob_id, staged, dict(expected_digests), hashers))
 
 
 @returns_deferred
-async def _finished(
+async def _commit_and_verify(
     backend: IBlobBackend,
     blob_id: str,
     staged: IStagedBlob,
-    wanted: dict[str, bytes],
+    expected_digests: dict[str, bytes],
     hashers: dict[str, Hasher],
 ) -> CommittedBlob:
     try:
@@ -201,7 +203,7 @@ async def _finished(
     except Exception:
         await staged.abort()
         raise
-    for algorithm, value in wanted.items():
+    for algorithm, value in expected_digests.items():
         found = hashers[algorithm].digest() if algorithm in hashers else committed.sha256
         if found != value:
             await _discard(backend, blob_id)
@@ -217,7 +219,7 @@ async def _discard(backend: IBlobBackend, blob_id: str) -> None:
         log_failed(_log, text, error, event="discard_failed", blob_id=blob_id)
 
 
-async def _compared(existing: IBlobReader, request: Request) -> CommittedBlob:
+async def _verify_existing(existing: IBlobReader, request: Request) -> CommittedBlob:
     """
     Compare the body with an existing blob, so that a sender that missed the response can safely retry.
 
@@ -228,18 +230,18 @@ async def _compared(existing: IBlobReader, request: Request) -> CommittedBlob:
     sha256 = hashlib.sha256()
     size = 0
     async for body in request.body:
-        for start in range(0, len(body), _COMPARED_BYTES):
-            piece = body[start : start + _COMPARED_BYTES]
-            if await existing.read(size, len(piece)) != piece:
-                raise _other_content()
-            sha256.update(piece)
-            size += len(piece)
+        for start in range(0, len(body), _COMPARE_CHUNK_BYTES):
+            chunk = body[start : start + _COMPARE_CHUNK_BYTES]
+            if await existing.read(size, len(chunk)) != chunk:
+                raise _content_conflict()
+            sha256.update(chunk)
+            size += len(chunk)
     if size != existing.size:
-        raise _other_content()
+        raise _content_conflict()
     return CommittedBlob(size=size, sha256=sha256.digest())
 
 
-def _other_content() -> Conflict:
+def _content_conflict() -> Conflict:
     return Conflict("a blob with this ID already exists and has different content")
 
 

@@ -32,7 +32,7 @@ from callfs.fs.links.use import LinkUse
 from callfs.fs.types import FoundLink
 from callfs.model import ByteRange, Inode, LinkKind, Principal
 from callfs.telemetry.metrics import LinkConsumption, Metrics
-from callfs.web.errors import error_answer
+from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.page import link_page
 from callfs.web.query import Parameter
@@ -47,15 +47,15 @@ PATTERN = "/download/{token}"
 HTML = "text/html"
 
 _TOKEN = re.compile(r"[A-Za-z0-9_-]{1,128}\.[A-Za-z0-9_-]{1,128}")
-_PREVIEWS = re.compile(
+_PREVIEW_BOTS = re.compile(
     r"facebookexternalhit|facebot|twitterbot|slackbot|discordbot|telegrambot|whatsapp|linkedinbot|skypeuripreview"
     r"|mattermost-bot|synapse|googlebot|bingbot|applebot|redditbot|mastodon|iframely|embedly|viber",
     re.IGNORECASE,
 )
 """User agents that fetch links in messages automatically without asking for HTML."""
-_UNCACHED = {"Cache-Control": "no-store"}
+_NO_STORE = {"Cache-Control": "no-store"}
 _MAX_FORM_BYTES = 16 * 1024
-_WRONG_PASSWORDS_A_MINUTE = 5
+_MAX_PASSWORD_FAILURES_PER_MINUTE = 5
 _COOKIE = "callfs_link"
 _STATUS: dict[type[CallFSError], LinkConsumption] = {
     LinkNotFound: "not_found",
@@ -89,7 +89,9 @@ class DownloadResource:
         self._links = filesystem.links
         self._instance_id = instance_id
         self._limit = limit
-        self._password_limit = RateLimiter(_WRONG_PASSWORDS_A_MINUTE / 60, _WRONG_PASSWORDS_A_MINUTE)
+        self._password_limit = RateLimiter(
+            _MAX_PASSWORD_FAILURES_PER_MINUTE / 60, _MAX_PASSWORD_FAILURES_PER_MINUTE
+        )
         self._seconds = seconds
         self._metrics = metrics
         self._base_path = base_path.rstrip("/")
@@ -103,50 +105,52 @@ class DownloadResource:
     )
     async def download(self, request: Request) -> Response:
         """Return the link's target, or a landing page for browsers. Only a complete transfer consumes a use."""
-        return await self._for_people(request, self._download)
+        return await self._handle(request, self._download)
 
     @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC)
     async def unlock(self, request: Request) -> Response:
         """
         Submit a link's password as a form. Browsers are redirected to the landing page; programs get the file.
         """
-        return await self._for_people(request, self._unlock)
+        return await self._handle(request, self._unlock)
 
-    async def _for_people(self, request: Request, answer: Callable[[Request], Awaitable[Response]]) -> Response:
+    async def _handle(self, request: Request, handler: Callable[[Request], Awaitable[Response]]) -> Response:
         """Apply the rate limit and run ``handler``. Render errors as an HTML page for browsers."""
         try:
-            self._take(request)
-            return await answer(request)
+            self._check_rate_limit(request)
+            return await handler(request)
         except CallFSError as error:
             if request.method == "HEAD" or not _is_browser(request):
                 raise
-            return _problem(error)
+            return _error_page(error)
 
-    def _take(self, request: Request) -> None:
+    def _check_rate_limit(self, request: Request) -> None:
         wait_seconds = self._limit.take(request.client_address, self._seconds())
         if wait_seconds > 0:
             self._metrics.rate_limited("download")
             raise RateLimited("too many requests from this address", retry_after_seconds=wait_seconds)
 
     async def _download(self, request: Request) -> Response:
-        found = await self._found(request)
-        by_button = parse_boolean("download", request.query("download"))
-        wants_page = request.method == "GET" and not by_button and (_is_browser(request) or _is_preview(request))
-        if not self._links.is_unlocked(found, cookie_of(request)):
+        found = await self._find_link(request)
+        force_download = parse_boolean("download", request.query("download"))
+        wants_page = (
+            request.method == "GET" and not force_download and (_is_browser(request) or _is_preview_bot(request))
+        )
+        if not self._links.is_unlocked(found, link_cookie(request)):
             if wants_page:
-                return _page(link_page.password_page())
+                return _html_response(link_page.password_page())
             raise PermissionDenied("this link requires a password: POST it to this URL as password=...")
         if found.link.terms.kind is LinkKind.UPLOAD:
-            return _upload_answer(request, found, wants_page)
+            return _upload_link_response(request, found, wants_page)
         if wants_page:
-            return _page(_download_page(found))
+            return _html_response(_download_page(found))
         if request.method == "HEAD":
             return await self._head(request, found)
         return await self._transfer(request, found)
 
     async def _unlock(self, request: Request) -> Response:
-        password = await _password(request)
-        found = await self._found(request)
+        password = await _read_password(request)
+        found = await self._find_link(request)
         token = request.captured["token"]
         wait_seconds = self._password_limit.take(token, self._seconds())
         if wait_seconds > 0:
@@ -156,20 +160,20 @@ class DownloadResource:
             )
         if not await self._links.accepts_password(found, password):
             if _is_browser(request):
-                return _page(link_page.password_page("Incorrect password."), status=403)
+                return _html_response(link_page.password_page("Incorrect password."), status=403)
             raise PermissionDenied("incorrect password for this link")
-        self._password_limit.give_back(token)
+        self._password_limit.refund(token)
         is_browser = _is_browser(request)
         if not is_browser and found.link.terms.kind is not LinkKind.UPLOAD:
             return await self._transfer(request, found)
         path = f"{self._base_path}/download/{token}"
         cookie = f"{_COOKIE}={self._links.unlock_token(found)}; Path={path}; HttpOnly; SameSite=Strict"
-        headers = {"Set-Cookie": cookie + "; Secure" * request.secure, **_UNCACHED}
+        headers = {"Set-Cookie": cookie + "; Secure" * request.secure, **_NO_STORE}
         return Response(
             status=303 if is_browser else 204, headers=headers | ({"Location": path} if is_browser else {})
         )
 
-    async def _found(self, request: Request) -> FoundLink:
+    async def _find_link(self, request: Request) -> FoundLink:
         """Look up the link. Failures are counted in the metrics, except for HEAD requests."""
         token = request.captured["token"]
         is_counted = request.method != "HEAD"
@@ -195,11 +199,11 @@ class DownloadResource:
         try:
             if found.link.terms.kind is LinkKind.FOLDER:
                 response = await self._archive(request, found)
-                return self._counted(response, found, await self._links.begin_use(found), True)
+                return self._track_use(response, found, await self._links.begin_use(found), True)
             if not self._links.counts_uses:
                 opened = await self._filesystem.redeem_link(request.captured["token"])
                 self._metrics.link_consumed("success")
-                body = file_download.all_of(opened)
+                body = file_download.full_body(opened)
                 return Response(headers=self._headers(opened.inode), body=body, policy=Policy.STORED)
             opened, use = await self._links.open(request.captured["token"])
         except (LinkNotFound, LinkExpired, LinkUsed) as error:
@@ -211,50 +215,54 @@ class DownloadResource:
             opened.reader.close()
             use.end(completed=False)
             raise
-        return self._counted(response, found, use, _has_last_byte(response, opened.inode.size))
+        return self._track_use(response, found, use, _has_last_byte(response, opened.inode.size))
 
     async def _archive(self, request: Request, found: FoundLink) -> Response:
         """Return an archive of the files that the link's creator may read. Errors do not reveal the path."""
         try:
-            return await archive_response(self._filesystem, request, _maker(found), found.inode.path)
+            return await archive_response(self._filesystem, request, _creator(found), found.inode.path)
         except (FileNotFound, NotADirectory):
             raise LinkNotFound("link not found") from None
 
-    def _counted(self, response: Response, found: FoundLink, use: LinkUse, is_last_part: bool) -> Response:
-        def sent(whole: bool) -> None:
-            use.end(completed=whole and is_last_part)
-            if whole and is_last_part:
+    def _track_use(self, response: Response, found: FoundLink, use: LinkUse, is_last_part: bool) -> Response:
+        def sent(complete: bool) -> None:
+            use.end(completed=complete and is_last_part)
+            if complete and is_last_part:
                 self._metrics.link_consumed("success")
 
-        return replace(response, begun=use.watch, sent=sent, path=found.inode.path, link_of=found.link.created_by)
+        return replace(
+            response, on_start=use.watch, on_finish=sent, path=found.inode.path, link_of=found.link.created_by
+        )
 
     def _content(self, request: Request, opened: OpenFile) -> Response:
         """Return the file, or the requested ranges if the client is resuming an interrupted download."""
         inode, headers = opened.inode, self._headers(opened.inode)
-        wanted = request.header("range")
-        if wanted and conditional.range_applies(request.headers, inode.etag, representation.modified_at(inode)):
-            parts = ranges.select(wanted, inode.size)
+        range_header = request.header("range")
+        if range_header and conditional.range_applies(
+            request.headers, inode.etag, representation.modified_at(inode)
+        ):
+            parts = ranges.select(range_header, inode.size)
             if parts is not None:
                 boundary = f"callfs-{request.request_id}"
-                return file_download.partial(opened.reader, headers, parts, inode.size, boundary)
-        return Response(headers=headers, body=file_download.all_of(opened), policy=Policy.STORED)
+                return file_download.partial_response(opened.reader, headers, parts, inode.size, boundary)
+        return Response(headers=headers, body=file_download.full_body(opened), policy=Policy.STORED)
 
     def _headers(self, inode: Inode) -> dict[str, str]:
         """Return the response headers for a file. They forbid caching."""
         own = {"Content-Disposition": representation.attachment(paths.name(inode.path))}
         if not self._links.counts_uses:
             own["Accept-Ranges"] = "none"
-        return representation.file_headers(inode, self._instance_id) | _UNCACHED | own
+        return representation.file_headers(inode, self._instance_id) | _NO_STORE | own
 
 
-def _maker(found: FoundLink) -> Principal:
+def _creator(found: FoundLink) -> Principal:
     """Return the principal whose permissions apply when a linked directory is read."""
     return Principal(found.link.created_by, found.link.terms.as_admin)
 
 
 def _has_last_byte(response: Response, size: int) -> bool:
     assert isinstance(response.body, BlobBody)
-    parts = [piece for piece in response.body.pieces if isinstance(piece, ByteRange)]
+    parts = [piece for piece in response.body.parts if isinstance(piece, ByteRange)]
     return not parts or any(part.end == size for part in parts)
 
 
@@ -262,11 +270,11 @@ def _is_browser(request: Request) -> bool:
     return representation.prefers(request.header("accept"), HTML, representation.JSON)
 
 
-def _is_preview(request: Request) -> bool:
-    return _PREVIEWS.search(request.header("user-agent") or "") is not None
+def _is_preview_bot(request: Request) -> bool:
+    return _PREVIEW_BOTS.search(request.header("user-agent") or "") is not None
 
 
-def cookie_of(request: Request) -> str | None:
+def link_cookie(request: Request) -> str | None:
     for cookie in (request.header("cookie") or "").split(";"):
         name, _, value = cookie.strip(" \t").partition("=")
         if name == _COOKIE:
@@ -274,7 +282,7 @@ def cookie_of(request: Request) -> str | None:
     return None
 
 
-async def _password(request: Request) -> str:
+async def _read_password(request: Request) -> str:
     """Read the password from a URL-encoded form body."""
     try:
         fields = parse_qs((await request.body.read(_MAX_FORM_BYTES)).decode(), max_num_fields=10)
@@ -285,30 +293,30 @@ async def _password(request: Request) -> str:
     return fields["password"][-1]
 
 
-def _page(content: bytes, status: int = 200) -> Response:
-    headers = {"Content-Type": "text/html; charset=utf-8", "Vary": "Accept", **_UNCACHED}
+def _html_response(content: bytes, status: int = 200) -> Response:
+    headers = {"Content-Type": "text/html; charset=utf-8", "Vary": "Accept", **_NO_STORE}
     return Response(status=status, headers=headers, body=content, policy=Policy.LINK)
 
 
 def _download_page(found: FoundLink) -> bytes:
     inode, terms = found.inode, found.link.terms
-    left = terms.max_uses - terms.uses
-    note = "This link can be used once." if left == 1 else f"This link can be used {left:,} more times."
+    remaining = terms.max_uses - terms.uses
+    note = "This link can be used once." if remaining == 1 else f"This link can be used {remaining:,} more times."
     if inode.is_directory:
         return link_page.download_page(archive_name(inode.path), "A folder, as a ZIP archive", note)
     return link_page.download_page(paths.name(inode.path), link_page.size_text(inode.size), note)
 
 
-def _upload_answer(request: Request, found: FoundLink, wants_page: bool) -> Response:
+def _upload_link_response(request: Request, found: FoundLink, wants_page: bool) -> Response:
     if wants_page:
         name = paths.name(found.inode.path) or "CallFS"
-        return _page(link_page.upload_page(name, request.captured["token"]))
+        return _html_response(link_page.upload_page(name, request.captured["token"]))
     if request.method == "HEAD":
-        return Response(headers=_UNCACHED)
+        return Response(headers=_NO_STORE)
     raise BadRequest("this is an upload link: PUT each file to this URL followed by a slash and the file name")
 
 
-_ADVICE = {
+_ERROR_PAGES = {
     "LINK_USED": (
         "This link has been used",
         "Ask for a new link. If a download is still in progress, wait for it to finish.",
@@ -319,8 +327,8 @@ _ADVICE = {
 }
 
 
-def _problem(error: CallFSError) -> Response:
-    answer = error_answer(error)
-    title, advice = _ADVICE.get(error.code, ("The request could not be completed", error.message))
-    page = _page(link_page.problem_page(title, advice), answer.status)
-    return replace(page, headers={**answer.headers, **page.headers})
+def _error_page(error: CallFSError) -> Response:
+    rendered = error_response(error)
+    title, advice = _ERROR_PAGES.get(error.code, ("The request could not be completed", error.message))
+    page = _html_response(link_page.error_page(title, advice), rendered.status)
+    return replace(page, headers={**rendered.headers, **page.headers})

@@ -24,14 +24,14 @@ from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean
 from callfs.web.query import Parameter
 from callfs.web.rate_limit import RateLimiter
-from callfs.web.resources.bodies import refuse_form
-from callfs.web.resources.link_download import cookie_of
+from callfs.web.resources.bodies import reject_form
+from callfs.web.resources.link_download import link_cookie
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.routing import Access, route
 from callfs.web.semantics import digests
 from callfs.web.semantics.representation import storable_content_type
 
-_MOST_NUMBERS = 1000
+_MAX_NAME_SUFFIX = 1000
 
 
 class LinkUploadResource:
@@ -79,22 +79,22 @@ class LinkUploadResource:
         found = await self._links.find(request.captured["token"])
         if found.link.terms.kind is not LinkKind.UPLOAD:
             raise PermissionDenied("this is a download link; it does not accept uploads")
-        if not self._links.is_unlocked(found, cookie_of(request)):
+        if not self._links.is_unlocked(found, link_cookie(request)):
             raise PermissionDenied(
                 "this link requires a password: POST it to the link's URL first, then send the returned cookie"
             )
         if request.directory_expected:
             raise BadRequest("append a slash and the file name to the link's URL")
         upload = self._upload(request)
-        folder = "" if found.inode.path == paths.ROOT else found.inode.path
+        directory = "" if found.inode.path == paths.ROOT else found.inode.path
         use = await self._links.begin_use(found)
         stored = False
         try:
-            maker = Principal(found.link.created_by)
-            path = paths.canonical(folder + request.path)
+            creator = Principal(found.link.created_by)
+            path = paths.canonical(directory + request.path)
             if parse_boolean("rename", request.query("rename")):
-                path = await self._free(maker, path)
-            await self._filesystem.create_file(maker, path, upload)
+                path = await self._unused_path(creator, path)
+            await self._filesystem.create_file(creator, path, upload)
             stored = True
         except FileAlreadyExists:
             # Omit the details that authenticated users get, so that the file's location is not revealed.
@@ -108,22 +108,22 @@ class LinkUploadResource:
         self._metrics.link_consumed("success")
         return Response(status=201, path=path, link_of=found.link.created_by)
 
-    async def _free(self, maker: Principal, path: str) -> str:
+    async def _unused_path(self, creator: Principal, path: str) -> str:
         """Return ``path``, or a numbered variant of it if it already exists."""
-        above, _, name = path.rpartition("/")
-        stem, dot, ending = name.rpartition(".")
+        parent, _, name = path.rpartition("/")
+        stem, dot, extension = name.rpartition(".")
         if not stem:
-            stem, dot, ending = name, "", ""
-        for number in range(2, _MOST_NUMBERS):
+            stem, dot, extension = name, "", ""
+        for number in range(2, _MAX_NAME_SUFFIX):
             try:
-                await self._filesystem.stat(maker, path)
+                await self._filesystem.stat(creator, path)
             except FileNotFound:
                 break
-            path = f"{above}/{stem} ({number}){dot}{ending}"
+            path = f"{parent}/{stem} ({number}){dot}{extension}"
         return path
 
     def _upload(self, request: Request) -> Upload:
-        refuse_form(request)
+        reject_form(request)
         declared = request.body.declared_length
         if declared is not None and declared > self._max_upload_bytes:
             raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
@@ -132,5 +132,5 @@ class LinkUploadResource:
             max_size=self._max_upload_bytes,
             declared_size=declared,
             content_type=storable_content_type(request.header("content-type")),
-            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected(request.headers)),
+            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
         )

@@ -27,11 +27,11 @@ from callfs.web.semantics.dates import rfc3339
 
 MAX_BODY_BYTES = 4096
 """Maximum size of a request body, excluding the path in it."""
-_MOST_ESCAPED = 6
+_MAX_ESCAPE_BYTES = 6
 """Maximum number of bytes that one byte of a path can take up when escaped in JSON."""
 MAX_EXPIRY_SECONDS = 86_400
 
-_UNCACHED = {"Cache-Control": "no-store"}
+_NO_STORE = {"Cache-Control": "no-store"}
 
 
 class LinkOrder(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,16 +85,16 @@ class LinkResource:
         if wait_seconds > 0:
             self._metrics.rate_limited("link_generate")
             raise RateLimited("too many requests from this address", retry_after_seconds=wait_seconds)
-        order = await _order(request)
-        _check(order)
-        path = paths.canonical(order.path)
-        if order.kind is None and (path == paths.ROOT or paths.indicates_directory(order.path)):
-            raise NotAFile(_NO_KIND)
-        terms = await self._terms(request, order, path)
-        link = await self._links.issue(request.principal, path, order.expiry_seconds, terms, order.password)
+        options = await _read_options(request)
+        _validate(options)
+        path = paths.canonical(options.path)
+        if options.kind is None and (path == paths.ROOT or paths.indicates_directory(options.path)):
+            raise NotAFile(_KIND_REQUIRED)
+        terms = await self._terms(request, options, path)
+        link = await self._links.issue(request.principal, path, options.expiry_seconds, terms, options.password)
         self._metrics.link_generated()
         expires = rfc3339(link.expires_at)
-        answer = json_response(
+        response = json_response(
             request,
             {
                 "url": f"{self._base}/download/{link.token}",
@@ -105,27 +105,27 @@ class LinkResource:
             status=201,
             headers={
                 "Location": f"{self._path}/v1/links/{token_hash(parse_token(link.token)[0]).hex()}",
-                **_UNCACHED,
+                **_NO_STORE,
             },
         )
-        return replace(answer, path=path)
+        return replace(response, path=path)
 
-    async def _terms(self, request: Request, order: LinkOrder, path: str) -> LinkTerms:
-        uses = 1 if order.max_uses is None else order.max_uses
-        if order.kind is None:
+    async def _terms(self, request: Request, options: LinkOrder, path: str) -> LinkTerms:
+        uses = 1 if options.max_uses is None else options.max_uses
+        if options.kind is None:
             return LinkTerms(max_uses=uses)
-        inode = await self._filesystem.stat(request.principal, path, paths.indicates_directory(order.path))
-        if order.kind == "upload":
-            return LinkTerms(kind=LinkKind.UPLOAD, max_uses=order.max_uses or MAX_LINK_USES)
+        inode = await self._filesystem.stat(request.principal, path, paths.indicates_directory(options.path))
+        if options.kind == "upload":
+            return LinkTerms(kind=LinkKind.UPLOAD, max_uses=options.max_uses or MAX_LINK_USES)
         if not inode.is_directory:
             return LinkTerms(max_uses=uses)
         return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, as_admin=request.principal.is_admin)
 
     @route(router, "/v1/links", methods=("GET",))
-    async def own(self, request: Request) -> Response:
+    async def list_links(self, request: Request) -> Response:
         """List the caller's links that can still be used."""
         found = await self._links.list_for_user(request.principal.user)
-        return json_response(request, {"links": [_entry(*each) for each in found]}, headers=_UNCACHED)
+        return json_response(request, {"links": [_entry(*each) for each in found]}, headers=_NO_STORE)
 
     @route(router, "/v1/links/{id}", methods=("DELETE",))
     async def revoke(self, request: Request) -> Response:
@@ -134,17 +134,17 @@ class LinkResource:
         return Response(status=204, path=path)
 
 
-_NO_KIND = (
+_KIND_REQUIRED = (
     'the path is a directory: specify "kind": "download" to share its contents, or "upload" to accept files into it'
 )
 
 
-def _check(order: LinkOrder) -> None:
-    if not 1 <= order.expiry_seconds <= MAX_EXPIRY_SECONDS:
+def _validate(options: LinkOrder) -> None:
+    if not 1 <= options.expiry_seconds <= MAX_EXPIRY_SECONDS:
         raise BadRequest(f"expiry_seconds must be a whole number from 1 to {MAX_EXPIRY_SECONDS}")
-    if order.max_uses is not None and not 1 <= order.max_uses <= MAX_LINK_USES:
+    if options.max_uses is not None and not 1 <= options.max_uses <= MAX_LINK_USES:
         raise BadRequest(f"max_uses must be a whole number from 1 to {MAX_LINK_USES}")
-    if order.password is not None and not 1 <= len(order.password) <= MAX_PASSWORD_LENGTH:
+    if options.password is not None and not 1 <= len(options.password) <= MAX_PASSWORD_LENGTH:
         raise BadRequest(f"password must be 1 to {MAX_PASSWORD_LENGTH} characters long")
 
 
@@ -167,13 +167,13 @@ class _PathAsWritten(msgspec.Struct, frozen=True):
     path: msgspec.Raw
 
 
-async def _order(request: Request) -> LinkOrder:
-    refusal = BadRequest(f"the body, excluding the path, exceeds {MAX_BODY_BYTES} bytes")
+async def _read_options(request: Request) -> LinkOrder:
+    too_large = BadRequest(f"the body, excluding the path, exceeds {MAX_BODY_BYTES} bytes")
     try:
-        body = await request.body.read(MAX_BODY_BYTES + _MOST_ESCAPED * paths.MAX_PATH_BYTES)
+        body = await request.body.read(MAX_BODY_BYTES + _MAX_ESCAPE_BYTES * paths.MAX_PATH_BYTES)
     except PayloadTooLarge:
-        raise refusal from None
-    order = decode(body, LinkOrder)
+        raise too_large from None
+    options = decode(body, LinkOrder)
     if len(body) - len(msgspec.json.decode(body, type=_PathAsWritten).path) > MAX_BODY_BYTES:
-        raise refusal
-    return order
+        raise too_large
+    return options

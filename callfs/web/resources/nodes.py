@@ -23,11 +23,11 @@ MAX_DRAIN_BATCH = 1000
 MAX_SCAN_PAGE = 10_000
 
 _MAX_BODY_BYTES = 16 * 1024
-_PAGE = 1000
-_UNCACHED = {"Cache-Control": "no-store"}
+_PAGE_SIZE = 1000
+_NO_STORE = {"Cache-Control": "no-store"}
 
 
-class _Draining(msgspec.Struct, frozen=True):
+class _DrainBody(msgspec.Struct, frozen=True):
     """A drain request. Set at most one of ``to_instance`` and ``to_s3``; with neither, all other nodes are used."""
 
     instance_id: str
@@ -37,18 +37,18 @@ class _Draining(msgspec.Struct, frozen=True):
     limit: int = 64
 
 
-class _Undraining(msgspec.Struct, frozen=True):
+class _UndrainBody(msgspec.Struct, frozen=True):
     instance_id: str
 
 
-class _Forgetting(msgspec.Struct, frozen=True):
+class _ForgetBody(msgspec.Struct, frozen=True):
     instance_id: str
     force: bool = False
 
 
-class _Scanning(msgspec.Struct, frozen=True):
+class _ScanBody(msgspec.Struct, frozen=True):
     after: str = ""
-    limit: int = _PAGE
+    limit: int = _PAGE_SIZE
     queue: bool = False
 
 
@@ -89,7 +89,7 @@ class NodeResource:
             }
             for node in sorted(await self._metadata.instances(), key=lambda node: node.id)
         ]
-        return json_response(request, {"nodes": nodes}, headers=_UNCACHED)
+        return json_response(request, {"nodes": nodes}, headers=_NO_STORE)
 
     @route(router, "/v1/internal/nodes/{id}/copies", access=Access.INTERNAL)
     async def copies(self, request: Request) -> Response:
@@ -98,11 +98,11 @@ class NodeResource:
         await self._check_known(instance_id)
         count = size = 0
         after = ""
-        while page := await self._metadata.list_blobs(after, _PAGE, instance_id):
+        while page := await self._metadata.list_blobs(after, _PAGE_SIZE, instance_id):
             count += len(page)
             size += sum(blob.size for blob, _ in page)
             after = page[-1][0].id
-        return json_response(request, {"copies": count, "bytes": size}, headers=_UNCACHED)
+        return json_response(request, {"copies": count, "bytes": size}, headers=_NO_STORE)
 
     @route(router, "/v1/internal/nodes/drain", methods=("POST",), access=Access.INTERNAL)
     async def drain(self, request: Request) -> Response:
@@ -112,30 +112,30 @@ class NodeResource:
 
         The node stops receiving new content, except during the first second after a response with ``closing`` set.
         """
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Draining)
-        _check_limit(asked.limit, MAX_DRAIN_BATCH)
-        target = _target(asked)
-        await self._check_known(asked.instance_id)
-        progress = await self._filesystem.drain_batch(asked.instance_id, target, asked.after, asked.limit)
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _DrainBody)
+        _check_limit(body.limit, MAX_DRAIN_BATCH)
+        target = _target(body)
+        await self._check_known(body.instance_id)
+        progress = await self._filesystem.drain_batch(body.instance_id, target, body.after, body.limit)
         failed = [{"path": path, "reason": reason} for path, reason in progress.failed]
-        answer = {"moved": progress.moved, "bytes": progress.bytes, "skipped": progress.skipped}
+        result = {"moved": progress.moved, "bytes": progress.bytes, "skipped": progress.skipped}
         return json_response(
-            request, {**answer, "failed": failed, "after": progress.after, "closing": progress.closing}
+            request, {**result, "failed": failed, "after": progress.after, "closing": progress.closing}
         )
 
     @route(router, "/v1/internal/nodes/undrain", methods=("POST",), access=Access.INTERNAL)
     async def undrain(self, request: Request) -> Response:
         """Allow a drained node to receive new files again."""
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Undraining)
-        await self._check_known(asked.instance_id)
-        return json_response(request, {"was_draining": await self._filesystem.undrain(asked.instance_id)})
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _UndrainBody)
+        await self._check_known(body.instance_id)
+        return json_response(request, {"was_draining": await self._filesystem.undrain(body.instance_id)})
 
     @route(router, "/v1/internal/nodes/forget", methods=("POST",), access=Access.INTERNAL)
     async def forget(self, request: Request) -> Response:
         """Forget a retired node that stores no content. With ``force``, do so even if it appears to be running."""
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Forgetting)
-        await self._check_known(asked.instance_id)
-        garbage = await self._filesystem.forget_instance(asked.instance_id, asked.force)
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _ForgetBody)
+        await self._check_known(body.instance_id)
+        garbage = await self._filesystem.forget_instance(body.instance_id, body.force)
         return json_response(request, {"status": "forgotten", "garbage": garbage})
 
     @route(router, "/v1/internal/replication", access=Access.INTERNAL)
@@ -161,31 +161,31 @@ class NodeResource:
             }
             for each in await self._failing_replicas()
         ]
-        answer = {"replica_backend": self._replica_backend, "backlog": backlog, "failures": failures}
-        return json_response(request, answer, headers=_UNCACHED)
+        result = {"replica_backend": self._replica_backend, "backlog": backlog, "failures": failures}
+        return json_response(request, result, headers=_NO_STORE)
 
     @route(router, "/v1/internal/replication/files", access=Access.INTERNAL)
     async def files(self, request: Request) -> Response:
         """Return a fresh count of the files that a scan has to examine."""
         statistics = await self._metadata.statistics()
-        return json_response(request, {"files": statistics.files}, headers=_UNCACHED)
+        return json_response(request, {"files": statistics.files}, headers=_NO_STORE)
 
     @route(router, "/v1/internal/replication/scan", methods=("POST",), access=Access.INTERNAL)
     async def scan(self, request: Request) -> Response:
         """Scan one page of files for missing replicas, and optionally queue their replication."""
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Scanning)
-        _check_limit(asked.limit, MAX_SCAN_PAGE)
-        found = await self._filesystem.scan_replicas(asked.after, asked.limit, asked.queue)
-        answer = {"files": found.files, "lacking": found.lacking, "queued": found.queued, "after": found.after}
-        return json_response(request, answer)
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _ScanBody)
+        _check_limit(body.limit, MAX_SCAN_PAGE)
+        found = await self._filesystem.scan_replicas(body.after, body.limit, body.queue)
+        result = {"files": found.files, "lacking": found.lacking, "queued": found.queued, "after": found.after}
+        return json_response(request, result)
 
     @route(router, "/v1/internal/erasure/scan", methods=("POST",), access=Access.INTERNAL)
     async def scan_shards(self, request: Request) -> Response:
         """Scan one page of files for missing shards, and optionally queue their repair."""
-        asked = decode(await request.body.read(_MAX_BODY_BYTES), _Scanning)
-        _check_limit(asked.limit, MAX_SCAN_PAGE)
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _ScanBody)
+        _check_limit(body.limit, MAX_SCAN_PAGE)
         return json_response(
-            request, asdict(await self._filesystem.scan_shards(asked.after, asked.limit, asked.queue))
+            request, asdict(await self._filesystem.scan_shards(body.after, body.limit, body.queue))
         )
 
     async def _check_known(self, instance_id: str) -> None:
@@ -200,14 +200,14 @@ class NodeResource:
             raise NotFound(f"unknown node {instance_id[:64]!r}; known nodes: {', '.join(known) or 'none'}")
 
 
-def _target(asked: _Draining) -> BlobPlacement | None:
-    if asked.to_s3 and asked.to_instance is not None:
+def _target(body: _DrainBody) -> BlobPlacement | None:
+    if body.to_s3 and body.to_instance is not None:
         raise BadRequest("only one of to_instance and to_s3 can be given")
-    if asked.to_s3:
+    if body.to_s3:
         return S3Placement()
-    return None if asked.to_instance is None else LocalPlacement(asked.to_instance)
+    return None if body.to_instance is None else LocalPlacement(body.to_instance)
 
 
-def _check_limit(limit: int, most: int) -> None:
-    if not 1 <= limit <= most:
-        raise BadRequest(f"limit must be from 1 to {most}")
+def _check_limit(limit: int, maximum: int) -> None:
+    if not 1 <= limit <= maximum:
+        raise BadRequest(f"limit must be from 1 to {maximum}")

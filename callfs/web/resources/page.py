@@ -10,16 +10,16 @@ from callfs.errors import NotFound, PermissionDenied
 from callfs.web.auth import bearer_token
 from callfs.web.browser_session import BrowserSessions, session_headers
 from callfs.web.messages import Policy, Request, Response
-from callfs.web.page import START, PageFile
+from callfs.web.page import INDEX_FILE, PageFile
 from callfs.web.routing import Access, route
-from callfs.web.semantics.conditional import Reading, for_reading
+from callfs.web.semantics.conditional import ReadOutcome, evaluate_read
 from callfs.web.semantics.representation import JSON, prefers
 
 HTML = "text/html"
-_NOTHING = "no resource at this URL; file paths begin with /v1/files/"
+_NOT_FOUND_MESSAGE = "no resource at this URL; file paths begin with /v1/files/"
 
 
-class PageResource:
+class WebUIResource:
     """
     The static files of the web UI. Non-browser clients get 404 for ``/``, as if the web UI were disabled.
 
@@ -32,23 +32,23 @@ class PageResource:
         self._files = files
 
     @route(router, "/", methods=("GET", "HEAD"), access=Access.PUBLIC)
-    async def start(self, request: Request) -> Response:
+    async def index(self, request: Request) -> Response:
         """Return the web UI's index page if the client prefers HTML."""
         if not prefers(request.header("accept"), HTML, JSON):
-            raise NotFound(_NOTHING)
-        return self._file(request, START)
+            raise NotFound(_NOT_FOUND_MESSAGE)
+        return self._file(request, INDEX_FILE)
 
     @route(router, "/page/{name}", methods=("GET", "HEAD"), access=Access.PUBLIC)
-    async def part(self, request: Request) -> Response:
+    async def asset(self, request: Request) -> Response:
         """Return a script, style sheet or image of the web UI."""
         return self._file(request, request.captured["name"])
 
     def _file(self, request: Request, name: str) -> Response:
         file = self._files.get(name)
         if file is None:
-            raise NotFound(_NOTHING)
+            raise NotFound(_NOT_FOUND_MESSAGE)
         headers = {"ETag": file.etag, "Cache-Control": "no-cache", "Vary": "Accept"}
-        if for_reading(request.headers, file.etag, None) is Reading.NOT_MODIFIED:
+        if evaluate_read(request.headers, file.etag, None) is ReadOutcome.NOT_MODIFIED:
             return Response(status=304, headers=headers, policy=Policy.PAGE)
         return Response(
             headers={"Content-Type": file.content_type, **headers},

@@ -38,17 +38,17 @@ PARAMETERS = (
     ),
     Parameter("instances", "A comma-separated list of the nodes that store the shards.", text()),
 )
-_HEADER_OF = {
+_HEADER_BY_PARAMETER = {
     "backend": "x-callfs-backend",
     "erasure": "x-callfs-erasure",
     "data_shards": "x-callfs-erasure-data-shards",
     "parity_shards": "x-callfs-erasure-parity-shards",
     "instances": "x-callfs-erasure-instances",
 }
-_HEADERS = frozenset(_HEADER_OF.values())
+_HEADERS = frozenset(_HEADER_BY_PARAMETER.values())
 
 
-class Placements:
+class PlacementValidator:
     """
     A validator of placement options against this node's configuration.
 
@@ -62,7 +62,7 @@ class Placements:
         self._backends = frozenset(backends)
         self._shard_backend = shard_backend
 
-    def of_creation(self, request: Request) -> tuple[str | None, Coding | None]:
+    def for_creation(self, request: Request) -> tuple[str | None, Coding | None]:
         """
         Return the backend and erasure coding that the request specifies for a new file.
 
@@ -75,12 +75,12 @@ class Placements:
         backend = _option(request, "backend")
         if backend is None:
             return None, coding
-        self._available(backend, BACKENDS)
+        self._require_available(backend, BACKENDS)
         if coding is not None and coding.wanted and backend != self._shard_backend:
             raise BadRequest(f"this server does not store shards on the {backend} backend: omit the backend option")
         return backend, coding
 
-    def of_relocation(self, backend: str, instance: str | None) -> str:
+    def for_relocation(self, backend: str, instance: str | None) -> str:
         """
         Validate and return the target backend of a relocation.
 
@@ -92,9 +92,9 @@ class Placements:
             return backend
         if backend == ERASURE and self._shard_backend is not None:
             return backend
-        return self._available(backend, RELOCATION_TARGETS)
+        return self._require_available(backend, RELOCATION_TARGETS)
 
-    def _available(self, backend: str, allowed: tuple[str, ...]) -> str:
+    def _require_available(self, backend: str, allowed: tuple[str, ...]) -> str:
         if backend not in allowed:
             raise BadRequest(f"unknown backend; the valid backends are {', '.join(allowed)}")
         if backend not in self._backends:
@@ -126,22 +126,22 @@ class Placements:
 
     def _coding(self, request: Request) -> Coding | None:
         """Parse the erasure coding options. Errors that would occur on any server are reported first."""
-        said = _option(request, "erasure")
-        wanted = parse_boolean("erasure", said)
+        erasure_option = _option(request, "erasure")
+        enabled = parse_boolean("erasure", erasure_option)
         data_shards = _shards(request, "data_shards")
         parity_shards = _shards(request, "parity_shards")
         if (data_shards or 0) + (parity_shards or 0) > MAX_SHARDS:
             raise BadRequest(f"the sum of data_shards and parity_shards must be at most {MAX_SHARDS}")
         instances = _option(request, "instances")
         options = (data_shards, parity_shards, instances)
-        if not wanted and options == (None, None, None):
-            return None if said is None else NOT_CODED
+        if not enabled and options == (None, None, None):
+            return None if erasure_option is None else NOT_CODED
         if self._shard_backend is None:
             raise BadRequest("erasure coding isn't available on this server: omit the erasure coding options")
-        if said is not None and not wanted:
+        if erasure_option is not None and not enabled:
             raise BadRequest("erasure=false cannot be combined with other erasure coding options")
-        named = () if instances is None else tuple(name.strip() for name in instances.split(","))
-        return Coding(data_shards=data_shards, parity_shards=parity_shards, instances=named)
+        node_ids = () if instances is None else tuple(name.strip() for name in instances.split(","))
+        return Coding(data_shards=data_shards, parity_shards=parity_shards, instances=node_ids)
 
 
 def _shards(request: Request, parameter: str) -> int | None:
@@ -150,5 +150,5 @@ def _shards(request: Request, parameter: str) -> int | None:
 
 
 def _option(request: Request, parameter: str) -> str | None:
-    given = request.header(_HEADER_OF[parameter])
+    given = request.header(_HEADER_BY_PARAMETER[parameter])
     return request.query(parameter) if given is None else given.strip()

@@ -57,7 +57,7 @@ class Manifest(msgspec.Struct, frozen=True):
     shards: list[ShardEntry]
 
 
-def manifest_of(inode: Inode, base_url: str, instance_id: str) -> Manifest:
+def build_manifest(inode: Inode, base_url: str, instance_id: str) -> Manifest:
     """
     Build the shard manifest of a file.
 
@@ -112,8 +112,8 @@ class ShardResource:
         shard = next((each for each in inode.blob.shards if each.index == index), None) if inode.blob else None
         if shard is None:
             raise ShardNotFound("the file has no shard with this index")
-        if (answer := file_download.unchanged(request, inode, derived=True)) is not None:
-            return answer
+        if (response := file_download.not_modified_response(request, inode, derived=True)) is not None:
+            return response
         headers = {
             "Content-Type": DEFAULT_CONTENT_TYPE,
             "Accept-Ranges": "bytes",
@@ -122,10 +122,12 @@ class ShardResource:
         }
         if request.method == "HEAD":
             return Response(headers=headers, content_length=shard.size, policy=Policy.STORED)
-        counts = conditional.range_applies(request.headers, inode.etag, modified_at(inode))
-        parts = ranges.select(request.header("range"), shard.size) if counts else None
+        use_range = conditional.range_applies(request.headers, inode.etag, modified_at(inode))
+        parts = ranges.select(request.header("range"), shard.size) if use_range else None
         reader = await self._filesystem.open_shard(shard)
         if parts is not None:
-            return file_download.partial(reader, headers, parts, shard.size, f"callfs-{request.request_id}")
+            return file_download.partial_response(
+                reader, headers, parts, shard.size, f"callfs-{request.request_id}"
+            )
         body = BlobBody(reader, (ByteRange(0, shard.size),) if shard.size else ())
         return Response(headers=headers, body=body, policy=Policy.STORED)

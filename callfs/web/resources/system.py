@@ -67,7 +67,7 @@ class MetricsResource:
         return await _exposition(request, self._render)
 
 
-class OpenMetricsResource:
+class PublicMetricsResource:
     """
     Prometheus metrics without authentication. This is the only resource served on ``metrics.listen_addr``.
 
@@ -85,7 +85,7 @@ class OpenMetricsResource:
         return await _exposition(request, self._render)
 
 
-class DescriptionResource:
+class OpenAPIResource:
     """
     The OpenAPI description of the API.
 

@@ -24,7 +24,7 @@ _LOCK_TOKEN = re.compile(r"\burn:uuid:[0-9a-f-]{36}\b")
 _SEPARATOR = re.compile(r"[ \t]*,[ \t,]*")
 
 
-class Reading(enum.Enum):
+class ReadOutcome(enum.Enum):
     """The outcome of a conditional GET or HEAD."""
 
     SEND = enum.auto()
@@ -56,7 +56,7 @@ def entity_tags(header: str) -> tuple[str, ...] | None:
     return tuple(tags) or None
 
 
-def for_writing(headers: Mapping[str, str]) -> Preconditions:
+def write_preconditions(headers: Mapping[str, str]) -> Preconditions:
     """
     Parse the preconditions of a mutating request.
 
@@ -68,15 +68,15 @@ def for_writing(headers: Mapping[str, str]) -> Preconditions:
     if_match = headers.get("if-match")
     if_none_match = headers.get("if-none-match")
     if_unmodified_since = headers.get("if-unmodified-since")
-    unwanted = None
+    excluded_tags = None
     if if_none_match is not None:
-        unwanted = entity_tags(if_none_match)
-        if unwanted is None:
+        excluded_tags = entity_tags(if_none_match)
+        if excluded_tags is None:
             raise BadRequest('If-None-Match must be * or a list of entity tags in double quotes, such as "abc"')
     return Preconditions(
         lock_tokens=lock_tokens(headers),
         if_match=None if if_match is None else entity_tags(if_match) or (if_match,),
-        if_none_match=None if unwanted is None else tuple(_weak(tag) for tag in unwanted),
+        if_none_match=None if excluded_tags is None else tuple(_strip_weak_prefix(tag) for tag in excluded_tags),
         # RFC 9110, section 13.1.4: ignore this header if If-Match is present or the date is invalid.
         if_unmodified_since=None
         if if_match is not None or if_unmodified_since is None
@@ -98,7 +98,7 @@ def is_conditional(headers: Mapping[str, str]) -> bool:
     return not _CONDITIONS.isdisjoint(headers)
 
 
-def for_reading(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> Reading:
+def evaluate_read(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> ReadOutcome:
     """
     Evaluate the preconditions of a GET or HEAD for an existing resource (RFC 9110, section 13.2.2).
 
@@ -107,12 +107,12 @@ def for_reading(headers: Mapping[str, str], etag: str | None, modified_at: int |
     :param modified_at: the ``Last-Modified`` timestamp, or ``None`` if there is none.
     :raises PreconditionFailed: ``If-Match`` or ``If-Unmodified-Since`` evaluates to false.
     """
-    if not _still_wanted(headers, etag, modified_at):
+    if not _preconditions_hold(headers, etag, modified_at):
         raise PreconditionFailed("the file has changed: the If-Match or If-Unmodified-Since precondition failed")
-    return Reading.NOT_MODIFIED if _known_already(headers, etag, modified_at) else Reading.SEND
+    return ReadOutcome.NOT_MODIFIED if _is_not_modified(headers, etag, modified_at) else ReadOutcome.SEND
 
 
-def _still_wanted(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
+def _preconditions_hold(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
     if (header := headers.get("if-match")) is not None:
         tags = entity_tags(header) or ()
         return tags == ANY or etag in tags
@@ -122,10 +122,10 @@ def _still_wanted(headers: Mapping[str, str], etag: str | None, modified_at: int
     return True
 
 
-def _known_already(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
+def _is_not_modified(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
     if (header := headers.get("if-none-match")) is not None:
         tags = entity_tags(header) or ()
-        return tags == ANY or (etag is not None and etag in map(_weak, tags))
+        return tags == ANY or (etag is not None and etag in map(_strip_weak_prefix, tags))
     if (header := headers.get("if-modified-since")) is not None and modified_at is not None:
         limit = parse_http_date(header)
         return limit is not None and whole_seconds(modified_at) <= limit
@@ -147,5 +147,5 @@ def range_applies(headers: Mapping[str, str], etag: str | None, modified_at: int
     return modified_at is not None and parse_http_date(text) == whole_seconds(modified_at)
 
 
-def _weak(tag: str) -> str:
+def _strip_weak_prefix(tag: str) -> str:
     return tag.removeprefix("W/")

@@ -26,17 +26,19 @@ _HTTP_DATE = re.compile(
 )
 
 
-_FIRST, _LAST = ((end.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND for end in (datetime.min, datetime.max))
+_MIN_TIMESTAMP, _MAX_TIMESTAMP = (
+    (end.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND for end in (datetime.min, datetime.max)
+)
 
 
-def has_date(instant: int) -> bool:
+def is_representable(timestamp: int) -> bool:
     """Return whether a timestamp is in the years 1 to 9999, the only range that can be formatted."""
-    return _FIRST <= instant <= _LAST
+    return _MIN_TIMESTAMP <= timestamp <= _MAX_TIMESTAMP
 
 
-def rfc3339(instant: int) -> str:
+def rfc3339(timestamp: int) -> str:
     """Format a timestamp in UTC, such as ``2026-01-31T08:15:00.000000Z``. The strings sort chronologically."""
-    second, microsecond = divmod(instant, SECOND)
+    second, microsecond = divmod(timestamp, SECOND)
     day, second = divmod(second, _DAY_SECONDS)
     return f"{_day(day)[0]}T{_time(second)}.{microsecond:06}Z"
 
@@ -55,9 +57,9 @@ def parse_rfc3339(text: str) -> int | None:
         return None
 
 
-def http_date(instant: int) -> str:
+def http_date(timestamp: int) -> str:
     """Format a timestamp, truncated to the second, as an IMF-fixdate (RFC 9110, section 5.6.7)."""
-    return _http_date(instant // SECOND)
+    return _http_date(timestamp // SECOND)
 
 
 @lru_cache(1024)
@@ -101,6 +103,6 @@ def parse_http_date(text: str) -> int | None:
     return (moment - _EPOCH) // _MICROSECOND
 
 
-def whole_seconds(instant: int) -> int:
+def whole_seconds(timestamp: int) -> int:
     """Truncate a timestamp to the one-second resolution of an HTTP date."""
-    return instant - instant % SECOND
+    return timestamp - timestamp % SECOND

@@ -29,7 +29,7 @@ _MEMBER = re.compile(rf"([a-z*][a-z0-9_.*-]*)(?:=({_BARE_ITEM}|{_INNER_LIST}))?{
 _COMMA = re.compile(r"[ \t]*,[ \t]*")
 
 
-def expected(headers: Mapping[str, str]) -> tuple[tuple[str, bytes], ...]:
+def expected_digests(headers: Mapping[str, str]) -> tuple[tuple[str, bytes], ...]:
     """
     Return all digests that the request declares for its body.
 
@@ -43,23 +43,23 @@ def expected(headers: Mapping[str, str]) -> tuple[tuple[str, bytes], ...]:
         found
         for name in ("content-digest", "repr-digest")
         if (header := headers.get(name)) is not None
-        for found in _known(name, header)
+        for found in _supported_digests(name, header)
     ]
     if (header := headers.get("content-md5")) is not None:
-        digests.append(("md5", _decoded("content-md5", header.strip(" \t"), _MD5_BYTES)))
+        digests.append(("md5", _decode_digest("content-md5", header.strip(" \t"), _MD5_BYTES)))
     return tuple(dict.fromkeys(digests))
 
 
-def _known(name: str, header: str) -> Iterator[tuple[str, bytes]]:
-    for key, value in _dictionary(name, header).items():
+def _supported_digests(name: str, header: str) -> Iterator[tuple[str, bytes]]:
+    for key, value in _parse_dictionary(name, header).items():
         if key in _ALGORITHMS:
             algorithm, length = _ALGORITHMS[key]
             if value is None or len(value) < 2 or value[0] != ":":
                 raise _malformed(name)
-            yield algorithm, _decoded(name, value[1:-1], length)
+            yield algorithm, _decode_digest(name, value[1:-1], length)
 
 
-def _dictionary(name: str, header: str) -> dict[str, str | None]:
+def _parse_dictionary(name: str, header: str) -> dict[str, str | None]:
     """Return each member's serialized value by key. The last duplicate wins (RFC 8941, section 3.2)."""
     members: dict[str, str | None] = {}
     text = header.strip(" \t")
@@ -78,7 +78,7 @@ def _dictionary(name: str, header: str) -> dict[str, str | None]:
     return members
 
 
-def _decoded(name: str, text: str, length: int) -> bytes:
+def _decode_digest(name: str, text: str, length: int) -> bytes:
     try:
         value = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):

@@ -20,8 +20,8 @@ from callfs.model import ByteRange
 MAX_RANGES = 16
 
 _SPEC = re.compile(r"([0-9]*)-([0-9]*)")
-_LAST_OFFSET = (1 << 63) - 1
-_MOST_DIGITS = 18
+_MAX_OFFSET = (1 << 63) - 1
+_MAX_DIGITS = 18
 
 
 def select(header: str | None, size: int) -> tuple[ByteRange, ...] | None:
@@ -68,7 +68,7 @@ def _number(digits: str) -> int | None:
     if not digits:
         return None
     significant = digits.lstrip("0") or "0"
-    return int(significant) if len(significant) <= _MOST_DIGITS else _LAST_OFFSET
+    return int(significant) if len(significant) <= _MAX_DIGITS else _MAX_OFFSET
 
 
 def _resolve(first: int | None, last: int | None, size: int) -> ByteRange | None:
@@ -93,7 +93,7 @@ def multipart(
     :param boundary: at most 70 characters that never follow a line break and ``--`` in the file.
     :return: the parts of the body: the ranges, interleaved with framing bytes.
     """
-    pieces: list[bytes | ByteRange] = []
+    parts: list[bytes | ByteRange] = []
     line_end = ""
     for part in ranges:
         head = (
@@ -101,7 +101,7 @@ def multipart(
             f"Content-Type: {content_type}\r\n"
             f"Content-Range: {content_range(part, size)}\r\n\r\n"
         )
-        pieces += [head.encode("latin-1"), part]
+        parts += [head.encode("latin-1"), part]
         line_end = "\r\n"
-    pieces.append(f"\r\n--{boundary}--\r\n".encode("latin-1"))
-    return tuple(pieces)
+    parts.append(f"\r\n--{boundary}--\r\n".encode("latin-1"))
+    return tuple(parts)

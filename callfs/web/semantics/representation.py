@@ -63,7 +63,7 @@ def entry(inode: Inode, instance_id: str) -> Entry:
 
     :param instance_id: this node's ID, which is reported for content that is not stored on a single node's disk.
     """
-    place = placed(inode, instance_id)
+    storage = backend_and_instance(inode, instance_id)
     return Entry(
         name=paths.name(inode.path),
         path=inode.path,
@@ -74,12 +74,12 @@ def entry(inode: Inode, instance_id: str) -> Entry:
         mtime=rfc3339(inode.mtime),
         etag=inode.etag,
         content_type=None if inode.is_directory else content_type_of(inode),
-        backend=place and place[0],
-        instance_id=place and place[1],
+        backend=storage and storage[0],
+        instance_id=storage and storage[1],
     )
 
 
-def placed(inode: Inode, instance_id: str) -> tuple[str, str] | None:
+def backend_and_instance(inode: Inode, instance_id: str) -> tuple[str, str] | None:
     """Return the backend and instance ID of a file's content, or ``None`` for a directory."""
     if inode.blob is None:
         return None
@@ -119,23 +119,23 @@ def storable_content_type(text: str | None) -> str | None:
     return stripped
 
 
-KEPT_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control")
+STORED_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control")
 """The upload headers, other than ``Content-Type``, that are stored with a file and sent with every download."""
-_KEPT_NAMES = frozenset(name.lower() for name in KEPT_HEADERS)
-MOST_KEPT_CHARACTERS = 1024
+_STORED_HEADER_NAMES = frozenset(name.lower() for name in STORED_HEADERS)
+MAX_STORED_HEADER_CHARACTERS = 1024
 
 
-def kept_headers(request: Mapping[str, str]) -> dict[str, str] | None:
+def stored_headers(request: Mapping[str, str]) -> dict[str, str] | None:
     """Return the upload headers to store with the file, omitting any that could not be served later."""
-    if _KEPT_NAMES.isdisjoint(request):
+    if _STORED_HEADER_NAMES.isdisjoint(request):
         return None
-    found = {name.lower(): request.get(name.lower(), "").strip() for name in KEPT_HEADERS}
-    return {name: value for name, value in found.items() if value and servable(value)} or None
+    found = {name.lower(): request.get(name.lower(), "").strip() for name in STORED_HEADERS}
+    return {name: value for name, value in found.items() if value and is_safe_header_value(value)} or None
 
 
-def servable(value: str) -> bool:
+def is_safe_header_value(value: str) -> bool:
     """Return whether a string is safe to send later as a header value."""
-    return len(value) <= MOST_KEPT_CHARACTERS and value.isascii() and value.isprintable()
+    return len(value) <= MAX_STORED_HEADER_CHARACTERS and value.isascii() and value.isprintable()
 
 
 def modified_at(inode: Inode) -> int:
@@ -167,11 +167,11 @@ def validators(inode: Inode) -> dict[str, str]:
 def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     """Return all of a file's representation headers except ``Content-Length``, which the transport sets."""
     headers = {"Content-Type": content_type_of(inode), "Accept-Ranges": "bytes"}
-    kept = inode.headers or {}
-    headers |= {name: kept[name.lower()] for name in KEPT_HEADERS if name.lower() in kept}
+    stored = inode.headers or {}
+    headers |= {name: stored[name.lower()] for name in STORED_HEADERS if name.lower() in stored}
     headers |= validators(inode) | common_headers(inode)
-    if (place := placed(inode, instance_id)) is not None:
-        headers |= {"X-CallFS-Backend": place[0], "X-CallFS-Instance-ID": place[1]}
+    if (storage := backend_and_instance(inode, instance_id)) is not None:
+        headers |= {"X-CallFS-Backend": storage[0], "X-CallFS-Instance-ID": storage[1]}
     if inode.blob is not None:
         headers["Repr-Digest"] = repr_digest(inode.blob.sha256)
     return headers | tolerance_header(inode)
@@ -192,8 +192,10 @@ def attachment(name: str) -> str:
     Clients that do not support ``filename*``, such as ``curl -OJ``, use ``filename``, which is an ASCII
     approximation of the name.
     """
-    bare = "".join(sign for sign in unicodedata.normalize("NFKD", name) if not unicodedata.combining(sign))
-    plain = _NOT_PLAIN.sub("_", bare)
+    unaccented = "".join(
+        character for character in unicodedata.normalize("NFKD", name) if not unicodedata.combining(character)
+    )
+    plain = _NOT_PLAIN.sub("_", unaccented)
     return f"attachment; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe=_ATTR_CHARS)}"
 
 
@@ -215,7 +217,7 @@ def location(inode: Inode) -> str:
 _encoder = msgspec.json.Encoder()
 
 
-def encoded(inodes: Iterable[Inode], instance_id: str) -> list[bytes]:
+def encode_entries(inodes: Iterable[Inode], instance_id: str) -> list[bytes]:
     """Encode the listing entry of each inode as a single line of JSON."""
     return [_encoder.encode(entry(inode, instance_id)) for inode in inodes]
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.types import ExpectedDigest
-from callfs.web.semantics.dates import has_date, parse_rfc3339
+from callfs.web.semantics.dates import is_representable, parse_rfc3339
 
 VERSION = "1.0.0"
 EXTENSIONS = "creation,creation-defer-length,creation-with-upload,expiration,termination,checksum,concatenation"
@@ -33,7 +33,7 @@ def capabilities(max_bytes: int) -> dict[str, str]:
     }
 
 
-def number(name: str, text: str | None) -> int:
+def parse_byte_count(name: str, text: str | None) -> int:
     """
     Parse a header whose value is a byte count.
 
@@ -44,7 +44,7 @@ def number(name: str, text: str | None) -> int:
     return int(text)
 
 
-def announced_length(headers: Mapping[str, str]) -> int | None:
+def declared_length(headers: Mapping[str, str]) -> int | None:
     """
     Return the length of a new upload, or ``None`` if the client defers it.
 
@@ -52,7 +52,7 @@ def announced_length(headers: Mapping[str, str]) -> int | None:
     """
     length, deferred = headers.get("upload-length"), headers.get("upload-defer-length")
     if deferred is None:
-        return number("Upload-Length", length)
+        return parse_byte_count("Upload-Length", length)
     if deferred.strip(" \t") != "1" or length is not None:
         raise BadRequest(
             "send either Upload-Length with the size of the upload, or Upload-Defer-Length: 1 to specify it later"
@@ -60,7 +60,7 @@ def announced_length(headers: Mapping[str, str]) -> int | None:
     return None
 
 
-def checksum(text: str | None) -> ExpectedDigest | None:
+def parse_checksum(text: str | None) -> ExpectedDigest | None:
     """
     Parse ``Upload-Checksum``.
 
@@ -77,7 +77,7 @@ def checksum(text: str | None) -> ExpectedDigest | None:
         raise BadRequest("Upload-Checksum: the checksum isn't base64") from None
 
 
-def metadata(text: str | None) -> dict[str, str]:
+def parse_metadata(text: str | None) -> dict[str, str]:
     """
     Parse ``Upload-Metadata``, a list of keys with base64 values. Empty values are treated as absent.
 
@@ -99,31 +99,31 @@ def metadata(text: str | None) -> dict[str, str]:
     return found
 
 
-def path_of(said: Mapping[str, str]) -> str:
+def destination_path(fields: Mapping[str, str]) -> str:
     """
     Return the destination: ``path``, or ``directory`` plus ``relativePath``, ``filename`` or ``name``.
 
     :raises BadRequest: none of these fields is present, or the path refers to a directory.
     :raises callfs.errors.InvalidPath: see :func:`callfs.paths.canonical`.
     """
-    whole = said.get("path")
-    if whole is None:
-        relative = said.get("relativePath", "null").lstrip("/")
+    full_path = fields.get("path")
+    if full_path is None:
+        relative = fields.get("relativePath", "null").lstrip("/")
         # Uppy sends every field as a string, so a field without a value arrives as "null".
-        name = (relative if relative != "null" else "") or said.get("filename") or said.get("name")
+        name = (relative if relative != "null" else "") or fields.get("filename") or fields.get("name")
         if not name:
             raise BadRequest(
                 "Upload-Metadata must specify the destination, in base64: either path (the full path), or "
                 "filename and directory"
             )
-        whole = f"{said.get('directory', '')}/{name}"
-    path = paths.canonical(whole)
-    if path == paths.ROOT or paths.indicates_directory(whole):
+        full_path = f"{fields.get('directory', '')}/{name}"
+    path = paths.canonical(full_path)
+    if path == paths.ROOT or paths.indicates_directory(full_path):
         raise BadRequest("an upload creates a file, but its path refers to a directory")
     return path
 
 
-def instant(text: str | None) -> int | None:
+def parse_mtime(text: str | None) -> int | None:
     """
     Parse ``mtime``, which is an RFC 3339 date-time or, as in JavaScript, milliseconds since 1970.
 
@@ -132,6 +132,6 @@ def instant(text: str | None) -> int | None:
     if text is None:
         return None
     found = int(float(text) * 1000) if _MILLISECONDS.fullmatch(text) else parse_rfc3339(text)
-    if found is None or not has_date(found):
+    if found is None or not is_representable(found):
         raise BadRequest("mtime in Upload-Metadata must be an RFC 3339 date and time, or milliseconds since 1970")
     return found

@@ -20,13 +20,13 @@ _END_64, _LOCATOR_64 = struct.Struct("<4sQ2H2L4Q"), struct.Struct("<4sLQL")
 _END = struct.Struct("<4s4H2LH")
 _TIME = struct.Struct("<HHBl")
 
-_OLDEST_READER, _READER_64 = 20, 45
+_VERSION_DEFAULT, _VERSION_ZIP64 = 20, 45
 _MADE_ON_UNIX = 3 << 8
-_UTF_8, _CHECKSUM_BEHIND = 0x800, 0x8
-_IN_64_BITS, _COUNT_IN_64_BITS = 0xFFFF_FFFF, 0xFFFF
+_UTF_8, _HAS_DATA_DESCRIPTOR = 0x800, 0x8
+_ZIP64_SENTINEL, _ZIP64_COUNT_SENTINEL = 0xFFFF_FFFF, 0xFFFF
 """Sentinel values indicating that the real value is in a ZIP64 field."""
-_FOLDER, _FILE, _DOS_FOLDER = 0o040000, 0o100000, 0x10
-_PIECE_BYTES = 256 * 1024
+_DIRECTORY, _FILE, _DOS_DIRECTORY = 0o040000, 0o100000, 0x10
+_CHUNK_BYTES = 256 * 1024
 
 
 class ZipStream:
@@ -38,8 +38,8 @@ class ZipStream:
     :param start_offset: the number of bytes that precede the archive in the same file.
     """
 
-    def __init__(self, begins_at: int = 0) -> None:
-        self._offset = begins_at
+    def __init__(self, start_offset: int = 0) -> None:
+        self._offset = start_offset
         self._count = 0
         self._directory_bytes = 0
         self._compressor = zlib.compressobj(1)
@@ -47,105 +47,103 @@ class ZipStream:
         self._entry = _Entry(b"", 0, 0, 0, 0)
         self._size = self._checksum = 0
 
-    def folder(self, name: str, mode: int, changed_at: float) -> bytes:
+    def add_directory(self, name: str, mode: int, mtime: float) -> bytes:
         """
         Add a directory.
 
         :param name: the path in the archive, with ``/`` as the separator and a trailing ``/``.
         :param mtime: the modification time, in seconds since 1970.
         """
-        entry = _Entry(name.encode(), (_FOLDER | mode) << 16 | _DOS_FOLDER, changed_at, 0, self._offset)
-        self._list(entry, 0, 0)
-        return self._written(entry.header())
+        entry = _Entry(name.encode(), (_DIRECTORY | mode) << 16 | _DOS_DIRECTORY, mtime, 0, self._offset)
+        self._add_central_record(entry, 0, 0)
+        return self._emit(entry.header())
 
-    def begin(self, name: str, mode: int, changed_at: float, size: int) -> bytes:
+    def begin(self, name: str, mode: int, mtime: float, size: int) -> bytes:
         """
         Begin a file. The other parameters are those of :meth:`add_directory`.
 
         :param size: the expected size in bytes, if known.
         """
-        entry = _Entry(name.encode(), (_FILE | mode) << 16, changed_at, size, self._offset, _CHECKSUM_BEHIND)
+        entry = _Entry(name.encode(), (_FILE | mode) << 16, mtime, size, self._offset, _HAS_DATA_DESCRIPTOR)
         self._entry, self._size, self._checksum = entry, 0, 0
-        return self._written(entry.header())
+        return self._emit(entry.header())
 
     def add(self, data: bytes) -> bytes:
         """Append content to the current file."""
         self._size += len(data)
         self._checksum = zlib.crc32(data, self._checksum)
-        return self._written(data)
+        return self._emit(data)
 
     def end(self) -> bytes:
         """End the current file."""
-        self._list(self._entry, self._size, self._checksum)
-        form = _DESCRIPTOR_64 if self._entry.is_large else _DESCRIPTOR
-        return self._written(form.pack(b"PK\7\10", self._checksum, self._size, self._size))
+        self._add_central_record(self._entry, self._size, self._checksum)
+        descriptor = _DESCRIPTOR_64 if self._entry.is_large else _DESCRIPTOR
+        return self._emit(descriptor.pack(b"PK\7\10", self._checksum, self._size, self._size))
 
     def finish(self) -> Iterator[bytes]:
         """Yield the central directory and end records, without which readers reject the archive as incomplete."""
         self._directory.append(self._compressor.flush())
-        unpacked = zlib.decompressobj()
-        for piece in self._directory:
-            rest = piece
+        decompressor = zlib.decompressobj()
+        for chunk in self._directory:
+            rest = chunk
             while rest:
-                yield unpacked.decompress(rest, _PIECE_BYTES)
-                rest = unpacked.unconsumed_tail
-        yield unpacked.flush()
-        yield self._end()
+                yield decompressor.decompress(rest, _CHUNK_BYTES)
+                rest = decompressor.unconsumed_tail
+        yield decompressor.flush()
+        yield self._end_records()
 
-    def _written(self, data: bytes) -> bytes:
+    def _emit(self, data: bytes) -> bytes:
         self._offset += len(data)
         return data
 
-    def _list(self, entry: _Entry, size: int, checksum: int) -> None:
-        listed = entry.listed(size, checksum)
+    def _add_central_record(self, entry: _Entry, size: int, checksum: int) -> None:
+        record = entry.central_record(size, checksum)
         self._count += 1
-        self._directory_bytes += len(listed)
-        if packed := self._compressor.compress(listed):
-            self._directory.append(packed)
+        self._directory_bytes += len(record)
+        if compressed := self._compressor.compress(record):
+            self._directory.append(compressed)
 
-    def _end(self) -> bytes:
+    def _end_records(self) -> bytes:
         start, size, count = self._offset, self._directory_bytes, self._count
         end = b""
-        if max(start, size) >= _IN_64_BITS or count >= _COUNT_IN_64_BITS:
-            version = _READER_64
+        if max(start, size) >= _ZIP64_SENTINEL or count >= _ZIP64_COUNT_SENTINEL:
+            version = _VERSION_ZIP64
             end = _END_64.pack(b"PK\6\6", _END_64.size - 12, version, version, 0, 0, count, count, size, start)
             end += _LOCATOR_64.pack(b"PK\6\7", 0, start + size, 1)
-        count = min(count, _COUNT_IN_64_BITS)
-        place = min(size, _IN_64_BITS), min(start, _IN_64_BITS)
-        return end + _END.pack(b"PK\5\6", 0, 0, count, count, *place, 0)
+        count = min(count, _ZIP64_COUNT_SENTINEL)
+        size_and_offset = min(size, _ZIP64_SENTINEL), min(start, _ZIP64_SENTINEL)
+        return end + _END.pack(b"PK\5\6", 0, 0, count, count, *size_and_offset, 0)
 
 
 class _Entry:
     """The metadata of a file or directory, for its local header and its central directory record."""
 
-    def __init__(
-        self, name: bytes, attributes: int, changed_at: float, size: int, offset: int, flags: int = 0
-    ) -> None:
+    def __init__(self, name: bytes, attributes: int, mtime: float, size: int, offset: int, flags: int = 0) -> None:
         self._name = name
         self._attributes = attributes
         self._offset = offset
         self._flags = flags | _UTF_8
-        self._times = _dos_time(changed_at)
+        self._times = _dos_time(mtime)
         # DOS timestamps have no time zone, so add Info-ZIP's extended timestamp, which is in UTC.
-        self._more = _TIME.pack(0x5455, 5, 1, int(changed_at)) if 0 <= changed_at < 1 << 31 else b""
-        self.is_large = size >= _IN_64_BITS
+        self._extra = _TIME.pack(0x5455, 5, 1, int(mtime)) if 0 <= mtime < 1 << 31 else b""
+        self.is_large = size >= _ZIP64_SENTINEL
 
     def header(self) -> bytes:
         """Return the local file header."""
-        more, sizes, version = self._more, 0, _OLDEST_READER
+        extra, sizes, version = self._extra, 0, _VERSION_DEFAULT
         if self.is_large:
-            more, sizes, version = struct.pack("<HHQQ", 1, 16, 0, 0) + more, _IN_64_BITS, _READER_64
-        lengths = len(self._name), len(more)
+            extra, sizes, version = struct.pack("<HHQQ", 1, 16, 0, 0) + extra, _ZIP64_SENTINEL, _VERSION_ZIP64
+        lengths = len(self._name), len(extra)
         head = _LOCAL.pack(b"PK\3\4", version, self._flags, 0, *self._times, 0, sizes, sizes, *lengths)
-        return head + self._name + more
+        return head + self._name + extra
 
-    def listed(self, size: int, checksum: int) -> bytes:
+    def central_record(self, size: int, checksum: int) -> bytes:
         """Return the central directory record."""
-        large = [size, size] if size >= _IN_64_BITS else []
-        large += [self._offset] if self._offset >= _IN_64_BITS else []
-        more = (struct.pack(f"<HH{len(large)}Q", 1, 8 * len(large), *large) if large else b"") + self._more
-        version = _READER_64 if large or self.is_large else _OLDEST_READER
-        size, offset = min(size, _IN_64_BITS), min(self._offset, _IN_64_BITS)
+        large = [size, size] if size >= _ZIP64_SENTINEL else []
+        large += [self._offset] if self._offset >= _ZIP64_SENTINEL else []
+        extra = (struct.pack(f"<HH{len(large)}Q", 1, 8 * len(large), *large) if large else b"") + self._extra
+        version = _VERSION_ZIP64 if large or self.is_large else _VERSION_DEFAULT
+        size, offset = min(size, _ZIP64_SENTINEL), min(self._offset, _ZIP64_SENTINEL)
         head = _CENTRAL.pack(
             b"PK\1\2",
             _MADE_ON_UNIX | version,
@@ -157,18 +155,18 @@ class _Entry:
             size,
             size,
             len(self._name),
-            len(more),
+            len(extra),
             0,
             0,
             0,
             self._attributes,
             offset,
         )
-        return head + self._name + more
+        return head + self._name + extra
 
 
-def _dos_time(changed_at: float) -> tuple[int, int]:
+def _dos_time(mtime: float) -> tuple[int, int]:
     """Return the 16-bit DOS time and date, which have a two-second resolution and cover 1980 to 2107."""
     oldest, newest = datetime(1980, 1, 1, tzinfo=UTC), datetime(2107, 12, 31, tzinfo=UTC)
-    at = datetime.fromtimestamp(min(max(changed_at, oldest.timestamp()), newest.timestamp()), UTC)
+    at = datetime.fromtimestamp(min(max(mtime, oldest.timestamp()), newest.timestamp()), UTC)
     return at.hour << 11 | at.minute << 5 | at.second // 2, (at.year - 1980) << 9 | at.month << 5 | at.day

@@ -9,7 +9,7 @@ The maximum number of stream resets per window, since each wastes work (Rapid Re
 are legitimate: media players cancel requests when seeking.
 """
 
-MAX_IDLE_FRAMES = 1000
+MAX_OVERHEAD_FRAMES = 1000
 """The maximum number of frames per window that cost work but carry no data: SETTINGS, PING and empty DATA."""
 
 
@@ -20,14 +20,14 @@ class FloodGuard:
     :param limit: the maximum number of events per window.
     """
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self._count = 0
-        self._began_at = 0.0
+        self._window_start = 0.0
 
     def count(self, now_seconds: float) -> bool:
         """Count an event, and return whether it exceeds the limit."""
-        if now_seconds - self._began_at > WINDOW_SECONDS:
-            self._began_at, self._count = now_seconds, 0
+        if now_seconds - self._window_start > WINDOW_SECONDS:
+            self._window_start, self._count = now_seconds, 0
         self._count += 1
-        return self._count > self._most
+        return self._count > self._limit

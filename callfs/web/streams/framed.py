@@ -10,7 +10,7 @@ from callfs.backends.interfaces import DetachedSocket
 from callfs.web.http.context import Upgraded
 
 
-class Framed:
+class FramedTransport:
     """A mixin for a :class:`callfs.web.http.exchange.ExchangeTransport` whose output is framed in user space."""
 
     bytes_sent: int
@@ -23,7 +23,7 @@ class Framed:
         """Return ``None``, because framed output cannot use ``sendfile``."""
         return None
 
-    def relays(self) -> bool:
+    def can_splice(self) -> bool:
         """Return false, because framed output cannot use ``splice``."""
         return False
 

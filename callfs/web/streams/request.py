@@ -29,7 +29,7 @@ _VALUE = re.compile(VALUE)
 _METHOD = re.compile(TOKEN)
 _TARGET = re.compile(rb"\*|/(?:" + TARGET + rb")?")
 _PSEUDO = (b":method", b":scheme", b":authority", b":path")
-_OF_THE_CONNECTION = frozenset(
+_CONNECTION_SPECIFIC = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
 """Connection-specific HTTP/1 headers, which could enable request smuggling through a proxy (section 8.2.2)."""
@@ -85,7 +85,7 @@ def _check_field(name: bytes, value: bytes) -> None:
     if (
         _NAME.fullmatch(name) is None
         or _VALUE.fullmatch(value) is None
-        or name in _OF_THE_CONNECTION
+        or name in _CONNECTION_SPECIFIC
         or (name == b"te" and value != b"trailers")
     ):
         raise BadRequest("a request header is malformed or is only valid in HTTP/1")
@@ -95,9 +95,9 @@ def _host(authority: bytes | None, headers: dict[str, str]) -> str:
     """
     Return the host. ``:authority`` replaces ``Host``, and they must match if both are present (section 8.3.1).
     """
-    said = headers.get("host")
-    host = said if authority is None else authority.decode("latin-1")
-    if not host or not is_host(host) or (said is not None and said != host):
+    host_header = headers.get("host")
+    host = host_header if authority is None else authority.decode("latin-1")
+    if not host or not is_host(host) or (host_header is not None and host_header != host):
         raise BadRequest("the request's host is missing, malformed or ambiguous")
     headers["host"] = host
     return host

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 
 
-class Reset(enum.Enum):
+class ResetReason(enum.Enum):
     """The reason for a stream reset. Each HTTP version maps it to its own error code."""
 
     UNWANTED = enum.auto()

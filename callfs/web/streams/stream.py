@@ -22,24 +22,24 @@ from twisted.internet.defer import Deferred
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.runtime.deferreds import returns_deferred
-from callfs.web.http.access_log import report_refusal
+from callfs.web.http.access_log import report_rejection
 from callfs.web.http.context import Context
 from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange, error_as_response
 from callfs.web.http.headers import header_fields, lower_case, static_fields
-from callfs.web.http.idle_timer import IdleTimer, ReaderTimer
+from callfs.web.http.idle_timer import IdleTimer, SlowReaderTimer
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.request_head import RequestHead
-from callfs.web.http.response_body import SMALL_BODY_BYTES, ResponseHead, head_of, send_at_once
-from callfs.web.streams.framed import Framed
-from callfs.web.streams.reset import Reset
+from callfs.web.http.response_body import SMALL_BODY_BYTES, ResponseHead, head_of, try_send_immediately
+from callfs.web.streams.framed import FramedTransport
+from callfs.web.streams.reset import ResetReason
 
 MAX_STREAMS = 100
 """The maximum number of concurrent requests. Each counts until its exchange ends, even if the client reset it."""
 
-QUEUE_BYTES = 256 * 1024
+MAX_QUEUED_BYTES = 256 * 1024
 """The amount of queued response data at which the route has to wait."""
 
-TURN_BYTES = 64 * 1024
+QUANTUM_BYTES = 64 * 1024
 """The maximum number of bytes that a stream sends before yielding to the next stream."""
 
 RESET_AFTER_SECONDS = 0.5
@@ -48,7 +48,7 @@ The delay between a response and the reset that declines the rest of the request
 both arrive together, curl 7.88 discards the unread response.
 """
 
-_NO_LENGTH = 204
+_NO_CONTENT = 204
 
 
 class Connection(Protocol):
@@ -62,32 +62,32 @@ class Connection(Protocol):
     def send_data(self, stream_id: int, data: bytes | memoryview, is_last: bool) -> None:
         """Send data, which must fit within :meth:`send_window`."""
 
-    def credit(self, stream_id: int) -> int:
+    def send_window(self, stream_id: int) -> int:
         """Return the maximum number of bytes that can be sent in the next frame."""
 
-    def has_data(self, stream: Stream, first: bool = False) -> None:
+    def schedule(self, stream: Stream, first: bool = False) -> None:
         """Schedule a stream for sending. ``first`` puts it at the front of the queue."""
 
-    def reset(self, stream_id: int, why: Reset) -> None:
+    def reset(self, stream_id: int, reason: ResetReason) -> None:
         """Reset a stream."""
 
-    def widen(self, stream: Stream) -> None:
+    def enlarge_window(self, stream: Stream) -> None:
         """Enlarge a stream's receive window, unless too many streams already have a large one."""
 
-    def give_credit(self, count: int, stream_id: int) -> None:
+    def release_credit(self, count: int, stream_id: int) -> None:
         """Return ``count`` bytes of flow-control credit to the client."""
 
-    def throw_away(self, count: int) -> None:
+    def release_connection_credit(self, count: int) -> None:
         """Return the credit for discarded data to the connection window, but not to the stream's window."""
 
     def stream_ended(self, stream: Stream) -> None:
         """Remove a stream once its exchange has ended and its send queue is closed."""
 
-    async def all_taken(self, stream_id: int) -> bool:
+    async def wait_until_acked(self, stream_id: int) -> bool:
         """Wait until the client has acknowledged all data sent. Return false if it never will."""
 
 
-class Stream(Framed):
+class Stream(FramedTransport):
     """
     One request and its response.
 
@@ -103,9 +103,9 @@ class Stream(Framed):
         self.peer_host = connection.peer_host
         self.secure = True
         self.bytes_sent = 0
-        self.begun = False
-        self.was_cut = False
-        self.is_waiting = False
+        self.headers_sent = False
+        self.was_aborted = False
+        self.is_blocked = False
         """Whether the stream has data to send but is blocked by flow control."""
 
         self._connection = connection
@@ -113,21 +113,21 @@ class Stream(Framed):
         self._head: RequestHead | None = None
         self._exchange: Exchange | None = None
         self._is_started = False
-        self._declared: int | None = None
+        self._declared_length: int | None = None
         self._received = 0
-        self._request_over = not has_body
+        self._request_ended = not has_body
         self._fields: list[tuple[str, str]] | None = None
         self._queue: deque[memoryview] = deque()
         self._queued = 0
-        self._owed: int | None = None
+        self._remaining: int | None = None
         self._complete = False
-        self._sent_whole = False
+        self._fully_sent = False
         self._closed = False
-        self._room: Deferred[None] | None = None
-        self._out: Deferred[None] = Deferred()
-        self._read_timer = IdleTimer(context.clock, self._read_expired)
-        self._write_timer = ReaderTimer(
-            context.clock, self.abort, lambda: self.bytes_sent - self._queued, context.settings.slowest_reader
+        self._drain_waiter: Deferred[None] | None = None
+        self._sending_done: Deferred[None] = Deferred()
+        self._read_timer = IdleTimer(context.clock, self._read_timed_out)
+        self._write_timer = SlowReaderTimer(
+            context.clock, self.abort, lambda: self.bytes_sent - self._queued, context.settings.min_read_rate
         )
 
     # Request.
@@ -135,7 +135,7 @@ class Stream(Framed):
     def begin_exchange(self, head: RequestHead) -> None:
         """Create the exchange. Call :meth:`start` after handling all events that arrived with the head."""
         self._head = head
-        self._declared = head.body_length
+        self._declared_length = head.body_length
         self._exchange = Exchange(self._context, self, head, BodyStream(head.body_length, self))
 
     def start(self) -> None:
@@ -144,44 +144,44 @@ class Stream(Framed):
             self._is_started = True
             self._exchange.start()
 
-    def refuse(self, error: CallFSError) -> None:
+    def reject(self, error: CallFSError) -> None:
         """Send an error response for an unacceptable request. Other streams are unaffected."""
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
         response = error_as_response(error)
-        send_at_once(self, head_of(response, request_id, ""))
-        report_refusal(self._context, request_id, response.status, self.bytes_sent, self.peer_host)
+        try_send_immediately(self, head_of(response, request_id, ""))
+        report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host)
         self.exchange_ended()
 
     def received(self, data: bytes, last: bool) -> None:
         """Handle request body data, discarding it if it is no longer needed."""
-        if self._sent_whole:
-            self._connection.throw_away(len(data))
-            self._request_over = self._request_over or last
+        if self._fully_sent:
+            self._connection.release_connection_credit(len(data))
+            self._request_ended = self._request_ended or last
             if last:
                 self._end()
             return
-        if self._exchange is None or self._request_over:
-            self.taken(len(data))
+        if self._exchange is None or self._request_ended:
+            self.consumed(len(data))
             return
         self._received += len(data)
         body = self._exchange.body
-        if self._declared is not None and self._received > self._declared:
-            self.taken(len(data))
-            self._end_body(BadRequest("the body is longer than its Content-Length"))
-        elif last and self._declared is not None and self._received < self._declared:
-            self.taken(len(data))
-            self._end_body(BadRequest("the request ended before its body was complete"))
+        if self._declared_length is not None and self._received > self._declared_length:
+            self.consumed(len(data))
+            self._fail_body(BadRequest("the body is longer than its Content-Length"))
+        elif last and self._declared_length is not None and self._received < self._declared_length:
+            self.consumed(len(data))
+            self._fail_body(BadRequest("the request ended before its body was complete"))
         else:
-            self._request_over = last
+            self._request_ended = last
             body.received(data, last)
 
     def request_ended(self) -> None:
         """Handle the end of the request."""
-        if not self._request_over:
+        if not self._request_ended:
             self.received(b"", True)
 
-    def _end_body(self, error: CallFSError) -> None:
-        self._request_over = True
+    def _fail_body(self, error: CallFSError) -> None:
+        self._request_ended = True
         if self._exchange is not None:
             self._exchange.body.fail(error)
 
@@ -192,9 +192,9 @@ class Stream(Framed):
             if not self._is_started and self._exchange is not None:
                 self._exchange.body.discard()
                 self._exchange = None
-            self._tell_exchange()
+            self._notify_exchange()
 
-    def _tell_exchange(self) -> None:
+    def _notify_exchange(self) -> None:
         if self._exchange is not None:
             self._exchange.connection_lost()
         else:
@@ -202,13 +202,13 @@ class Stream(Framed):
 
     # Implementation of callfs.web.http.request_body.BodySource.
 
-    def ask_for_body(self) -> None:
+    def body_requested(self) -> None:
         """Respond to ``Expect: 100-continue`` and enlarge the receive window, because the route needs the body."""
-        if self._closed or self._request_over:
+        if self._closed or self._request_ended:
             return
-        if self._head is not None and self._head.expects_continue and not self._received and not self.begun:
+        if self._head is not None and self._head.expects_continue and not self._received and not self.headers_sent:
             self._connection.send_headers(self.id, [(":status", "100")], False)
-        self._connection.widen(self)
+        self._connection.enlarge_window(self)
 
     def pause_body(self) -> None:
         """Do nothing. Flow control throttles the client."""
@@ -216,23 +216,23 @@ class Stream(Framed):
     def resume_body(self) -> None:
         """Do nothing; see :meth:`pause_body`."""
 
-    def taken(self, count: int) -> None:
+    def consumed(self, count: int) -> None:
         """Return ``count`` bytes of flow-control credit to the client."""
-        self._connection.give_credit(count, self.id)
+        self._connection.release_credit(count, self.id)
 
-    def wait_for_body(self, waiting: bool) -> None:
+    def set_waiting_for_body(self, waiting: bool) -> None:
         """Run the read timeout only while the route is waiting for data."""
         if waiting and not self._closed:
             self._read_timer.start(self._context.settings.read_timeout_seconds)
-        elif not self._sent_whole:
+        elif not self._fully_sent:
             self._read_timer.stop()
 
-    def _read_expired(self) -> None:
-        if self._sent_whole:
-            self._connection.reset(self.id, Reset.UNWANTED)
+    def _read_timed_out(self) -> None:
+        if self._fully_sent:
+            self._connection.reset(self.id, ResetReason.UNWANTED)
             self._end()
             return
-        self._end_body(RequestTimeout("timed out waiting for the request body"))
+        self._fail_body(RequestTimeout("timed out waiting for the request body"))
 
     # Implementation of callfs.web.http.response_body.ResponseStream.
 
@@ -248,58 +248,58 @@ class Stream(Framed):
             ("x-request-id", head.request_id),
             *header_fields(response.headers),
         ]
-        if head.length is not None and response.status != _NO_LENGTH:
+        if head.length is not None and response.status != _NO_CONTENT:
             fields.append(("content-length", str(head.length)))
-        self._owed = head.length if head.has_body else 0
-        self.begun = True
+        self._remaining = head.length if head.has_body else 0
+        self.headers_sent = True
         self._fields = fields
         self._enqueue(first)
 
     def write(self, data: bytes) -> None:
         """Queue more body data."""
         self._enqueue(data)
-        self._connection.has_data(self)
+        self._connection.schedule(self)
 
     def _enqueue(self, data: bytes) -> None:
         if self._closed or not data:
             return
         self.bytes_sent += len(data)
         self._queued += len(data)
-        if self._owed is not None:
-            self._owed -= len(data)
+        if self._remaining is not None:
+            self._remaining -= len(data)
         self._queue.append(memoryview(data))
 
     def drained(self) -> Deferred[None] | None:
         """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
-        self._connection.has_data(self)
-        if self._queued < QUEUE_BYTES or self._closed:
+        self._connection.schedule(self)
+        if self._queued < MAX_QUEUED_BYTES or self._closed:
             return None
-        self._room = Deferred()
-        return self._room
+        self._drain_waiter = Deferred()
+        return self._drain_waiter
 
     def end(self) -> None:
         """Mark the body as complete. Reset the stream if the body does not match its declared length."""
-        if self._owed:
+        if self._remaining:
             self.abort()
             return
         self._complete = True
-        self._connection.has_data(self, first=self.bytes_sent <= SMALL_BODY_BYTES)
+        self._connection.schedule(self, first=self.bytes_sent <= SMALL_BODY_BYTES)
 
     @returns_deferred
-    async def taken_whole(self) -> bool:
+    async def wait_until_acked(self) -> bool:
         """Fire with true once the client has acknowledged the last byte, or with false if it never will."""
-        await self._out
-        return self._sent_whole and await self._connection.all_taken(self.id)
+        await self._sending_done
+        return self._fully_sent and await self._connection.wait_until_acked(self.id)
 
     def abort(self) -> None:
         """Reset the stream, so that the client cannot mistake a partial response for a complete one."""
         if self._closed:
             return
-        self.was_cut = True
-        self._connection.reset(self.id, Reset.FAILED if self._exchange else Reset.CANCELLED)
+        self.was_aborted = True
+        self._connection.reset(self.id, ResetReason.FAILED if self._exchange else ResetReason.CANCELLED)
         self._close()
         # Notify the exchange later, because it may be the caller.
-        self._context.clock.callLater(0, self._tell_exchange)
+        self._context.clock.callLater(0, self._notify_exchange)
 
     def exchange_ended(self) -> None:
         """Handle the end of the exchange. Queued data is still sent."""
@@ -311,35 +311,35 @@ class Stream(Framed):
         self._connection.stream_ended(self)
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the exchange has ended and nothing remains to be sent."""
         return self._closed and self._exchange is None
 
     # Output scheduling.
 
-    def take_turn(self) -> bool:
+    def send_queued(self) -> bool:
         """Send up to :data:`QUANTUM_BYTES` from the queue, and return whether the stream can send more."""
-        if self._closed or self._sent_whole or not self.begun:
+        if self._closed or self._fully_sent or not self.headers_sent:
             return False
         self._send_fields()
-        credit = TURN_BYTES
-        while self._queue and credit > 0:
-            room = min(credit, self._connection.credit(self.id))
-            if room <= 0:
-                self._wait_for_credit()
+        budget = QUANTUM_BYTES
+        while self._queue and budget > 0:
+            window = min(budget, self._connection.send_window(self.id))
+            if window <= 0:
+                self._wait_for_window()
                 return False
-            piece = self._queue.popleft()
-            if len(piece) > room:
-                self._queue.appendleft(piece[room:])
-                piece = piece[:room]
-            credit -= len(piece)
-            self._queued -= len(piece)
+            chunk = self._queue.popleft()
+            if len(chunk) > window:
+                self._queue.appendleft(chunk[window:])
+                chunk = chunk[:window]
+            budget -= len(chunk)
+            self._queued -= len(chunk)
             last = self._complete and not self._queue
-            self._connection.send_data(self.id, piece, last)
+            self._connection.send_data(self.id, chunk, last)
             if last:
                 self._all_sent()
-        self._make_room()
-        if self._complete and not self._queue and not self._sent_whole:
+        self._wake_writer()
+        if self._complete and not self._queue and not self._fully_sent:
             self._connection.send_data(self.id, b"", True)
             self._all_sent()
         return bool(self._queue)
@@ -352,29 +352,29 @@ class Stream(Framed):
             if ends:
                 self._all_sent()
 
-    def _wait_for_credit(self) -> None:
-        if not self.is_waiting:
-            self.is_waiting = True
+    def _wait_for_window(self) -> None:
+        if not self.is_blocked:
+            self.is_blocked = True
             self._write_timer.start(self._context.settings.write_timeout_seconds)
-        self._make_room()
+        self._wake_writer()
 
-    def credit_came(self) -> None:
+    def window_opened(self) -> None:
         """Unblock the stream because its send window has reopened."""
-        self.is_waiting = False
+        self.is_blocked = False
         self._write_timer.stop()
 
-    def _make_room(self) -> None:
-        if self._queued < QUEUE_BYTES:
-            room, self._room = self._room, None
-            if room is not None and not room.called:
-                room.callback(None)
+    def _wake_writer(self) -> None:
+        if self._queued < MAX_QUEUED_BYTES:
+            waiter, self._drain_waiter = self._drain_waiter, None
+            if waiter is not None and not waiter.called:
+                waiter.callback(None)
 
     def _all_sent(self) -> None:
-        self._sent_whole = True
+        self._fully_sent = True
         self._write_timer.stop()
-        if not self._out.called:
-            self._out.callback(None)
-        if self._request_over:
+        if not self._sending_done.called:
+            self._sending_done.callback(None)
+        if self._request_ended:
             self._end()
         else:
             self._read_timer.start(RESET_AFTER_SECONDS)
@@ -385,10 +385,10 @@ class Stream(Framed):
 
     def _close(self) -> None:
         self._closed = True
-        self.is_waiting = False
+        self.is_blocked = False
         self._queue.clear()
         self._queued = 0
         self._read_timer.close()
         self._write_timer.close()
-        if not self._out.called:
-            self._out.callback(None)
+        if not self._sending_done.called:
+            self._sending_done.callback(None)

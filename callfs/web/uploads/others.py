@@ -15,8 +15,8 @@ from callfs.web.uploads.own import BLOB_HEADER
 
 ADMIN_HEADER = "X-CallFS-Admin"
 
-_ASKED = ("Content-Type", "Tus-Resumable", "Upload-Checksum", "Upload-Length", "Upload-Offset")
-_ANSWERED = (
+_FORWARDED_REQUEST_HEADERS = ("Content-Type", "Tus-Resumable", "Upload-Checksum", "Upload-Length", "Upload-Offset")
+_FORWARDED_RESPONSE_HEADERS = (
     "Cache-Control",
     "Content-Type",
     "ETag",
@@ -31,21 +31,21 @@ _ANSWERED = (
     "Upload-Offset",
     "X-CallFS-Path",
 )
-_PASSING = (429, 502, 503, 504)
+_TRANSIENT_STATUSES = (429, 502, 503, 504)
 
 
-class OtherUploads:
+class RemoteUploads:
     """
     Access to the uploads that are stored on other nodes.
 
     :param filesystem: used to check that a node exists.
     """
 
-    def __init__(self, filesystem: Filesystem, passer: IRequestForwarder) -> None:
+    def __init__(self, filesystem: Filesystem, forwarder: IRequestForwarder) -> None:
         self._filesystem = filesystem
-        self._passer = passer
+        self._forwarder = forwarder
 
-    async def answer(self, request: Request, method: str, upload: str) -> Response:
+    async def handle(self, request: Request, method: str, upload: str) -> Response:
         """
         Forward the request to the node that stores the upload, and return its response.
 
@@ -53,41 +53,47 @@ class OtherUploads:
         :raises callfs.errors.FileNotFound: the node does not exist.
         :raises callfs.errors.PeerUnavailable: the node is unreachable.
         """
-        headers = {name: value for name in _ASKED if (value := request.header(name)) is not None}
-        answer = await self._ask(request, method, upload, headers)
-        told = {name: answer.headers[name.lower()] for name in _ANSWERED if name.lower() in answer.headers}
-        stored = unquote(told.get("X-CallFS-Path", "")) if method == "PATCH" else ""
-        return Response(status=answer.status, headers=told, body=answer.body, path=stored or None)
+        headers = {
+            name: value for name in _FORWARDED_REQUEST_HEADERS if (value := request.header(name)) is not None
+        }
+        reply = await self._forward(request, method, upload, headers)
+        response_headers = {
+            name: reply.headers[name.lower()]
+            for name in _FORWARDED_RESPONSE_HEADERS
+            if name.lower() in reply.headers
+        }
+        stored = unquote(response_headers.get("X-CallFS-Path", "")) if method == "PATCH" else ""
+        return Response(status=reply.status, headers=response_headers, body=reply.body, path=stored or None)
 
-    async def part(self, request: Request, upload: str) -> Part:
+    async def resolve_part(self, request: Request, upload: str) -> Part:
         """
         Ask the other node to convert a completed partial upload into a blob that this node can read.
 
         :raises callfs.errors.BadRequest: the partial upload is incomplete or does not exist.
         """
-        answer = await self._ask(request, "POST", upload, {})
-        if answer.status != 200:
+        reply = await self._forward(request, "POST", upload, {})
+        if reply.status != 200:
             raise BadRequest(f"{upload[:100]} is not a completed partial upload")
-        size, blob_id = int(answer.headers["upload-length"]), answer.headers[BLOB_HEADER.lower()]
+        size, blob_id = int(reply.headers["upload-length"]), reply.headers[BLOB_HEADER.lower()]
         return Part(upload, size, blob_id, upload.partition(".")[2])
 
-    async def _ask(
+    async def _forward(
         self, request: Request, method: str, upload: str, headers: Mapping[str, str]
     ) -> ForwardedResponse:
         upload_id, _, instance_id = upload.partition(".")
         # A malformed ID would produce an invalid URL, and the failure would be attributed to the other node.
         if not is_blob_id(upload_id) or not await self._filesystem.api_endpoint(instance_id):
             raise FileNotFound("the upload does not exist or has expired; start a new one")
-        rights = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
+        admin_header = {ADMIN_HEADER: "true"} if request.principal.is_admin else {}
         has_body = method == "PATCH"
-        answer = await self._passer.forward(
+        reply = await self._forwarder.forward(
             instance_id,
             method,
             f"/v1/internal/uploads/{upload}",
-            {**headers, **rights},
+            {**headers, **admin_header},
             aiter(request.body) if has_body else None,
             request.body.declared_length if has_body else None,
         )
-        if answer.status in _PASSING or (method == "HEAD" and answer.status >= 500):
+        if reply.status in _TRANSIENT_STATUSES or (method == "HEAD" and reply.status >= 500):
             raise ServiceUnavailable(f"node {instance_id} cannot continue this upload right now")
-        return answer
+        return reply

@@ -15,7 +15,7 @@ from callfs.ids import TokenBytes, new_content_id
 from callfs.model import Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.resources.parameters import parse_boolean
-from callfs.web.resources.placement_options import Placements
+from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.semantics import conditional, digests, tus
 from callfs.web.semantics.dates import http_date
 from callfs.web.semantics.representation import storable_content_type
@@ -24,17 +24,17 @@ COLLECTION = "/v1/uploads"
 BLOB_HEADER = "X-CallFS-Blob"
 
 
-class OtherParts(Protocol):
+class RemoteParts(Protocol):
     """Access to partial uploads that are stored on other nodes."""
 
-    async def part(self, request: Request, upload: str) -> Part:
+    async def resolve_part(self, request: Request, upload: str) -> Part:
         """Convert a completed partial upload into a blob that this node can read."""
 
-    async def answer(self, request: Request, method: str, upload: str) -> Response:
+    async def handle(self, request: Request, method: str, upload: str) -> Response:
         """Forward the request to the node that stores the upload, and return its response."""
 
 
-class OwnUploads:
+class LocalUploads:
     """
     The tus protocol for uploads that are stored on this node.
 
@@ -46,7 +46,7 @@ class OwnUploads:
     def __init__(
         self,
         uploads: UnfinishedUploads,
-        placements: Placements,
+        placements: PlacementValidator,
         max_upload_bytes: int,
         token_bytes: TokenBytes,
         base_path: str = "",
@@ -57,11 +57,11 @@ class OwnUploads:
         self._token_bytes = token_bytes
         self._base_path = base_path.rstrip("/")
 
-    def has(self, upload: str) -> bool:
+    def is_local(self, upload: str) -> bool:
         """Return whether the last segment of an upload's URL names this node."""
         return upload.partition(".")[2] == self._placements.instance_id
 
-    async def create(self, request: Request, others: OtherParts) -> Response:
+    async def create(self, request: Request, remote: RemoteParts) -> Response:
         """
         Create an upload, or concatenate partial uploads into a final one.
 
@@ -69,26 +69,28 @@ class OwnUploads:
         """
         concat = (request.header("upload-concat") or "").strip(" \t")
         if concat.startswith("final;"):
-            parts = [await self._part(request, url, others) for url in concat.removeprefix("final;").split()]
+            parts = [
+                await self._resolve_part(request, url, remote) for url in concat.removeprefix("final;").split()
+            ]
             plan = self._plan(request, sum(part.size for part in parts), concat)
             progress = await concatenate(self._uploads, request.principal, plan, parts)
             for part in parts:
                 if part.instance_id:
                     with suppress(CallFSError):  # on failure the part is left to expire
-                        await others.answer(request, "DELETE", part.id)
-            return self._created(progress)
+                        await remote.handle(request, "DELETE", part.id)
+            return self._created_response(progress)
         if concat not in ("", PARTIAL):
             raise BadRequest("Upload-Concat must be partial, or final; followed by the URLs of the partial uploads")
-        plan = self._plan(request, tus.announced_length(request.headers), concat)
-        begins_at_once = request.body.declared_length != 0
-        if begins_at_once:
+        plan = self._plan(request, tus.declared_length(request.headers), concat)
+        has_body = request.body.declared_length != 0
+        if has_body:
             _check_content_type(request)
         progress = await self._uploads.create(request.principal, plan)
-        if begins_at_once:
-            progress = await self._received_at_once(request, progress.id)
-        return self._created(progress)
+        if has_body:
+            progress = await self._receive_initial_body(request, progress.id)
+        return self._created_response(progress)
 
-    async def answer(self, request: Request, method: str, upload: str) -> Response:
+    async def handle(self, request: Request, method: str, upload: str) -> Response:
         """
         Report an upload's progress, append to it, or terminate it.
 
@@ -96,41 +98,41 @@ class OwnUploads:
 
         :param upload: the last segment of the upload's URL.
         """
-        if not self.has(upload):
+        if not self.is_local(upload):
             raise FileNotFound("upload not found on this node")
         upload_id = upload.partition(".")[0]
         if method == "HEAD":
             progress = await self._uploads.progress(request.principal, upload_id)
-            return Response(headers={"Cache-Control": "no-store", **_headers(progress, whole=True)})
+            return Response(headers={"Cache-Control": "no-store", **_headers(progress, full=True)})
         if method == "PATCH":
-            return await self._add(request, upload_id)
+            return await self._append(request, upload_id)
         if method == "POST":
             blob_id, size = await self._uploads.part_as_blob(request.principal, upload_id)
             return Response(headers={BLOB_HEADER: blob_id, "Upload-Length": str(size)})
         await self._uploads.remove(request.principal, upload_id)
         return Response(status=204)
 
-    async def _part(self, request: Request, url: str, others: OtherParts) -> Part:
+    async def _resolve_part(self, request: Request, url: str, remote: RemoteParts) -> Part:
         try:
             upload = urlsplit(url).path.rpartition("/")[2]
         except ValueError:
             raise BadRequest(f"Upload-Concat: {url[:100]} is not a valid URL") from None
-        if not self.has(upload):
-            return await others.part(request, upload)
+        if not self.is_local(upload):
+            return await remote.resolve_part(request, upload)
         progress = await self._uploads.progress(request.principal, upload.partition(".")[0])
         if not progress.plan.is_part or progress.plan.deferred or progress.offset != progress.plan.length:
             raise BadRequest(f"{upload[:100]} is not a completed partial upload")
         return Part(progress.id, progress.offset)
 
-    def _created(self, progress: Progress) -> Response:
+    def _created_response(self, progress: Progress) -> Response:
         location = f"{self._base_path}{COLLECTION}/{progress.id}.{self._placements.instance_id}"
         headers = {"Location": location, **_headers(progress)}
         return Response(status=201, headers=headers, path=progress.plan.path or None)
 
-    async def _received_at_once(self, request: Request, upload_id: str) -> Progress:
+    async def _receive_initial_body(self, request: Request, upload_id: str) -> Progress:
         """Receive the body of the creation request. On failure, delete the upload: the client never got its URL."""
         try:
-            checksum = tus.checksum(request.header("upload-checksum"))
+            checksum = tus.parse_checksum(request.header("upload-checksum"))
             return await self._uploads.receive(request.principal, upload_id, 0, request.body, checksum)
         except BaseException:
             with suppress(CallFSError):
@@ -140,31 +142,31 @@ class OwnUploads:
     def _plan(self, request: Request, length: int | None, concat: str) -> UploadPlan:
         if length is not None and length > self._max_upload_bytes:
             raise PayloadTooLarge(f"the upload exceeds the limit of {self._max_upload_bytes} bytes")
-        said = request.header("upload-metadata") or ""
-        metadata = tus.metadata(said)
-        backend, coding = self._placements.of_creation(request)
+        raw_metadata = request.header("upload-metadata") or ""
+        metadata = tus.parse_metadata(raw_metadata)
+        backend, coding = self._placements.for_creation(request)
         return UploadPlan(
             user=request.principal.user,
             length=self._max_upload_bytes if length is None else length,
             deferred=length is None,
-            path="" if concat == PARTIAL else tus.path_of(metadata),
+            path="" if concat == PARTIAL else tus.destination_path(metadata),
             content_id=new_content_id(self._token_bytes),
-            mtime=tus.instant(metadata.get("mtime")),
-            said=said,
+            mtime=tus.parse_mtime(metadata.get("mtime")),
+            said=raw_metadata,
             concat=concat,
             content_type=storable_content_type(metadata.get("filetype") or metadata.get("type")),
-            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected(request.headers)),
+            digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
             preconditions=_preconditions(request, metadata),
             backend=backend,
             coding=coding,
         )
 
-    async def _add(self, request: Request, upload_id: str) -> Response:
+    async def _append(self, request: Request, upload_id: str) -> Response:
         _check_content_type(request)
-        offset = tus.number("Upload-Offset", request.header("upload-offset"))
-        checksum = tus.checksum(request.header("upload-checksum"))
-        said = request.header("upload-length")
-        length = None if said is None else tus.number("Upload-Length", said)
+        offset = tus.parse_byte_count("Upload-Offset", request.header("upload-offset"))
+        checksum = tus.parse_checksum(request.header("upload-checksum"))
+        length_header = request.header("upload-length")
+        length = None if length_header is None else tus.parse_byte_count("Upload-Length", length_header)
         progress = await self._uploads.receive(request.principal, upload_id, offset, request.body, checksum, length)
         return Response(status=204, headers=_headers(progress), path=progress.plan.path or None)
 
@@ -176,17 +178,17 @@ def _check_content_type(request: Request) -> None:
 
 def _preconditions(request: Request, metadata: dict[str, str]) -> Preconditions:
     """Return the request's preconditions. With none, and without ``overwrite``, the file must not exist yet."""
-    given = conditional.for_writing(request.headers)
+    given = conditional.write_preconditions(request.headers)
     overwrite = parse_boolean("overwrite in Upload-Metadata", metadata.get("overwrite"))
     if overwrite or given != Preconditions(lock_tokens=given.lock_tokens):
         return given
     return Preconditions(if_none_match=conditional.ANY, lock_tokens=given.lock_tokens)
 
 
-def _headers(progress: Progress, whole: bool = False) -> dict[str, str]:
+def _headers(progress: Progress, full: bool = False) -> dict[str, str]:
     """Return the progress headers of an upload. With ``full``, add its length, metadata and concatenation."""
     headers = {"Upload-Offset": str(progress.offset)}
-    if whole:
+    if full:
         if progress.plan.deferred:
             headers["Upload-Defer-Length"] = "1"
         else:

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest, CallFSError, ChecksumMismatch, PreconditionFailed
 from callfs.model import Principal
 from callfs.telemetry import tracing
-from callfs.web.errors import as_told_of_upload, error_answer
+from callfs.web.errors import error_response, to_tus_error
 from callfs.web.messages import Request, Response
 from callfs.web.resources.internal_blobs import INSTANCE_HEADER
 from callfs.web.resources.placement_options import PARAMETERS
 from callfs.web.routing import Access, route
 from callfs.web.semantics import tus
-from callfs.web.uploads.others import ADMIN_HEADER, OtherUploads
-from callfs.web.uploads.own import COLLECTION, OwnUploads
+from callfs.web.uploads.others import ADMIN_HEADER, RemoteUploads
+from callfs.web.uploads.own import COLLECTION, LocalUploads
 
 CHECKSUM_MISMATCH = 460
 
@@ -36,18 +36,18 @@ class UploadResource:
 
     router = Klein()
 
-    def __init__(self, own: OwnUploads, others: OtherUploads, max_upload_bytes: int) -> None:
-        self._own = own
-        self._others = others
+    def __init__(self, local: LocalUploads, remote: RemoteUploads, max_upload_bytes: int) -> None:
+        self._local = local
+        self._remote = remote
         self.options = tus.capabilities(max_upload_bytes)
 
     @route(router, COLLECTION, methods=("POST",), parameters=PARAMETERS)
     async def create(self, request: Request) -> Response:
         """Create a resumable upload (tus 1.0)."""
-        return await answered(request, self._own.create(request, self._others))
+        return await tus_response(request, self._local.create(request, self._remote))
 
     @route(router, COLLECTION + "/{id}", methods=(*_METHODS, "POST"))
-    async def use(self, request: Request) -> Response:
+    async def handle(self, request: Request) -> Response:
         """Report an upload's progress, append to it, or terminate it (tus 1.0)."""
         upload = request.captured["id"]
         override = request.header(_OVERRIDE)
@@ -56,8 +56,8 @@ class UploadResource:
             return await self.create(request)
         if method not in _METHODS:
             raise BadRequest(f"a POST to an upload requires {_OVERRIDE} with one of: {', '.join(_METHODS)}")
-        place = self._own if self._own.has(upload) else self._others
-        return await answered(request, place.answer(request, method, upload), method)
+        uploads = self._local if self._local.is_local(upload) else self._remote
+        return await tus_response(request, uploads.handle(request, method, upload), method)
 
 
 class InternalUploadResource:
@@ -69,35 +69,37 @@ class InternalUploadResource:
 
     router = Klein()
 
-    def __init__(self, own: OwnUploads, instance_id: str) -> None:
-        self._own = own
+    def __init__(self, local: LocalUploads, instance_id: str) -> None:
+        self._local = local
         self._instance_id = instance_id
 
     @route(router, "/v1/internal/uploads/{id}", methods=(*_METHODS, "POST"), access=Access.INTERNAL)
-    async def use(self, request: Request) -> Response:
+    async def handle(self, request: Request) -> Response:
         """Query, append to or terminate an upload, or convert it to a blob, on behalf of a user of another node."""
         origin = tracing.from_headers(request.headers)
         user = Principal(origin.user if origin else "", request.header(ADMIN_HEADER) == "true")
-        asked = replace(request, principal=user)
-        response = await answered(asked, self._own.answer(asked, request.method, request.captured["id"]))
+        forwarded = replace(request, principal=user)
+        response = await tus_response(
+            forwarded, self._local.handle(forwarded, request.method, request.captured["id"])
+        )
         return replace(response, headers={**response.headers, INSTANCE_HEADER: self._instance_id})
 
 
-async def answered(request: Request, work: Awaitable[Response], method: str = "") -> Response:
+async def tus_response(request: Request, work: Awaitable[Response], method: str = "") -> Response:
     """
     Await ``work`` and add the tus version header to its response, including error responses.
 
     :param method: the method of a client's request for an existing upload. If set, errors are translated for tus
         clients.
     """
-    more = {"Tus-Resumable": tus.VERSION}
+    tus_headers = {"Tus-Resumable": tus.VERSION}
     try:
         if request.header("tus-resumable") not in (None, tus.VERSION):
-            more["Tus-Version"] = tus.VERSION
+            tus_headers["Tus-Version"] = tus.VERSION
             raise PreconditionFailed(f"this server only supports tus version {tus.VERSION}")
         response = await work
     except CallFSError as error:
-        answer = error_answer(as_told_of_upload(method, error) if method else error)
-        status = CHECKSUM_MISMATCH if isinstance(error, ChecksumMismatch) else answer.status
-        response = Response(status=status, headers=answer.headers, body=answer.body)
-    return replace(response, headers={**response.headers, **more})
+        rendered = error_response(to_tus_error(method, error) if method else error)
+        status = CHECKSUM_MISMATCH if isinstance(error, ChecksumMismatch) else rendered.status
+        response = Response(status=status, headers=rendered.headers, body=rendered.body)
+    return replace(response, headers={**response.headers, **tus_headers})

@@ -8,7 +8,7 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.properties import property_names
 from callfs.model import DIRECTORY_MODE, Inode, Preconditions, Principal
 
-_PAGE = 500
+_PAGE_ENTRIES = 500
 
 
 async def copy_tree(
@@ -16,10 +16,10 @@ async def copy_tree(
     principal: Principal,
     source: Inode,
     destination: str,
-    known: Preconditions,
+    preconditions: Preconditions,
     *,
     replace: bool,
-    alone: bool,
+    shallow: bool,
 ) -> None:
     """
     Copy a file, or a directory and its contents.
@@ -33,74 +33,78 @@ async def copy_tree(
     :param shallow: whether to copy a directory without its contents.
     """
     if not (source.is_directory or replace):
-        await _copy_file(filesystem, principal, source, destination, known)
+        await _copy_file(filesystem, principal, source, destination, preconditions)
         return
-    async with filesystem.copies.temporary_directory(principal, paths.parent(destination), known) as beside:
+    async with filesystem.copies.temporary_directory(
+        principal, paths.parent(destination), preconditions
+    ) as staging:
         if source.is_directory:
-            whole = beside.path
-            await _copy_folder(filesystem, principal, source, whole, known, alone)
+            staged_path = staging.path
+            await _copy_directory(filesystem, principal, source, staged_path, preconditions, shallow)
         else:
-            whole = paths.join(beside.path, paths.name(source.path))
-            await filesystem.copy_file(principal, source.path, whole, known)
-        await beside.check()
-        wanted = MoveRequest(
-            source=whole,
+            staged_path = paths.join(staging.path, paths.name(source.path))
+            await filesystem.copy_file(principal, source.path, staged_path, preconditions)
+        await staging.check()
+        move_request = MoveRequest(
+            source=staged_path,
             destination=destination,
             overwrite_tree=replace,
             attributes=AttributeChanges(mode=source.mode),
-            preconditions=known,
+            preconditions=preconditions,
         )
-        await filesystem.move(principal, wanted)
+        await filesystem.move(principal, move_request)
 
 
-async def _copy_folder(
+async def _copy_directory(
     filesystem: Filesystem,
     principal: Principal,
     source: Inode,
     destination: str,
-    known: Preconditions,
-    alone: bool,
+    preconditions: Preconditions,
+    shallow: bool,
 ) -> None:
     """Copy a directory's contents and properties into an existing directory."""
     if properties := _properties(source):
-        await _change(filesystem, principal, destination, known, AttributeChanges(headers=properties))
-    after: str | None = None if alone else ""
+        await _set_attributes(
+            filesystem, principal, destination, preconditions, AttributeChanges(headers=properties)
+        )
+    after: str | None = None if shallow else ""
     while after is not None:
-        page = await filesystem.list_page(principal, source.path, True, None, after, _PAGE)
+        page = await filesystem.list_page(principal, source.path, True, None, after, _PAGE_ENTRIES)
         for inode in page.entries:
             path = destination + inode.path.removeprefix(source.path)
             if inode.is_directory:
                 mode = None if inode.mode == DIRECTORY_MODE else inode.mode
                 changes = AttributeChanges(mode=mode, headers=_properties(inode))
-                await _make_directory(filesystem, principal, path, known, changes)
+                await _create_directory(filesystem, principal, path, preconditions, changes)
             else:
-                await _copy_file(filesystem, principal, inode, path, known)
+                await _copy_file(filesystem, principal, inode, path, preconditions)
         after = page.after
 
 
 async def _copy_file(
-    filesystem: Filesystem, principal: Principal, source: Inode, path: str, known: Preconditions
+    filesystem: Filesystem, principal: Principal, source: Inode, path: str, preconditions: Preconditions
 ) -> None:
-    written = await filesystem.copy_file(principal, source.path, path, known)
+    written = await filesystem.copy_file(principal, source.path, path, preconditions)
     if written.inode.mode != source.mode:
-        await _change(filesystem, principal, path, known, AttributeChanges(mode=source.mode))
+        await _set_attributes(filesystem, principal, path, preconditions, AttributeChanges(mode=source.mode))
 
 
 def _properties(source: Inode) -> dict[str, str] | None:
-    kept = source.headers or {}
-    return {name: kept[name] for name in property_names(kept)} or None
+    stored = source.headers or {}
+    return {name: stored[name] for name in property_names(stored)} or None
 
 
-async def _make_directory(
-    filesystem: Filesystem, principal: Principal, path: str, known: Preconditions, changes: AttributeChanges
+async def _create_directory(
+    filesystem: Filesystem, principal: Principal, path: str, preconditions: Preconditions, changes: AttributeChanges
 ) -> None:
-    await filesystem.create_directory(principal, path, known)
+    await filesystem.create_directory(principal, path, preconditions)
     if changes.any():
-        await _change(filesystem, principal, path, known, changes)
+        await _set_attributes(filesystem, principal, path, preconditions, changes)
 
 
-async def _change(
-    filesystem: Filesystem, principal: Principal, path: str, known: Preconditions, changes: AttributeChanges
+async def _set_attributes(
+    filesystem: Filesystem, principal: Principal, path: str, preconditions: Preconditions, changes: AttributeChanges
 ) -> None:
-    wanted = MoveRequest(source=path, destination=path, attributes=changes, preconditions=known)
-    await filesystem.move(principal, wanted)
+    move_request = MoveRequest(source=path, destination=path, attributes=changes, preconditions=preconditions)
+    await filesystem.move(principal, move_request)

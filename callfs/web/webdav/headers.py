@@ -15,7 +15,7 @@ PATTERN = f"{PREFIX}/{{path}}"
 URL_CHARS = "/-._~!$'()*+,;=:@"
 """The characters that need no escaping in a URL path or in XML."""
 XML_TYPE = "application/xml; charset=utf-8"
-XML = '<?xml version="1.0" encoding="utf-8"?>'
+XML_DECLARATION = '<?xml version="1.0" encoding="utf-8"?>'
 INFINITY = "infinity"
 OPTIONS: Mapping[str, str] = MappingProxyType(
     {
@@ -74,7 +74,7 @@ def destination(request: Request, external_url: str) -> tuple[str, bool]:
 def path_of_url(url: str, request: Request, external_url: str) -> tuple[str, bool]:
     """Resolve a URL or absolute path on this server. The result and errors are those of :func:`destination`."""
     try:
-        parts, own = urlsplit(url), urlsplit(f"//{request.host}")
+        parts, request_url = urlsplit(url), urlsplit(f"//{request.host}")
     except ValueError:
         raise BadRequest("the destination URL or the request's Host header is malformed") from None
     if "#" in url or "?" in url:
@@ -82,8 +82,8 @@ def path_of_url(url: str, request: Request, external_url: str) -> tuple[str, boo
         raise BadRequest("the destination contains ? or #: in a name, encode them as %3F and %23")
     external = urlsplit(external_url)
     # Accepting a proxy's name for this server is safe, because the path always resolves to a local file.
-    known = {own.hostname, external.hostname, request.header("x-forwarded-host")}
-    if parts.netloc and parts.hostname not in known:
+    local_hosts = {request_url.hostname, external.hostname, request.header("x-forwarded-host")}
+    if parts.netloc and parts.hostname not in local_hosts:
         raise ForeignDestination
     base = external.path.rstrip("/")
     path = parts.path

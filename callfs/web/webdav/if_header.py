@@ -16,14 +16,14 @@ from callfs.errors import BadRequest
 MAX_CONDITIONS = 100
 
 # The possessive quantifier prevents catastrophic backtracking between adjacent whitespace patterns.
-_BLANK = r"[ \t]*+"
+_WHITESPACE = r"[ \t]*+"
 _TAG = r'(?:W/)?"[^"]*"'
 # Windows omits the angle brackets around a lock token.
 _CONDITION = re.compile(
-    rf"{_BLANK}(not\b)?{_BLANK}(?:<([^<>\s]+)>|\[({_TAG})\]|([a-z]+:[^\s<>()]+))", re.IGNORECASE
+    rf"{_WHITESPACE}(not\b)?{_WHITESPACE}(?:<([^<>\s]+)>|\[({_TAG})\]|([a-z]+:[^\s<>()]+))", re.IGNORECASE
 )
-_OPENING = re.compile(rf"{_BLANK}(?:<([^<>\s]+)>)?{_BLANK}\(")
-_CLOSING = re.compile(rf"{_BLANK}\){_BLANK}")
+_OPENING = re.compile(rf"{_WHITESPACE}(?:<([^<>\s]+)>)?{_WHITESPACE}\(")
+_CLOSING = re.compile(rf"{_WHITESPACE}\){_WHITESPACE}")
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ class ConditionList:
 
 
 @dataclass(frozen=True)
-class State:
+class ResourceState:
     """The state of a resource: its entity tag, if any, and the tokens of its locks."""
 
     etag: str | None
@@ -72,12 +72,12 @@ def parse(header: str) -> tuple[ConditionList, ...]:
     while position < len(header):
         opening = _OPENING.match(header, position)
         if opening is None or len(lists) == MAX_CONDITIONS:
-            raise _unreadable()
+            raise _malformed()
         resource = opening[1] or resource
         conditions, position = _conditions(header, opening.end())
         lists.append(ConditionList(resource, conditions))
     if not lists:
-        raise _unreadable()
+        raise _malformed()
     return tuple(lists)
 
 
@@ -89,32 +89,34 @@ def _conditions(header: str, position: int) -> tuple[tuple[Condition, ...], int]
         position = match.end()
     closing = _CLOSING.match(header, position)
     if closing is None or not conditions:
-        raise _unreadable()
+        raise _malformed()
     return tuple(conditions), closing.end()
 
 
-def _unreadable() -> BadRequest:
+def _malformed() -> BadRequest:
     return BadRequest('the If header is malformed; the expected form is (<token> ["etag"])')
 
 
 def tokens(lists: Iterable[ConditionList]) -> tuple[str, ...]:
     """Return all lock tokens in the header. Mentioning a token counts as submitting it."""
-    return tuple(dict.fromkeys(each.token for one in lists for each in one.conditions if each.token))
+    return tuple(
+        dict.fromkeys(each.token for condition_list in lists for each in condition_list.conditions if each.token)
+    )
 
 
-def holds(lists: Iterable[ConditionList], states: Mapping[str, State]) -> bool:
+def holds(lists: Iterable[ConditionList], states: Mapping[str, ResourceState]) -> bool:
     """
     Return whether at least one list is true.
 
     :param states: the state of every resource mentioned, keyed by its URL as written in the header.
     """
     return any(
-        all(_is_so(condition, states[each.resource]) is not condition.negated for condition in each.conditions)
+        all(_matches(condition, states[each.resource]) is not condition.negated for condition in each.conditions)
         for each in lists
     )
 
 
-def _is_so(condition: Condition, state: State) -> bool:
+def _matches(condition: Condition, state: ResourceState) -> bool:
     if condition.token:
         return condition.token in state.tokens
     return state.etag is not None and condition.etag == state.etag

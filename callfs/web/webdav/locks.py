@@ -17,17 +17,17 @@ from callfs.web.messages import Request, Response
 from callfs.web.routing import Access, route
 from callfs.web.semantics import conditional
 from callfs.web.webdav import headers
-from callfs.web.webdav.headers import PATTERN, URL_CHARS, XML
+from callfs.web.webdav.headers import PATTERN, URL_CHARS, XML_DECLARATION
 from callfs.web.webdav.request_xml import MAX_XML_BYTES, parse, write
-from callfs.web.webdav.requested import Requested
+from callfs.web.webdav.requested import RequestResolver
 
-LONGEST_SECONDS = 3600
+MAX_LOCK_SECONDS = 3600
 """The maximum lifetime of a lock that is not refreshed, even if the client requests an infinite timeout."""
-MOST_OWNER_CHARACTERS = 1000
+MAX_OWNER_CHARACTERS = 1000
 
 _SECONDS = re.compile(r"Second-(\d{1,10})", re.IGNORECASE)
 _TOKEN = re.compile(r"[ \t]*<?([^<>\s]+)>?[ \t]*")
-SUPPORTED = "".join(
+SUPPORTED_LOCKS = "".join(
     f"<D:lockentry><D:lockscope><D:{scope}/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>"
     for scope in ("exclusive", "shared")
 )
@@ -47,13 +47,13 @@ class LockResource:
         self._filesystem = filesystem
         self._now = now
         self._base_path = urlsplit(external_url).path.rstrip("/")
-        self._requested = Requested(filesystem, external_url)
+        self._resolver = RequestResolver(filesystem, external_url)
 
     @route(router, PATTERN, methods=("LOCK",), access=Access.MOUNT)
     async def lock(self, request: Request) -> Response:
         """Lock a resource, creating an empty file if it does not exist. Without a body, refresh a lock."""
         body = await request.body.read(MAX_XML_BYTES)
-        inode = await self._requested.found(request)
+        inode = await self._resolver.find(request)
         seconds = _timeout(request.header("timeout"))
         if not body.strip():
             path = request.path if inode is None else inode.path
@@ -62,35 +62,37 @@ class LockResource:
                 raise BadRequest(
                     "to refresh a lock, send its token in the If header; to create one, send a lockinfo body"
                 )
-            return self._answer(await self._filesystem.refresh_lock(request.principal, path, tokens, seconds))
+            return self._lock_response(
+                await self._filesystem.refresh_lock(request.principal, path, tokens, seconds)
+            )
         exclusive, owner = _lock_info(body)
         deep = headers.depth(request, headers.INFINITY, "0") == headers.INFINITY
-        await self._requested.check_conditions(request, inode)
-        place = await self._created(request) if inode is None else inode
+        await self._resolver.check_conditions(request, inode)
+        target = await self._create_empty_file(request) if inode is None else inode
         try:
             locked = await self._filesystem.lock(
-                request.principal, place.path, seconds, exclusive=exclusive, deep=deep, owner=owner
+                request.principal, target.path, seconds, exclusive=exclusive, deep=deep, owner=owner
             )
         except BaseException:
             if inode is None:
-                await self._remove(request, place)
+                await self._remove(request, target)
             raise
-        return self._answer(locked, 201 if inode is None else 200)
+        return self._lock_response(locked, 201 if inode is None else 200)
 
-    async def _created(self, request: Request) -> Inode:
-        path = await self._requested.new_path(request, request.path)
+    async def _create_empty_file(self, request: Request) -> Inode:
+        path = await self._resolver.new_path(request, request.path)
         only_new = Preconditions(
             if_none_match=conditional.ANY, lock_tokens=conditional.lock_tokens(request.headers)
         )
         upload = Upload(body=b"", max_size=0, declared_size=0, preconditions=only_new)
         return (await self._filesystem.put_file(request.principal, path, upload)).inode
 
-    async def _remove(self, request: Request, made: Inode) -> None:
+    async def _remove(self, request: Request, created: Inode) -> None:
         """Remove the empty file created for a failed LOCK, unless someone else has written to it or locked it."""
-        assert made.etag is not None
-        as_made = Preconditions(if_match=(made.etag,), lock_tokens=conditional.lock_tokens(request.headers))
+        assert created.etag is not None
+        unchanged = Preconditions(if_match=(created.etag,), lock_tokens=conditional.lock_tokens(request.headers))
         with suppress(CallFSError):
-            await self._filesystem.remove(request.principal, made.path, preconditions=as_made)
+            await self._filesystem.remove(request.principal, created.path, preconditions=unchanged)
 
     @route(router, PATTERN, methods=("UNLOCK",), access=Access.MOUNT)
     async def unlock(self, request: Request) -> Response:
@@ -98,25 +100,25 @@ class LockResource:
         match = _TOKEN.fullmatch(request.header("lock-token") or "")
         if match is None:
             raise BadRequest("the Lock-Token header must contain the lock token, as <urn:uuid:…>")
-        inode = await self._requested.existing(request)
+        inode = await self._resolver.require(request)
         await self._filesystem.unlock(request.principal, inode.path, match[1])
         return Response(status=204)
 
-    def _answer(self, locked: Locked, status: int = 200) -> Response:
+    def _lock_response(self, locked: Locked, status: int = 200) -> Response:
         found = active_locks(locked.inode, (locked.lock,), self._now(), self._base_path)
-        body = f'{XML}<D:prop xmlns:D="DAV:"><D:lockdiscovery>{found}</D:lockdiscovery></D:prop>'
-        given = {"Content-Type": headers.XML_TYPE, "Lock-Token": f"<{locked.lock.token}>"}
+        body = f'{XML_DECLARATION}<D:prop xmlns:D="DAV:"><D:lockdiscovery>{found}</D:lockdiscovery></D:prop>'
+        response_headers = {"Content-Type": headers.XML_TYPE, "Lock-Token": f"<{locked.lock.token}>"}
         if locked.inode.etag is not None:
-            given["ETag"] = locked.inode.etag
-        return Response(status=status, headers=given, body=body.encode())
+            response_headers["ETag"] = locked.inode.etag
+        return Response(status=status, headers=response_headers, body=body.encode())
 
 
 def active_locks(inode: Inode, locks: Sequence[WriteLock], now: int, base_path: str) -> str:
     """Return the value of the ``lockdiscovery`` property for a file or directory."""
-    return "".join(_active(lock, now, base_path) for lock in locks_on(inode, locks))
+    return "".join(_active_lock(lock, now, base_path) for lock in locks_on(inode, locks))
 
 
-def _active(lock: WriteLock, now: int, base_path: str) -> str:
+def _active_lock(lock: WriteLock, now: int, base_path: str) -> str:
     depth = headers.INFINITY if lock.deep else "0"
     root = quote(base_path + headers.PREFIX + lock.path, safe=URL_CHARS)
     return (
@@ -131,7 +133,7 @@ def _active(lock: WriteLock, now: int, base_path: str) -> str:
 def _timeout(header: str | None) -> int:
     """Return the lock timeout: the first numeric value in the ``Timeout`` header, clamped to the maximum."""
     match = _SECONDS.search(header or "")
-    return LONGEST_SECONDS if match is None else max(1, min(int(match[1]), LONGEST_SECONDS))
+    return MAX_LOCK_SECONDS if match is None else max(1, min(int(match[1]), MAX_LOCK_SECONDS))
 
 
 def _lock_info(body: bytes) -> tuple[bool, str]:
@@ -143,5 +145,5 @@ def _lock_info(body: bytes) -> tuple[bool, str]:
     if kind is None or kind.first("{DAV:}write") is None:
         raise PreconditionFailed("only write locks are supported")
     owner = root.first("{DAV:}owner")
-    written = "" if owner is None else write(owner)
-    return scope.first("{DAV:}shared") is None, written if len(written) <= MOST_OWNER_CHARACTERS else ""
+    owner_xml = "" if owner is None else write(owner)
+    return scope.first("{DAV:}shared") is None, owner_xml if len(owner_xml) <= MAX_OWNER_CHARACTERS else ""

@@ -15,7 +15,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.model import Inode, Principal
 
 
-def spellings(path: str) -> Iterator[str]:
+def normalization_variants(path: str) -> Iterator[str]:
     """Yield the path as given, then its NFC and NFD forms, without duplicates."""
     yield path
     if path.isascii():
@@ -29,9 +29,9 @@ def spellings(path: str) -> Iterator[str]:
 
 async def find(filesystem: Filesystem, principal: Principal, path: str) -> Inode | None:
     """Return the inode at any normalization form of a path, or ``None`` if there is none."""
-    for spelling in spellings(path):
+    for variant in normalization_variants(path):
         try:
-            return await filesystem.stat(principal, spelling)
+            return await filesystem.stat(principal, variant)
         except FileNotFound:
             continue
     return None

@@ -27,10 +27,10 @@ DAV = "{DAV:}"
 _PREFIXES = MappingProxyType({"DAV:": "D", XML_NAMESPACE: "xml"})
 LAST_MODIFIED = f"{DAV}lastmodified"
 """The property that sets a file's mtime in seconds since 1970, used by ownCloud clients including rclone."""
-MOST_KEPT_BYTES = 32 * 1024
+MAX_DEAD_PROPERTY_BYTES = 32 * 1024
 """The maximum total size of one file's dead properties."""
 
-OK, FORBIDDEN, NOT_FOUND, FAILED_DEPENDENCY, NO_ROOM = (
+OK, FORBIDDEN, NOT_FOUND, FAILED_DEPENDENCY, INSUFFICIENT_STORAGE = (
     "200 OK",
     "403 Forbidden",
     "404 Not Found",
@@ -39,7 +39,7 @@ OK, FORBIDDEN, NOT_FOUND, FAILED_DEPENDENCY, NO_ROOM = (
 )
 
 
-Value = Callable[[Inode], str | None]
+PropertyGetter = Callable[[Inode], str | None]
 """A function that returns a property's serialized value, or ``None`` if the inode lacks the property."""
 
 
@@ -47,7 +47,7 @@ def _resource_type(inode: Inode) -> str:
     return "<D:collection/>" if inode.is_directory else ""
 
 
-_LIVE: Mapping[str, Value] = MappingProxyType(
+_LIVE: Mapping[str, PropertyGetter] = MappingProxyType(
     {
         "resourcetype": _resource_type,
         "getcontentlength": lambda inode: str(inode.size),
@@ -59,11 +59,11 @@ _LIVE: Mapping[str, Value] = MappingProxyType(
 )
 _RESOURCE_TYPE = f"{DAV}resourcetype"
 _TO_QUOTE = re.compile(f"[^A-Za-z0-9{re.escape(URL_CHARS)}]+")
-_Form = tuple[str, Sequence[Value]]
+_Template = tuple[str, Sequence[PropertyGetter]]
 """A ``response`` element with ``%s`` placeholders for the URL and then for each of the values."""
 
 
-class Selection:
+class PropertySelection:
     """
     The properties requested by a PROPFIND, and their serialization.
 
@@ -83,41 +83,41 @@ class Selection:
         names: Sequence[str] | None,
         *,
         names_only: bool = False,
-        further: Mapping[str, Value] = MappingProxyType({}),
+        extra: Mapping[str, PropertyGetter] = MappingProxyType({}),
         base_path: str = "",
         minimal: bool = False,
     ) -> None:
-        self._start = _as_it_is(f"<D:response><D:href>{escape(base_path + PREFIX)}") + "%s</D:href>"
+        self._start = _escape_percent(f"<D:response><D:href>{escape(base_path + PREFIX)}") + "%s</D:href>"
         self._all = names is None
         self._names = [DAV + name for name in _LIVE] if names is None else list(dict.fromkeys(names))
         self._names_only = names_only
         self._minimal = minimal
-        self._values = {DAV + name: value_of for name, value_of in _LIVE.items()} | dict(further)
-        self._forms: dict[InodeType, _Form] = {}
+        self._values = {DAV + name: value_of for name, value_of in _LIVE.items()} | dict(extra)
+        self._templates: dict[InodeType, _Template] = {}
 
     def response(self, inode: Inode) -> str:
         """Return the ``response`` element for a file or directory."""
         if inode.headers:
-            text, values = self._form(inode)
+            text, values = self._build_template(inode)
         else:
-            form = self._forms.get(inode.type)
-            if form is None:
-                form = self._forms[inode.type] = self._form(inode)
-            text, values = form
+            template = self._templates.get(inode.type)
+            if template is None:
+                template = self._templates[inode.type] = self._build_template(inode)
+            text, values = template
         return text % (href(inode), *[value_of(inode) for value_of in values])
 
-    def _form(self, inode: Inode) -> _Form:
-        kept = inode.headers or {}
+    def _build_template(self, inode: Inode) -> _Template:
+        stored = inode.headers or {}
         found, missing, values = [], [], []
-        for name in (*self._names, *property_names(kept)) if self._all else self._names:
+        for name in (*self._names, *property_names(stored)) if self._all else self._names:
             value_of = self._values.get(name)
-            value = kept.get(name) if value_of is None else value_of(inode)
+            value = stored.get(name) if value_of is None else value_of(inode)
             if value is None:
-                missing.append(_as_it_is(empty_element(name)))
+                missing.append(_escape_percent(empty_element(name)))
             elif self._names_only or (name == _RESOURCE_TYPE and not value):
-                found.append(_as_it_is(empty_element(name)))
+                found.append(_escape_percent(empty_element(name)))
             elif value_of is None:
-                found.append(_as_it_is(value))
+                found.append(_escape_percent(value))
             else:
                 found.append(f"<D:{_local(name)}>%s</D:{_local(name)}>")
                 values.append(value_of)
@@ -126,7 +126,7 @@ class Selection:
         return f"{self._start}{_propstat(found, OK)}{_propstat(missing, NOT_FOUND)}</D:response>", values
 
 
-def _as_it_is(text: str) -> str:
+def _escape_percent(text: str) -> str:
     """Escape ``%`` so that the text appears literally in a template."""
     return text.replace("%", "%%")
 
@@ -135,14 +135,14 @@ _quote = lru_cache(256)(quote)
 """Cached, because the names in a directory mostly contain the same few characters that need quoting."""
 
 
-def _quoted(match: re.Match[str]) -> str:
+def _quote_match(match: re.Match[str]) -> str:
     return _quote(match[0])
 
 
 def href(inode: Inode) -> str:
     """Return the part of an inode's URL that follows ``/dav``."""
     # The quoted path contains no characters that need XML escaping.
-    path = _TO_QUOTE.sub(_quoted, inode.path)
+    path = _TO_QUOTE.sub(_quote_match, inode.path)
     return f"{path}/" if inode.type is InodeType.DIRECTORY and path != paths.ROOT else path
 
 
@@ -153,7 +153,7 @@ def _propstat(properties: Sequence[str], status: str) -> str:
     return f"<D:propstat><D:prop>{written}</D:prop><D:status>HTTP/1.1 {status}</D:status></D:propstat>"
 
 
-def changed(url: str, outcomes: Mapping[str, str]) -> str:
+def proppatch_response(url: str, outcomes: Mapping[str, str]) -> str:
     """Return the ``response`` element for a PROPPATCH, with the status of each property."""
     by_status: dict[str, list[str]] = {}
     for name, status in outcomes.items():
@@ -175,7 +175,7 @@ def is_protected(name: str) -> bool:
     return name.startswith(DAV) and name != LAST_MODIFIED
 
 
-def kept_bytes(properties: Mapping[str, str], names: Iterable[str]) -> int:
+def stored_size(properties: Mapping[str, str], names: Iterable[str]) -> int:
     """Return the total size of the named properties in bytes."""
     return sum(len(name.encode()) + len(properties[name].encode()) for name in names)
 

@@ -46,7 +46,7 @@ class Element:
         return "".join(each for each in self.content if isinstance(each, str))
 
 
-class _Reader:
+class _TreeBuilder:
     """A builder that turns expat events into a tree of elements."""
 
     def __init__(self) -> None:
@@ -82,24 +82,24 @@ def parse(data: bytes) -> Element:
 
     :raises BadRequest: the document is not well-formed, has a document type declaration, or exceeds a limit.
     """
-    reader = _Reader()
+    builder = _TreeBuilder()
     parser = expat.ParserCreate(namespace_separator=_SEPARATOR)
     parser.buffer_text = True
-    parser.StartElementHandler = reader.start
-    parser.EndElementHandler = reader.end
-    parser.CharacterDataHandler = reader.text
-    parser.StartDoctypeDeclHandler = reader.document_type
+    parser.StartElementHandler = builder.start
+    parser.EndElementHandler = builder.end
+    parser.CharacterDataHandler = builder.text
+    parser.StartDoctypeDeclHandler = builder.document_type
     try:
         parser.Parse(data, True)
     except expat.ExpatError as error:
         raise BadRequest(f"the body isn't XML: {error}") from None
     except (LookupError, ValueError):
         raise BadRequest("the body isn't XML: unknown encoding") from None
-    assert reader.root is not None
-    return reader.root
+    assert builder.root is not None
+    return builder.root
 
 
-def write(element: Element, outer: str = "") -> str:
+def write(element: Element, default_namespace: str = "") -> str:
     """
     Serialize an element with the namespace declarations that it needs.
 
@@ -108,16 +108,16 @@ def write(element: Element, outer: str = "") -> str:
     namespace, name = split_name(element.name)
     if namespace == XML_NAMESPACE:
         # The xml prefix is predeclared, and no other prefix may be bound to its namespace.
-        name, namespace = f"xml:{name}", outer
+        name, namespace = f"xml:{name}", default_namespace
     parts = [f"<{name}"]
-    if namespace != outer:
+    if namespace != default_namespace:
         parts.append(f" xmlns={quoteattr(namespace)}")
     for position, (key, value) in enumerate(element.attributes.items()):
-        of, attribute = split_name(key)
-        if of == XML_NAMESPACE:
+        attribute_namespace, attribute = split_name(key)
+        if attribute_namespace == XML_NAMESPACE:
             attribute = f"xml:{attribute}"
-        elif of:
-            parts.append(f" xmlns:a{position}={quoteattr(of)}")
+        elif attribute_namespace:
+            parts.append(f" xmlns:a{position}={quoteattr(attribute_namespace)}")
             attribute = f"a{position}:{attribute}"
         parts.append(f" {attribute}={quoteattr(value)}")
     parts.append(">")

@@ -12,7 +12,7 @@ from callfs.runtime.deferreds import Signal
 
 
 @implementer(IPushProducer)
-class Outflow:
+class WriteFlowControl:
     """
     A push producer that tracks whether a transport's buffer is full.
 
@@ -20,25 +20,25 @@ class Outflow:
     :param on_drained: called when the buffer is empty again, before any waiters are woken.
     """
 
-    def __init__(self, filled: Callable[[], None], emptied: Callable[[], None]) -> None:
+    def __init__(self, on_full: Callable[[], None], on_drained: Callable[[], None]) -> None:
         self.is_full = False
-        self._filled = filled
-        self._emptied = emptied
-        self._room = Signal()
+        self._on_full = on_full
+        self._on_drained = on_drained
+        self._drained = Signal()
         self._closed = False
 
-    def room(self) -> Deferred[None] | None:
+    def drained(self) -> Deferred[None] | None:
         """
         Return a Deferred that fires when the buffer drains or the connection closes, or ``None`` if not blocked.
         """
         if not self.is_full or self._closed:
             return None
-        return self._room.wait()
+        return self._drained.wait()
 
     def close(self) -> None:
         """Wake all waiters, because the connection has closed."""
         self._closed = True
-        self._room.fire()
+        self._drained.fire()
 
     # Methods called by the transport.
 
@@ -46,14 +46,14 @@ class Outflow:
         """Mark the buffer as full."""
         if not self.is_full:
             self.is_full = True
-            self._filled()
+            self._on_full()
 
     def resumeProducing(self) -> None:
         """Mark the buffer as empty and wake all waiters."""
         if self.is_full:
             self.is_full = False
-            self._emptied()
-            self._room.fire()
+            self._on_drained()
+            self._drained.fire()
 
     def stopProducing(self) -> None:
         """Do nothing. The writer learns of the lost connection from the protocol."""

@@ -30,10 +30,10 @@ from txaio import tx
 from zope.interface import implementer
 
 from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport
-from callfs.web.http.idle_timer import SLOWEST_READER, IdleTimer, ReaderTimer
-from callfs.web.websocket.backpressure import Outflow
-from callfs.web.websocket.close_codes import NORMAL, TOO_BIG, fitting
-from callfs.web.websocket.handshake import VERSION, Opening
+from callfs.web.http.idle_timer import MIN_READ_RATE, IdleTimer, SlowReaderTimer
+from callfs.web.websocket.backpressure import WriteFlowControl
+from callfs.web.websocket.close_codes import MESSAGE_TOO_BIG, NORMAL_CLOSURE, truncate_reason
+from callfs.web.websocket.handshake import VERSION, Handshake
 
 MAX_MESSAGE_BYTES = 1024 * 1024
 
@@ -57,7 +57,7 @@ class ConnectionLimits:
 
     read_timeout_seconds: float = 30.0
     write_timeout_seconds: float = 30.0
-    slowest_reader: int = SLOWEST_READER
+    min_read_rate: int = MIN_READ_RATE
     linger_seconds: float = 2.0
 
 
@@ -76,13 +76,13 @@ class Transfer(Protocol):
     def close_received(self, code: int | None, inside_message: bool) -> None:
         """Handle the client's Close frame. The transfer must reply by calling :meth:`TransferConnection.finish`."""
 
-    def silent(self) -> None:
+    def read_timed_out(self) -> None:
         """Handle the expiry of the read timeout."""
 
     def input_ended(self) -> None:
         """Handle a half-close by the client. Sending may still be possible."""
 
-    def broken_off(self) -> None:
+    def connection_closing(self) -> None:
         """Handle the connection closing or being lost."""
 
     def stop_idle(self) -> None:
@@ -106,7 +106,7 @@ class TransferConnection(WebSocketServerProtocol):
 
     def __init__(
         self,
-        opening: Opening,
+        handshake: Handshake,
         headers: Mapping[str, str],
         transfer: Transfer,
         limits: ConnectionLimits,
@@ -122,21 +122,21 @@ class TransferConnection(WebSocketServerProtocol):
         self.ended: Deferred[None] = Deferred()
         """Fires when the connection is lost."""
 
-        self._opening = opening
+        self._handshake = handshake
         self._headers = headers
         self._transfer = transfer
         self._limits = limits
         self._head: bytes | None = b""
         self._message_bytes = 0
-        self._close_held = False
+        self._close_pending = False
         self._dropping = False
         self._input_ended = False
         self._expecting = False
-        self._pong: bytes | None = None
+        self._pending_pong: bytes | None = None
         self._socket: socket.socket | None = None
-        self._outflow = Outflow(self._filled, self._emptied)
-        self._input_timer = IdleTimer(clock, transfer.silent)
-        self._output_timer = ReaderTimer(clock, self._stalled, self._taken, limits.slowest_reader)
+        self._flow_control = WriteFlowControl(self._buffer_filled, self._buffer_drained)
+        self._input_timer = IdleTimer(clock, transfer.read_timed_out)
+        self._output_timer = SlowReaderTimer(clock, self._stalled, self._count_acked, limits.min_read_rate)
 
     # Connection lifecycle.
 
@@ -144,15 +144,15 @@ class TransferConnection(WebSocketServerProtocol):
         self._socket = underlying_socket(self.transport)
         underlying_transport(self.transport).bufferSize = _READ_BYTES
         super().connectionMade()
-        self.transport.registerProducer(self._outflow, True)
+        self.transport.registerProducer(self._flow_control, True)
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         self._input_timer.close()
         self._output_timer.close()
         self._socket = None
         super().connectionLost(reason)
-        self._outflow.close()
-        self._transfer.broken_off()
+        self._flow_control.close()
+        self._transfer.connection_closing()
         self.ended.callback(None)
 
     def readConnectionLost(self) -> None:
@@ -162,7 +162,7 @@ class TransferConnection(WebSocketServerProtocol):
         self._input_ended = True
         if not self.is_live:
             self.dropConnection()
-        elif not self._close_held:
+        elif not self._close_pending:
             self._transfer.input_ended()
 
     def writeConnectionLost(self) -> None:
@@ -181,13 +181,13 @@ class TransferConnection(WebSocketServerProtocol):
             if end < 0:
                 return
             data, self._head = self._head[end + len(_HEAD_END) :], None
-            super().dataReceived(_bare_request(self._opening))
-        if data and not self._close_held and not self._dropping:
+            super().dataReceived(_minimal_request(self._handshake))
+        if data and not self._close_pending and not self._dropping:
             super().dataReceived(data)
 
     def onConnect(self, request: Any) -> tuple[str | None, dict[str, str]]:
         """Return the subprotocol and headers for Autobahn's 101 response."""
-        return self._opening.subprotocol, dict(self._headers)
+        return self._handshake.subprotocol, dict(self._headers)
 
     def onOpen(self) -> None:
         """Start the transfer once Autobahn has completed the handshake."""
@@ -204,7 +204,7 @@ class TransferConnection(WebSocketServerProtocol):
         """Reject an oversized message before its payload arrives."""
         self._message_bytes += length
         if self._message_bytes > MAX_MESSAGE_BYTES:
-            self.finish(TOO_BIG, f"a message may have at most {MAX_MESSAGE_BYTES} bytes")
+            self.finish(MESSAGE_TOO_BIG, f"a message may have at most {MAX_MESSAGE_BYTES} bytes")
 
     def onMessageFrameData(self, payload: bytes) -> None:
         """Pass payload data to the transfer."""
@@ -227,8 +227,8 @@ class TransferConnection(WebSocketServerProtocol):
         While the client is not reading, only the latest Ping is answered, so that Pongs cannot pile up (RFC 6455,
         section 5.5.3).
         """
-        if self._outflow.is_full:
-            self._pong = payload
+        if self._flow_control.is_full:
+            self._pending_pong = payload
         elif self.is_live:
             self.sendPong(payload)  # type: ignore[no-untyped-call]
 
@@ -236,7 +236,7 @@ class TransferConnection(WebSocketServerProtocol):
         """Delay the reply to a valid Close frame until :meth:`finish`, and ignore any data that follows it."""
         if not self.is_live or not self._is_valid_close(code, reasonRaw):
             return super().onCloseFrame(code, reasonRaw)  # type: ignore[arg-type]
-        self._close_held = True
+        self._close_pending = True
         self.data = b""
         self.remoteCloseCode = code
         self.resume_reading()
@@ -267,30 +267,30 @@ class TransferConnection(WebSocketServerProtocol):
 
         :return: a Deferred that fires when more data can be written, or ``None`` if it already can.
         """
-        if self.is_live and not self._close_held:
+        if self.is_live and not self._close_pending:
             self.bytes_sent += len(message)
             self.sendMessage(message, isBinary=True)  # type: ignore[no-untyped-call]
-        return self._outflow.room()
+        return self._flow_control.drained()
 
     def send_text(self, text: str) -> None:
         """Send a text message, unless the client has sent a Close frame, after which the protocol forbids it."""
-        if self.is_live and not self._close_held:
+        if self.is_live and not self._close_pending:
             message = text.encode("utf-8")
             self.bytes_sent += len(message)
             self.sendMessage(message)  # type: ignore[no-untyped-call]
 
-    def wait_for_client(self, waiting: bool) -> None:
+    def set_waiting_for_client(self, waiting: bool) -> None:
         """Set whether the transfer is waiting for data from the client. The read timeout runs only while it is."""
-        self._expecting = waiting and self.is_live and not self._close_held
+        self._expecting = waiting and self.is_live and not self._close_pending
         if self._expecting:
             self._input_timer.start(self._limits.read_timeout_seconds)
         else:
             self._input_timer.stop()
 
     @property
-    def waits_for_client(self) -> bool:
+    def is_waiting_for_client(self) -> bool:
         """Whether the transfer is waiting for the client to send or read data."""
-        return self._expecting or self._outflow.is_full
+        return self._expecting or self._flow_control.is_full
 
     def pause_reading(self) -> None:
         """Stop reading from the client."""
@@ -310,15 +310,15 @@ class TransferConnection(WebSocketServerProtocol):
         """
         if not self.is_live:
             return
-        text = fitting(reason).encode("utf-8")
-        if not self._close_held:
+        text = truncate_reason(reason).encode("utf-8")
+        if not self._close_pending:
             self.sendCloseFrame(code, text)
         else:
             self.wasClean = True
             self.sendCloseFrame(code, text, isReply=True)
             self.dropConnection()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close the connection immediately."""
         self.transport.abortConnection()
 
@@ -334,9 +334,9 @@ class TransferConnection(WebSocketServerProtocol):
             return
         self._input_timer.close()
         limits = self._limits
-        self._output_timer.start(limits.write_timeout_seconds if code == NORMAL else limits.linger_seconds)
+        self._output_timer.start(limits.write_timeout_seconds if code == NORMAL_CLOSURE else limits.linger_seconds)
         self.resume_reading()
-        self._transfer.broken_off()
+        self._transfer.connection_closing()
         if self._input_ended:
             self.dropConnection()
 
@@ -356,27 +356,27 @@ class TransferConnection(WebSocketServerProtocol):
         In the second case the client may still have buffered data to read, so the connection is closed without a
         reset if possible.
         """
-        if self.is_live or self._outflow.is_full or self._dropping:
-            self.cut()
+        if self.is_live or self._flow_control.is_full or self._dropping:
+            self.abort()
         else:
             self.dropConnection()
             self._output_timer.start(self._limits.linger_seconds)
 
     # Output.
 
-    def _filled(self) -> None:
+    def _buffer_filled(self) -> None:
         self._output_timer.start(self._limits.write_timeout_seconds)
 
-    def _emptied(self) -> None:
+    def _buffer_drained(self) -> None:
         self._flushed = self.bytes_sent
         if not self.is_live:
             return
         self._output_timer.stop()
-        pong, self._pong = self._pong, None
+        pong, self._pending_pong = self._pending_pong, None
         if pong is not None:
             self.sendPong(pong)  # type: ignore[no-untyped-call]
 
-    def _taken(self) -> int:
+    def _count_acked(self) -> int:
         """Return the bytes acknowledged by the client or, without a TCP socket, flushed by the transport."""
         acknowledged = None if self._socket is None else bytes_acked(self._socket)
         return self._flushed if acknowledged is None else acknowledged
@@ -387,18 +387,18 @@ class TransferConnection(WebSocketServerProtocol):
 
     def progress(self) -> tuple[int, int, int]:
         """Return counters that change whenever the transfer makes progress."""
-        return self.bytes_received, self.bytes_sent, self._taken()
+        return self.bytes_received, self.bytes_sent, self._count_acked()
 
 
-def _bare_request(opening: Opening) -> bytes:
+def _minimal_request(handshake: Handshake) -> bytes:
     lines = [
         "GET / HTTP/1.1",
         "Host: callfs",
         "Connection: Upgrade",
         "Upgrade: websocket",
         f"Sec-WebSocket-Version: {VERSION}",
-        f"Sec-WebSocket-Key: {opening.nonce}",
+        f"Sec-WebSocket-Key: {handshake.nonce}",
     ]
-    if opening.subprotocol is not None:
-        lines.append(f"Sec-WebSocket-Protocol: {opening.subprotocol}")
+    if handshake.subprotocol is not None:
+        lines.append(f"Sec-WebSocket-Protocol: {handshake.subprotocol}")
     return "\r\n".join([*lines, "", ""]).encode("ascii")

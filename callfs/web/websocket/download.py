@@ -13,7 +13,7 @@ from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, Servi
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
 from callfs.web.errors import internal_error
-from callfs.web.websocket.close_codes import NORMAL, close_code, close_reason
+from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
 MESSAGE_BYTES = 64 * 1024
@@ -53,7 +53,7 @@ class DownloadTransfer:
     def start(self, connection: TransferConnection) -> None:
         self._connection = connection
         work = Deferred.fromCoroutine(self._run(connection))
-        work.addErrback(self._lost_track).chainDeferred(self.done)
+        work.addErrback(self._unexpected_failure).chainDeferred(self.done)
         if not self.done.called:
             self._work = work
 
@@ -65,15 +65,15 @@ class DownloadTransfer:
 
     def close_received(self, code: int | None, inside_message: bool) -> None:
         """End the download early at the client's request."""
-        self._finish(NORMAL, "")
+        self._finish(NORMAL_CLOSURE, "")
 
-    def silent(self) -> None:
+    def read_timed_out(self) -> None:
         """Do nothing, because a download expects no data from the client."""
 
     def input_ended(self) -> None:
         """Do nothing, because a download expects no data from the client."""
 
-    def broken_off(self) -> None:
+    def connection_closing(self) -> None:
         work, self._work = self._work, None
         if work is not None:
             work.cancel()
@@ -99,16 +99,16 @@ class DownloadTransfer:
             # The connection is closing or lost, so the rest of the file is not needed.
             return
         except CallFSError as error:
-            ending = error
+            final_error = error
         except Exception:
             _log.failure("download {request_id} failed", request_id=self._source.request_id)
-            ending = internal_error()
+            final_error = internal_error()
         else:
             self._work = None
-            connection.finish(NORMAL)
+            connection.finish(NORMAL_CLOSURE)
             return
         self._work = None
-        self._fail(ending)
+        self._fail(final_error)
 
     async def _transfer(self, connection: TransferConnection) -> None:
         source = self._source
@@ -123,11 +123,11 @@ class DownloadTransfer:
         finally:
             opened.reader.close()
 
-    def _lost_track(self, failure: Failure) -> None:
+    def _unexpected_failure(self, failure: Failure) -> None:
         """Log an unexpected failure and abort the connection, so that a bug in this module cannot leak it."""
         _log.failure("download {request_id} failed", failure, request_id=self._source.request_id)
         if self._connection is not None:
-            self._connection.cut()
+            self._connection.abort()
 
 
 async def _send(connection: TransferConnection, reader: IBlobReader, position: int, end: int) -> None:
@@ -137,6 +137,6 @@ async def _send(connection: TransferConnection, reader: IBlobReader, position: i
             raise InternalError("the file could not be read to its end")
         position += len(data)
         for start in range(0, len(data), MESSAGE_BYTES):
-            room = connection.send(data[start : start + MESSAGE_BYTES])
-            if room is not None:
-                await room
+            drained = connection.send(data[start : start + MESSAGE_BYTES])
+            if drained is not None:
+                await drained

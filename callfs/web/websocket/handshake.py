@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from callfs.errors import BadRequest, PermissionDenied
-from callfs.web.cors import CrossOrigin
+from callfs.web.cors import CorsPolicy
 from callfs.web.openapi.schemas import integer, text
 from callfs.web.query import Parameter
 from callfs.web.resources.parameters import parse_integer
@@ -27,7 +27,7 @@ _ORIGIN = re.compile(r"(https?)://([^/?#@\s]+)", re.IGNORECASE)
 _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.%]+\]|[^:\[\]]+)(?::([0-9]{1,5}))?")
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _MAX_SIZE = 10**18 - 1
-_NO_OTHERS = CrossOrigin()
+_SAME_ORIGIN_ONLY = CorsPolicy()
 
 
 class Mode(enum.Enum):
@@ -57,7 +57,7 @@ ENTRY = RouteEntry(
 
 
 @dataclass(frozen=True)
-class Opening:
+class Handshake:
     """
     A validated opening handshake.
 
@@ -96,9 +96,9 @@ def authorization(headers: Mapping[str, str]) -> str | None:
 def _bearer(encoded: str) -> str:
     if _BASE64URL.fullmatch(encoded) is None:
         return _NO_KEY
-    bare = encoded.rstrip("=")
+    unpadded = encoded.rstrip("=")
     try:
-        return f"Bearer {base64.urlsafe_b64decode(bare + '=' * (-len(bare) % 4)).decode('utf-8')}"
+        return f"Bearer {base64.urlsafe_b64decode(unpadded + '=' * (-len(unpadded) % 4)).decode('utf-8')}"
     except (binascii.Error, UnicodeDecodeError):
         return _NO_KEY
 
@@ -107,13 +107,13 @@ def _subprotocols(headers: Mapping[str, str]) -> list[str]:
     return [name.strip() for name in headers.get("sec-websocket-protocol", "").split(",")]
 
 
-def opening(
+def parse_handshake(
     headers: Mapping[str, str],
     parameters: Mapping[str, str],
     host: str,
     directory_expected: bool,
-    cross_origin: CrossOrigin = _NO_OTHERS,
-) -> Opening:
+    cross_origin: CorsPolicy = _SAME_ORIGIN_ONLY,
+) -> Handshake:
     """
     Validate and parse an opening handshake.
 
@@ -139,10 +139,10 @@ def opening(
     if mode is Mode.DOWNLOAD:
         if size is not None:
             raise BadRequest("size is for uploads")
-        return Opening(nonce, subprotocol, mode, offset=0 if offset is None else _number("offset", offset))
+        return Handshake(nonce, subprotocol, mode, offset=0 if offset is None else _number("offset", offset))
     if offset is not None:
         raise BadRequest("offset is for downloads: an upload replaces the whole file")
-    return Opening(nonce, subprotocol, mode, size=None if size is None else _number("size", size))
+    return Handshake(nonce, subprotocol, mode, size=None if size is None else _number("size", size))
 
 
 def _mode(text: str | None) -> Mode:
@@ -156,15 +156,15 @@ def _number(name: str, text: str) -> int:
     return parse_integer(name, text, 0, _MAX_SIZE)
 
 
-def _check_origin(origin: str | None, host: str, cross_origin: CrossOrigin) -> None:
+def _check_origin(origin: str | None, host: str, cross_origin: CorsPolicy) -> None:
     """Reject a disallowed origin (RFC 6455, section 10.2). The scheme is ignored, as a proxy may terminate TLS."""
     if origin is None or cross_origin.allows(origin):
         return
     match = _ORIGIN.fullmatch(origin)
     if match is not None:
         default_port = _DEFAULT_PORTS[match[1].lower()]
-        asking = _host_and_port(match[2], default_port)
-        if asking is not None and asking == _host_and_port(host, default_port):
+        origin_authority = _host_and_port(match[2], default_port)
+        if origin_authority is not None and origin_authority == _host_and_port(host, default_port):
             return
     raise PermissionDenied("a WebSocket may be opened only by pages of this host")
 

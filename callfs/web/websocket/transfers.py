@@ -14,13 +14,13 @@ from twisted.logger import Logger
 from callfs.errors import ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.metrics import Metrics
-from callfs.web.cors import CrossOrigin
+from callfs.web.cors import CorsPolicy
 from callfs.web.http.context import Upgraded
 from callfs.web.http.headers import static_fields
 from callfs.web.messages import Policy, Request
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.download import DownloadSource, DownloadTransfer
-from callfs.web.websocket.handshake import ENTRY, Mode, Opening, authorization, opening
+from callfs.web.websocket.handshake import ENTRY, Handshake, Mode, authorization, parse_handshake
 from callfs.web.websocket.upload import UploadTarget, UploadTransfer
 
 _log = Logger()
@@ -30,16 +30,16 @@ STOP_CHECK_SECONDS = 1.0
 
 
 @dataclass(eq=False)
-class _Open:
+class _ActiveTransfer:
     """An active transfer, with its progress at the last check."""
 
     transfer: UploadTransfer | DownloadTransfer
     connection: TransferConnection
     request_id: str
-    seen: object = None
+    last_progress: object = None
 
 
-_NO_OTHERS = CrossOrigin()
+_SAME_ORIGIN_ONLY = CorsPolicy()
 
 
 class WebSocketTransfers:
@@ -67,11 +67,11 @@ class WebSocketTransfers:
         limits: ConnectionLimits,
         clock: IReactorTime,
         metrics: Metrics,
-        most_open: Callable[[], int],
+        max_transfers: Callable[[], int],
         transport_security: str = "",
-        cross_origin: CrossOrigin = _NO_OTHERS,
+        cross_origin: CorsPolicy = _SAME_ORIGIN_ONLY,
     ) -> None:
-        self._most_open = most_open
+        self._max_transfers = max_transfers
         self._transport_security = transport_security
         self._cross_origin = cross_origin
         self._filesystem = filesystem
@@ -80,7 +80,7 @@ class WebSocketTransfers:
         self._clock = clock
         self._metrics = metrics
         self._factory = _autobahn_factory(clock)
-        self._open: set[_Open] = set()
+        self._open: set[_ActiveTransfer] = set()
         self._stopped: Deferred[None] | None = None
         self._check: IDelayedCall | None = None
 
@@ -88,7 +88,7 @@ class WebSocketTransfers:
         """Return the credentials of a handshake; see :func:`callfs.web.websocket.handshake.authorization`."""
         return authorization(headers)
 
-    def changes(self, parameters: Mapping[str, str]) -> bool:
+    def mutates(self, parameters: Mapping[str, str]) -> bool:
         """Return true unless a download is explicit, since a typo such as ``mod=upload`` would lose the upload."""
         return parameters.get("mode") != Mode.DOWNLOAD.value
 
@@ -101,28 +101,30 @@ class WebSocketTransfers:
         :raises callfs.errors.PermissionDenied: the request comes from an origin that is not allowed.
         :raises callfs.errors.ServiceUnavailable: the server is stopping or has reached its transfer limit.
         """
-        wanted = opening(
+        handshake = parse_handshake(
             request.headers, request.parameters, request.host, request.directory_expected, self._cross_origin
         )
         if self._stopped is not None:
             raise ServiceUnavailable("the server is stopping")
-        if len(self._open) >= self._most_open():
+        if len(self._open) >= self._max_transfers():
             raise ServiceUnavailable("there are too many WebSockets; try again soon", retry_after_seconds=5)
-        transfer = self._transfer(request, wanted)
-        connection = TransferConnection(wanted, self._headers(request), transfer, self._limits, self._clock)
+        transfer = self._build_transfer(request, handshake)
+        connection = TransferConnection(handshake, self._headers(request), transfer, self._limits, self._clock)
         connection.factory = self._factory
-        connection.opened.addCallback(lambda _: self._begun(_Open(transfer, connection, request.request_id)))
-        return Upgraded(protocol=connection, traffic=connection.traffic, changes=wanted.mode is Mode.UPLOAD)
+        connection.opened.addCallback(
+            lambda _: self._transfer_started(_ActiveTransfer(transfer, connection, request.request_id))
+        )
+        return Upgraded(protocol=connection, traffic=connection.traffic, mutates=handshake.mode is Mode.UPLOAD)
 
-    def _transfer(self, request: Request, wanted: Opening) -> UploadTransfer | DownloadTransfer:
+    def _build_transfer(self, request: Request, handshake: Handshake) -> UploadTransfer | DownloadTransfer:
         principal, path, request_id = request.principal, request.path, request.request_id
-        if wanted.mode is Mode.DOWNLOAD:
-            source = DownloadSource(principal=principal, path=path, offset=wanted.offset, request_id=request_id)
+        if handshake.mode is Mode.DOWNLOAD:
+            source = DownloadSource(principal=principal, path=path, offset=handshake.offset, request_id=request_id)
             return DownloadTransfer(self._filesystem, source)
         target = UploadTarget(
             principal=principal,
             path=path,
-            size=wanted.size,
+            size=handshake.size,
             max_size=self._max_upload_bytes,
             request_id=request_id,
         )
@@ -140,14 +142,14 @@ class WebSocketTransfers:
         """The number of transfers. Each counts until its connection is lost and its file operation has finished."""
         return len(self._open)
 
-    def _begun(self, transfer: _Open) -> None:
+    def _transfer_started(self, transfer: _ActiveTransfer) -> None:
         self._open.add(transfer)
         self._metrics.websocket_opened()
         ended = transfer.connection.ended
         ended.addCallback(lambda _: transfer.transfer.done)
-        ended.addCallback(lambda _: self._over(transfer))
+        ended.addCallback(lambda _: self._transfer_ended(transfer))
 
-    def _over(self, transfer: _Open) -> None:
+    def _transfer_ended(self, transfer: _ActiveTransfer) -> None:
         self._open.remove(transfer)
         self._metrics.websocket_closed()
         _log.debug(
@@ -156,7 +158,7 @@ class WebSocketTransfers:
             close_code=transfer.connection.localCloseCode,
         )
         if not self._open:
-            self._all_over()
+            self._all_ended()
 
     def stop(self) -> Deferred[None]:
         """
@@ -169,23 +171,23 @@ class WebSocketTransfers:
             self._stopped = succeed(None)
             return self._stopped
         self._stopped = Deferred()
-        self._look()
+        self._close_stalled()
         return self._stopped
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close all connections immediately. Uploads that are already complete are still stored."""
         for transfer in tuple(self._open):
-            transfer.connection.cut()
+            transfer.connection.abort()
 
-    def _look(self) -> None:
+    def _close_stalled(self) -> None:
         for transfer in tuple(self._open):
             progress = transfer.connection.progress()
-            if progress == transfer.seen and transfer.connection.waits_for_client:
+            if progress == transfer.last_progress and transfer.connection.is_waiting_for_client:
                 transfer.transfer.stop_idle()
-            transfer.seen = progress
-        self._check = self._clock.callLater(STOP_CHECK_SECONDS, self._look)
+            transfer.last_progress = progress
+        self._check = self._clock.callLater(STOP_CHECK_SECONDS, self._close_stalled)
 
-    def _all_over(self) -> None:
+    def _all_ended(self) -> None:
         if self._check is not None:
             self._check.cancel()
             self._check = None

@@ -13,7 +13,7 @@ from callfs.fs.filesystem import Filesystem, Upload
 from callfs.model import Principal
 from callfs.web.errors import internal_error
 from callfs.web.http.request_body import BodyStream
-from callfs.web.websocket.close_codes import NORMAL, close_code, close_reason
+from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
 _log = Logger()
@@ -52,21 +52,23 @@ class UploadTransfer:
         self._target = target
         self._body = BodyStream(target.size, self)
         self._connection: TransferConnection | None = None
-        self._refused = False
+        self._rejected = False
 
     # Implementation of callfs.web.websocket.connection.Transfer.
 
     def start(self, connection: TransferConnection) -> None:
         self._connection = connection
-        Deferred.fromCoroutine(self._store(connection)).addErrback(self._lost_track).chainDeferred(self.done)
+        Deferred.fromCoroutine(self._store(connection)).addErrback(self._unexpected_failure).chainDeferred(
+            self.done
+        )
 
     def received(self, data: bytes) -> None:
         """Append data to the upload. Data is ignored once the upload is complete or rejected."""
-        if self._body.complete or self._refused:
+        if self._body.complete or self._rejected:
             return
         size = self._target.size
         if size is not None and self._body.bytes_received + len(data) > size:
-            self._refuse(PayloadTooLarge(f"received more than the declared {size} bytes; nothing was stored"))
+            self._reject(PayloadTooLarge(f"received more than the declared {size} bytes; nothing was stored"))
         else:
             self._body.received(data, False)
 
@@ -75,38 +77,38 @@ class UploadTransfer:
             self._body.received(b"", True)
 
     def close_received(self, code: int | None, inside_message: bool) -> None:
-        if code == NORMAL and self._target.size is None and not inside_message:
+        if code == NORMAL_CLOSURE and self._target.size is None and not inside_message:
             self._body.received(b"", True)
-        elif code != NORMAL:
-            self._refuse(BadRequest("nothing was stored: only close code 1000 completes an upload"))
+        elif code != NORMAL_CLOSURE:
+            self._reject(BadRequest("nothing was stored: only close code 1000 completes an upload"))
         else:
-            self._refuse(BadRequest("nothing was stored: the upload was closed before it was complete"))
+            self._reject(BadRequest("nothing was stored: the upload was closed before it was complete"))
 
-    def silent(self) -> None:
-        self._refuse(RequestTimeout("timed out waiting for data; nothing was stored"))
+    def read_timed_out(self) -> None:
+        self._reject(RequestTimeout("timed out waiting for data; nothing was stored"))
 
     def input_ended(self) -> None:
-        self._refuse(BadRequest("the connection ended before the upload was complete"))
+        self._reject(BadRequest("the connection ended before the upload was complete"))
 
-    def broken_off(self) -> None:
+    def connection_closing(self) -> None:
         self.input_ended()
         if self._connection is None and not self.done.called:
             self.done.callback(None)
 
     def stop_idle(self) -> None:
-        self._refuse(ServiceUnavailable("the server is stopping; nothing was stored"))
+        self._reject(ServiceUnavailable("the server is stopping; nothing was stored"))
 
-    def _refuse(self, error: CallFSError) -> None:
+    def _reject(self, error: CallFSError) -> None:
         """Fail the upload. This has no effect once the content is complete."""
-        self._refused = True
+        self._rejected = True
         self._body.fail(error)
 
     # Implementation of callfs.web.http.request_body.BodySource.
 
-    def taken(self, count: int) -> None:
+    def consumed(self, count: int) -> None:
         """Do nothing. Only TCP flow control throttles a WebSocket client."""
 
-    def ask_for_body(self) -> None:
+    def body_requested(self) -> None:
         """Do nothing. A WebSocket client sends without being asked."""
 
     def pause_body(self) -> None:
@@ -117,9 +119,9 @@ class UploadTransfer:
         if self._connection is not None:
             self._connection.resume_reading()
 
-    def wait_for_body(self, waiting: bool) -> None:
+    def set_waiting_for_body(self, waiting: bool) -> None:
         if self._connection is not None:
-            self._connection.wait_for_client(waiting)
+            self._connection.set_waiting_for_client(waiting)
 
     # Writing to the file system.
 
@@ -140,10 +142,10 @@ class UploadTransfer:
         else:
             if target.size is not None:
                 connection.send_text(f"ok:{written.inode.size}")
-            connection.finish(NORMAL)
+            connection.finish(NORMAL_CLOSURE)
 
-    def _lost_track(self, failure: Failure) -> None:
+    def _unexpected_failure(self, failure: Failure) -> None:
         """Log an unexpected failure and abort the connection, so that a bug in this module cannot leak it."""
         _log.failure("upload {request_id} failed", failure, request_id=self._target.request_id)
         if self._connection is not None:
-            self._connection.cut()
+            self._connection.abort()

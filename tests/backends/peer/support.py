@@ -87,7 +87,7 @@ class Holder:
         self.site = CallFSSite(
             [InternalBlobResource(backend, instance_id)],
             settings=settings or SiteSettings(),
-            authenticate=Authenticator(keys).of_request,
+            authenticate=Authenticator(keys).authenticate_request,
             metrics=self.metrics,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,

@@ -331,7 +331,7 @@ class ReadingTests(PeerFaultCase):
         data = content(64 * MIB)
         backend = make_local(self)
         blob_id = await put(backend, data)
-        holder = Holder(self, backend, settings=SiteSettings(write_timeout_seconds=0.2, slowest_reader=1 << 30))
+        holder = Holder(self, backend, settings=SiteSettings(write_timeout_seconds=0.2, min_read_rate=1 << 30))
         clock = Clock()
         blobs = await self.blobs_of(holder.url, clock=clock)
         reader = await blobs.open(blob_id)

@@ -116,7 +116,7 @@ class RelayTests(_Case):
 
     async def test_reader_behind_large_buffers(self) -> None:
         """A client that takes MiB at once, and then nothing for several times the limits, gets everything."""
-        settings = SiteSettings(write_timeout_seconds=0.2, slowest_reader=4 * MIB)
+        settings = SiteSettings(write_timeout_seconds=0.2, min_read_rate=4 * MIB)
         backend = make_local(self)
         blob_id = await put(backend, DATA)
         _, port = await self.through(Holder(self, backend, settings=settings).url, settings=settings)

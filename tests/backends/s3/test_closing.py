@@ -76,7 +76,7 @@ class CuttingTests(FaultyServer, TestCase):
         coming = self.faulty.comes("PUT")
         commits = [small.commit(), large.commit()]
         await coming
-        backend.cut()
+        backend.abort()
         for commit in commits:
             await self.assertFailure(commit, PeerUnavailable)
         await self.assertFailure(backend.open(new_id()), PeerUnavailable)
@@ -92,7 +92,7 @@ class CuttingTests(FaultyServer, TestCase):
         listing = backend.list_blobs("", 10)
         await coming
         await deferLater(reactor, 0.2)
-        backend.cut()
+        backend.abort()
         assert listing.called
         await self.assertFailure(listing, PeerUnavailable)
         assert len(self.faulty.matching("GET .*list-type")) == 1
@@ -110,7 +110,7 @@ class CuttingTests(FaultyServer, TestCase):
         for _ in range(20):
             await moment()
         asked = len(self.faulty.matching("GET"))
-        backend.cut()
+        backend.abort()
         await self.assertFailure(opening, PeerUnavailable)
         assert len(self.faulty.matching("GET")) == asked
 

@@ -30,7 +30,7 @@ def test_one_bucket_for_all(tables: int) -> None:
     assert second.take("a", 100.0) == pytest.approx(0.1)
     assert second.take("b", 100.0) == 0.0
     assert first.take("a", 100.1) == 0.0
-    first.give_back("a")
+    first.refund("a")
     assert second.take("a", 100.1) == 0.0
     assert second.take("a", 100.1) > 0
 

@@ -15,11 +15,11 @@ class Quiet:
     def __init__(self) -> None:
         self.acked_bytes = 0
 
-    def taken(self, count: int) -> None:
+    def consumed(self, count: int) -> None:
         """See :class:`callfs.web.http.request_body.BodySource`."""
         self.acked_bytes += count
 
-    def ask_for_body(self) -> None:
+    def body_requested(self) -> None:
         """See :class:`callfs.web.http.request_body.BodySource`."""
 
     def pause_body(self) -> None:
@@ -28,7 +28,7 @@ class Quiet:
     def resume_body(self) -> None:
         """See :class:`callfs.web.http.request_body.BodySource`."""
 
-    def wait_for_body(self, waiting: bool) -> None:
+    def set_waiting_for_body(self, waiting: bool) -> None:
         """See :class:`callfs.web.http.request_body.BodySource`."""
 
 

@@ -259,7 +259,7 @@ class Upgrader:
         """A key in a header of its own."""
         return f"Bearer {headers.get('x-key', '')}"
 
-    def changes(self, parameters: Mapping[str, str]) -> bool:
+    def mutates(self, parameters: Mapping[str, str]) -> bool:
         """Unless it says that it doesn't."""
         return parameters.get("mode") != "download"
 

@@ -47,7 +47,7 @@ class DoorTests(SiteCase):
         async def blob(request: Request) -> Response:
             return Response(body=FileReader(content).whole())
 
-        settings = SiteSettings(write_timeout_seconds=0.2, slowest_reader=4 * MIB)
+        settings = SiteSettings(write_timeout_seconds=0.2, min_read_rate=4 * MIB)
         await self.serve(blob, settings, secure=True)
 
         def client(wire: Wire) -> int:
@@ -63,7 +63,7 @@ class DoorTests(SiteCase):
         """One that stops reading is."""
 
         async def large(request: Request) -> Response:
-            return Response(body=BlobBody(reader, reader.whole().pieces))
+            return Response(body=BlobBody(reader, reader.whole().parts))
 
         reader = FileReader(bytes(32 * MIB))
         await self.serve(large, SWIFT, secure=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from callfs.web.http.forwarded import TrustedProxies, plain_address
+from callfs.web.http.forwarded import TrustedProxies, normalize_address
 
 PROXIES = TrustedProxies(["127.0.0.1", "10.0.0.0/8", "fd00::/8"])
 
@@ -65,4 +65,4 @@ def test_plain_addresses() -> None:
         ("", ""),
         ("no address", "no address"),
     ):
-        assert plain_address(host) == address
+        assert normalize_address(host) == address

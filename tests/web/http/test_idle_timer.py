@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from callfs.web.http.idle_timer import MAX_EARNED_SECONDS, IdleTimer, ReaderTimer
+from callfs.web.http.idle_timer import MAX_EARNED_SECONDS, IdleTimer, SlowReaderTimer
 
 
 class Timing:
@@ -71,7 +71,7 @@ class Reading(Timing):
     def __init__(self, slowest_reader: int = 100) -> None:
         super().__init__()
         self.taken = 0
-        self.timer = ReaderTimer(
+        self.timer = SlowReaderTimer(
             self.clock, lambda: self.expired.append(self.clock.seconds()), lambda: self.taken, slowest_reader
         )
 

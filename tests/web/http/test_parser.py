@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from callfs.errors import BadRequest, HeadersTooLarge, UriTooLong
 from callfs.web.http.parser import (
     BodyDecoder,
-    Chunked,
-    FixedLength,
+    ChunkedDecoder,
+    FixedLengthDecoder,
     HTTP1Head,
-    decoder,
     find_head,
+    make_decoder,
     parse_head,
 )
 from callfs.web.http.request_head import MAX_HEADER_LINE_BYTES, MAX_TARGET_BYTES
@@ -253,17 +253,17 @@ class TestBodies:
     def test_chunks(self, chunks: list[bytes], places: list[int], rest: bytes) -> None:
         """Content and rest are the same however the bytes are cut."""
         data = b"".join(b"%X;x=y\r\n%b\r\n" % (len(chunk), chunk) for chunk in chunks) + b"0\r\nTrailer: x\r\n\r\n"
-        assert feed_all(Chunked(), cut(data + rest, places)) == (b"".join(chunks), rest)
+        assert feed_all(ChunkedDecoder(), cut(data + rest, places)) == (b"".join(chunks), rest)
 
     @given(st.binary(min_size=1, max_size=100), st.lists(st.integers(0, 999)), st.binary(max_size=9))
     def test_fixed_length(self, content: bytes, places: list[int], rest: bytes) -> None:
         """As many bytes as declared are the body."""
-        assert feed_all(FixedLength(len(content)), cut(content + rest, places)) == (content, rest)
+        assert feed_all(FixedLengthDecoder(len(content)), cut(content + rest, places)) == (content, rest)
 
     def test_empty(self) -> None:
         """A body of no bytes is complete from the start."""
-        assert decoder(0).complete
-        assert not decoder(None).complete
+        assert make_decoder(0).complete
+        assert not make_decoder(None).complete
 
     @pytest.mark.parametrize(
         "data",
@@ -291,7 +291,7 @@ class TestBodies:
     def test_malformed_chunks(self, data: bytes) -> None:
         """Anything but the grammar of RFC 9112, section 7.1, is refused."""
         with pytest.raises(BadRequest):
-            Chunked().feed(data)
+            ChunkedDecoder().feed(data)
 
 
 def test_repeated_cookies() -> None:

@@ -12,7 +12,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from callfs.errors import CallFSError
-from callfs.web.http.parser import decoder, find_head, parse_head
+from callfs.web.http.parser import find_head, make_decoder, parse_head
 from tests.support.examples import examples
 
 Understood = tuple[bytes, bytes, dict[bytes, bytes], bytes, bytes]
@@ -28,7 +28,7 @@ def ours(data: bytes) -> Understood | None:
         if size is None:
             return None
         head = parse_head(data[:size])
-        body = decoder(head.body_length)
+        body = make_decoder(head.body_length)
         content, rest = (b"", data[size:]) if body.complete else body.feed(data[size:])
     except CallFSError:
         return None

@@ -162,7 +162,7 @@ class AtHandTests(SiteCase):
         seen: list[bytes | None] = []
 
         async def behaviour(request: Request) -> Response:
-            seen.append(request.body.at_hand(1000))
+            seen.append(request.body.read_if_buffered(1000))
             return await echo(request)
 
         await self.serve(behaviour)
@@ -501,7 +501,7 @@ class CutOffTests(SiteCase):
                 await Deferred()
             except CancelledError:
                 await go_on
-            return Response(status=201, sent=sent.append)
+            return Response(status=201, on_finish=sent.append)
 
         await self.serve(behaviour)
         wire = Wire(self.address)

@@ -29,7 +29,7 @@ class BlobCase(SiteCase):
         """Serve these pieces of the blob, or all of it."""
 
         async def behaviour(request: Request) -> Response:
-            return Response(body=BlobBody(reader, pieces) if pieces else reader.whole(), sent=self.sent.append)
+            return Response(body=BlobBody(reader, pieces) if pieces else reader.whole(), on_finish=self.sent.append)
 
         self.sent: list[bool] = []
         await self.serve(behaviour, settings, sendfile=self.sendfile)  # type: ignore[arg-type]
@@ -105,7 +105,7 @@ class DownloadTests(BlobCase):
 
         So it looks from here when a program reads slowly but steadily behind buffers of some MiB.
         """
-        settings = SiteSettings(write_timeout_seconds=0.2, slowest_reader=4 * MIB)
+        settings = SiteSettings(write_timeout_seconds=0.2, min_read_rate=4 * MIB)
         for buffer_bytes in (8192, None):
             reader = FileReader(CONTENT)
             await self.blob(reader, settings=settings)
@@ -308,7 +308,7 @@ class SourceTests(SiteCase):
         sent: list[bool] = []
 
         async def behaviour(request: Request) -> Response:
-            return Response(body=b"x", sent=sent.append)
+            return Response(body=b"x", on_finish=sent.append)
 
         await self.serve(behaviour)
         await self.get("/v1/files/x")

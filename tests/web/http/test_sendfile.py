@@ -16,7 +16,7 @@ from twisted.python.threadpool import ThreadPool
 from twisted.trial.unittest import TestCase
 
 from callfs.runtime.tcp import bytes_acked
-from callfs.web.http.sendfile import FileFlow, Sender, Stop, plain_tcp_socket, send_file
+from callfs.web.http.sendfile import FileFlow, Sender, StopReason, plain_tcp_socket, send_file
 
 CONTENT = os.urandom(1 << 20) * 24
 
@@ -131,8 +131,8 @@ class SenderTests(TestCase):
         """What the peer took can be seen to grow, also while the socket's buffer stays full."""
         flow = FileFlow(self.server.fileno(), self.file.fileno(), 0)
         sent, stop = flow.move(len(CONTENT))
-        flow.ends.give_up()
-        assert stop is Stop.NOTHING_TAKEN
+        flow.fds.release()
+        assert stop is StopReason.TARGET_FULL
         before = bytes_acked(self.server)
         self.client.recv(sent // 2, socket.MSG_WAITALL)
         assert bytes_acked(self.server) != before
@@ -162,5 +162,5 @@ def test_bad_source() -> None:
         flow = FileFlow(ours.fileno(), source.fileno(), 0)
         with pytest.raises(OSError, match=r"error|argument") as caught:
             flow.move(10)
-        flow.ends.give_up()
+        flow.fds.release()
         assert caught.value.errno in (errno.EIO, errno.EINVAL)

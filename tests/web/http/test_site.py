@@ -183,7 +183,7 @@ class RoutingTests(SiteCase):
 
     async def test_not_ready(self) -> None:
         """Before the site is ready everything but /health is 503 in the end; afterwards it is served."""
-        site = await self.serve(hello, SiteSettings(start_patience_seconds=0.01), ready=False)
+        site = await self.serve(hello, SiteSettings(startup_wait_seconds=0.01), ready=False)
         answer = await self.get("/v1/files/x")
         answer.refused(503, "SERVICE_UNAVAILABLE")
         assert answer["Retry-After"] == "1"

@@ -9,7 +9,7 @@ from functools import partial
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.web.http.stages import MOST_ANSWERS, TRIAL_TURNS, Stages
+from callfs.web.http.stages import MAX_PENDING_RESPONSES, PROBE_INTERVAL, RequestBatcher
 from callfs.web.messages import Request, Response
 from tests.support.site import SiteCase, echo
 
@@ -19,47 +19,47 @@ GET = b"GET /v1/files/x HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer user\r\n\r\
 class TestStages(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
-        self.stages = Stages(self.clock)
+        self.stages = RequestBatcher(self.clock)
         self.seen: list[str] = []
 
     def serve(self, name: object) -> None:
         self.seen.append(f"begin {name}")
-        self.stages.answer(partial(self.seen.append, f"answer {name}"))
+        self.stages.respond(partial(self.seen.append, f"answer {name}"))
         self.stages.report(lambda more: self.seen.append(f"report {name}" + "," * more))
 
     def test_step_by_step(self) -> None:
         """All begin, then all are reported, then all are answered."""
         for name in "ab":
-            self.stages.begin(partial(self.serve, name))
+            self.stages.start(partial(self.serve, name))
         self.clock.advance(0)
         assert self.seen == ["begin a", "begin b", "report a,", "report b", "answer a", "answer b"]
         assert self.clock.getDelayedCalls() == []
 
     def test_a_long_turn(self) -> None:
         """The first answers don't wait for its end."""
-        for number in range(MOST_ANSWERS + 1):
+        for number in range(MAX_PENDING_RESPONSES + 1):
             self.serve(number)
-        assert sum(each.startswith("answer") for each in self.seen) == MOST_ANSWERS
+        assert sum(each.startswith("answer") for each in self.seen) == MAX_PENDING_RESPONSES
         self.clock.advance(0)
-        assert self.seen[-1] == f"answer {MOST_ANSWERS}"
+        assert self.seen[-1] == f"answer {MAX_PENDING_RESPONSES}"
 
     def test_one_behind_another(self) -> None:
         """A request that could only begin after another has a turn of its own."""
-        self.stages.begin(lambda: self.stages.begin(partial(self.serve, "b")))
-        self.stages.begin(partial(self.serve, "a"))
+        self.stages.start(lambda: self.stages.start(partial(self.serve, "b")))
+        self.stages.start(partial(self.serve, "a"))
         self.clock.advance(0)
         assert self.seen == ["begin a", "report a", "answer a", "begin b", "report b", "answer b"]
 
     def test_one_at_a_time(self) -> None:
         """Requests that keep coming alone wait for no others, until many come again."""
-        for _ in range(TRIAL_TURNS + 1):
-            self.stages.begin(partial(self.serve, "before"))
+        for _ in range(PROBE_INTERVAL + 1):
+            self.stages.start(partial(self.serve, "before"))
             self.clock.advance(0)
-        self.stages.begin(partial(self.serve, "alone"))
+        self.stages.start(partial(self.serve, "alone"))
         assert self.seen[-3:] == ["begin alone", "report alone", "answer alone"]
         assert self.clock.getDelayedCalls() == []
-        for number in range(TRIAL_TURNS + 1):
-            self.stages.begin(partial(self.serve, number))
+        for number in range(PROBE_INTERVAL + 1):
+            self.stages.start(partial(self.serve, number))
         self.clock.advance(0)
         self.seen.clear()
         self.test_step_by_step()
@@ -71,8 +71,8 @@ class TestStages(SynchronousTestCase):
 
     def test_a_fault(self) -> None:
         """It is logged, and the other requests are answered."""
-        self.stages.begin(lambda: 1 // 0)
-        self.stages.begin(partial(self.serve, "a"))
+        self.stages.start(lambda: 1 // 0)
+        self.stages.start(partial(self.serve, "a"))
         self.clock.advance(0)
         assert self.seen[-1] == "answer a"
         assert len(self.flushLoggedErrors(ZeroDivisionError)) == 1

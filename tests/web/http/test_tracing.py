@@ -83,7 +83,7 @@ class TracingTests(SiteCase):
         class Upgrader:
             entry = ENTRY
 
-            def changes(self, parameters: Mapping[str, str]) -> bool:
+            def mutates(self, parameters: Mapping[str, str]) -> bool:
                 """Nothing."""
                 return False
 

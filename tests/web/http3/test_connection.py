@@ -243,7 +243,7 @@ class StreamTests(SiteCase):
         async def counted(request: Request) -> Response:
             # More than a client lets us send before it has looked at the first of it.
             size = 300_000 if request.path == "/whole" else 3 * MIB
-            return Response(body=bytes(size), sent=lambda whole: told.update({request.path: whole}))
+            return Response(body=bytes(size), on_finish=lambda whole: told.update({request.path: whole}))
 
         await self.serve(counted, http_3=True)
 

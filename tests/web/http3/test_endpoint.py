@@ -69,7 +69,7 @@ class EndpointTests(SiteCase):
             with HTTP3Wire(self.udp_address, self.trust()) as second:
                 return second.quic._retry_count, second.request("GET", FILE, KEY, None).status
 
-        with mock.patch.object(endpoint, "MAX_OPENING", 0):
+        with mock.patch.object(endpoint, "MAX_PENDING_HANDSHAKES", 0):
             assert await self.talk_http_3(client) == (1, 200)
 
     async def test_no_early_data(self) -> None:

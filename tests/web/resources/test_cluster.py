@@ -222,7 +222,7 @@ class TestRoutes(ClusterRoutesCase):
     async def test_before_the_daemon_is_ready(self) -> None:
         """All of them answer then, so that a node can join and say how it is; other routes don't."""
         self.site.ready = False
-        self.site.settings = SiteSettings(start_patience_seconds=0.01)
+        self.site.settings = SiteSettings(startup_wait_seconds=0.01)
         self.part.raft = core_status(role=Role.FOLLOWER, leader=None, leader_silent_ticks=40, peers=())
         answer = await self.ask_route("GET", STATUS)
         assert (answer.status, answer.json()["leader_id"], answer.json()["leader_silent_seconds"]) == (

@@ -74,7 +74,7 @@ class Line:
 
     def __init__(self) -> None:
         self.taken = 0
-        self.was_cut = False
+        self.was_aborted = False
 
     def acked_bytes(self) -> int:
         """What the client has taken."""
@@ -82,7 +82,7 @@ class Line:
 
     def abort(self) -> None:
         """It was ended."""
-        self.was_cut = True
+        self.was_aborted = True
 
 
 class TestDeadLines(TransferCase):
@@ -102,10 +102,10 @@ class TestDeadLines(TransferCase):
             await self.filesystem.wait_for_background_tasks()
         assert (await self.fetch(token, taken=False)).status == 200
         other = await self.filesystem.links.begin_use(link)
-        assert not line.was_cut
+        assert not line.was_aborted
         await self.advance(1)
         await self.filesystem.wait_for_background_tasks()
-        assert line.was_cut
+        assert line.was_aborted
         other.end(completed=True)
         use.end(completed=False)
         await self.filesystem.wait_for_background_tasks()

@@ -26,8 +26,8 @@ from callfs.web.resources.directories import DirectoryResource
 from callfs.web.resources.files import FileResource
 from callfs.web.resources.link_download import DownloadResource
 from callfs.web.resources.links import LinkResource
-from callfs.web.resources.placement_options import Placements
-from callfs.web.resources.system import DescriptionResource, HealthResource, MetricsResource, OpenMetricsResource
+from callfs.web.resources.placement_options import PlacementValidator
+from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.routing import route_table
 from tests.support.engine import ALICE, NODE, EngineCase, started
 
@@ -86,7 +86,7 @@ class HttpCase(EngineCase):
         self.counted = Metrics()
         keys = ApiKeys(b"p" * 32, {"alice": [KEY], "carol": [ADMIN_KEY]}, (), ["carol"], [SECRET])
         resources: list[object] = [
-            FileResource(self.filesystem, Placements(NODE, ["localfs"]), 1 << 24),
+            FileResource(self.filesystem, PlacementValidator(NODE, ["localfs"]), 1 << 24),
             DirectoryResource(self.filesystem, NODE),
             LinkResource(
                 self.filesystem,
@@ -105,7 +105,7 @@ class HttpCase(EngineCase):
             HealthResource(lambda: succeed({"metadata_store": {"ok": True}})),
             MetricsResource(self.counted.render),
         ]
-        resources.append(DescriptionResource(route_table(resources), "http://files.example"))
+        resources.append(OpenAPIResource(route_table(resources), "http://files.example"))
         self.base = await self.listen(resources, Authenticator(keys))
         self.pool_of_connections = HTTPConnectionPool(reactor)
         self.addCleanup(self.pool_of_connections.closeCachedConnections)
@@ -115,7 +115,7 @@ class HttpCase(EngineCase):
         site = CallFSSite(
             resources,
             settings=SiteSettings(),
-            authenticate=authenticator.of_request,
+            authenticate=authenticator.authenticate_request,
             metrics=self.counted,
             reactor=reactor,
             now=lambda: time.time_ns() // 1000,
@@ -285,7 +285,9 @@ class TestSystem(HttpCase):
         text = (await self.ask("GET", "/metrics")).body.decode()
         assert 'callfs_http_requests_total{method="GET",path="/v1/files/{path}",status_code="404"} 1.0' in text
         assert "some/path" not in text
-        base = await self.listen([OpenMetricsResource(self.counted.render)], Authenticator(ApiKeys(b"p" * 32, {})))
+        base = await self.listen(
+            [PublicMetricsResource(self.counted.render)], Authenticator(ApiKeys(b"p" * 32, {}))
+        )
         answer = await self.ask("GET", "/metrics", key=None, base=base)
         assert (answer.status, b"callfs_http_requests_total" in answer.body) == (200, True)
         assert (await self.ask("GET", "/health", key=None, base=base)).status == 404

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
-from callfs.web.openapi.document import DESCRIBED, document
+from callfs.web.openapi.document import ALL_OPERATIONS, document
 from callfs.web.resources.directories import DirectoryResource
 from callfs.web.resources.files import FileResource
 from callfs.web.resources.link_download import DownloadResource
@@ -16,7 +16,7 @@ from callfs.web.resources.link_upload import LinkUploadResource
 from callfs.web.resources.links import LinkResource
 from callfs.web.resources.page import SessionResource
 from callfs.web.resources.shards import ShardResource
-from callfs.web.resources.system import DescriptionResource, HealthResource, MetricsResource, OpenMetricsResource
+from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.routing import Access, RouteEntry, call, route_table
 from callfs.web.uploads.routes import UploadResource
 from tests.support.routes import RouteCase, made_request
@@ -74,13 +74,13 @@ class TestMetrics(RouteCase):
 
     async def test_the_open_site_has_metrics_alone(self) -> None:
         """One route, without credentials; on the API's own they are needed."""
-        (row,) = route_table([OpenMetricsResource])
+        (row,) = route_table([PublicMetricsResource])
         assert (row.pattern, row.methods, row.access) == ("/metrics", ("GET", "HEAD"), Access.PUBLIC)
         (own,) = route_table([MetricsResource])
         assert own.access is Access.USER
         request = made_request("GET")
         assert (
-            await call(OpenMetricsResource(lambda: ("text/plain", b"x 1\n")), "metrics", request)
+            await call(PublicMetricsResource(lambda: ("text/plain", b"x 1\n")), "metrics", request)
         ).body == b"x 1\n"
 
 
@@ -89,7 +89,7 @@ class TestDescription(RouteCase):
 
     async def described(self) -> dict[str, Any]:
         """The document as it is served."""
-        resource = DescriptionResource(TABLE, URL)
+        resource = OpenAPIResource(TABLE, URL)
         response = await call(resource, "describe", made_request("GET"))
         assert response.headers["Content-Type"] == "application/json"
         assert isinstance(response.body, bytes)
@@ -108,12 +108,10 @@ class TestDescription(RouteCase):
         described = await self.described()
         found = {(pattern, method.upper()) for pattern, item in described["paths"].items() for method in item}
         routes = {
-            (row.pattern, method)
-            for row in route_table([*RESOURCES, DescriptionResource])
-            for method in row.methods
+            (row.pattern, method) for row in route_table([*RESOURCES, OpenAPIResource]) for method in row.methods
         }
         assert found == routes | {("/v1/files/ws/{path}", "GET")}
-        assert set(DESCRIBED) == found
+        assert set(ALL_OPERATIONS) == found
         ids = [operation["operationId"] for item in described["paths"].values() for operation in item.values()]
         assert len(ids) == len(set(ids))
 

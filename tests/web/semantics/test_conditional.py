@@ -8,7 +8,13 @@ from hypothesis import strategies as st
 
 from callfs.errors import BadRequest, PreconditionFailed
 from callfs.model import Preconditions
-from callfs.web.semantics.conditional import Reading, entity_tags, for_reading, for_writing, range_applies
+from callfs.web.semantics.conditional import (
+    ReadOutcome,
+    entity_tags,
+    evaluate_read,
+    range_applies,
+    write_preconditions,
+)
 from callfs.web.semantics.dates import http_date
 
 NOW = 1_700_000_000_500_000
@@ -74,32 +80,32 @@ class TestReading:
         """The order and precedence of RFC 9110, section 13.2.2."""
         expected = rfc_outcome(headers)
         try:
-            reading = for_reading(headers, TAG, NOW)
+            reading = evaluate_read(headers, TAG, NOW)
         except PreconditionFailed:
             assert expected == 412
         else:
-            assert expected == (304 if reading is Reading.NOT_MODIFIED else 200)
+            assert expected == (304 if reading is ReadOutcome.NOT_MODIFIED else 200)
 
     def test_if_match_compares_strongly(self) -> None:
         """A weak tag never matches."""
         with pytest.raises(PreconditionFailed):
-            for_reading({"if-match": "W/" + TAG}, TAG, NOW)
+            evaluate_read({"if-match": "W/" + TAG}, TAG, NOW)
 
     def test_if_match_hides_if_unmodified_since(self) -> None:
         """With If-Match the date doesn't count."""
-        assert for_reading({"if-match": TAG, "if-unmodified-since": BEFORE}, TAG, NOW) is Reading.SEND
+        assert evaluate_read({"if-match": TAG, "if-unmodified-since": BEFORE}, TAG, NOW) is ReadOutcome.SEND
 
     def test_if_none_match_hides_if_modified_since(self) -> None:
         """With If-None-Match the date doesn't count."""
-        assert for_reading({"if-none-match": OTHER, "if-modified-since": AFTER}, TAG, NOW) is Reading.SEND
+        assert evaluate_read({"if-none-match": OTHER, "if-modified-since": AFTER}, TAG, NOW) is ReadOutcome.SEND
 
     def test_a_directory_has_no_validators(self) -> None:
         """Without tag and date only the star says anything."""
-        assert for_reading({"if-none-match": TAG, "if-modified-since": AFTER}, None, None) is Reading.SEND
-        assert for_reading({"if-unmodified-since": BEFORE}, None, None) is Reading.SEND
-        assert for_reading({"if-none-match": "*"}, None, None) is Reading.NOT_MODIFIED
+        assert evaluate_read({"if-none-match": TAG, "if-modified-since": AFTER}, None, None) is ReadOutcome.SEND
+        assert evaluate_read({"if-unmodified-since": BEFORE}, None, None) is ReadOutcome.SEND
+        assert evaluate_read({"if-none-match": "*"}, None, None) is ReadOutcome.NOT_MODIFIED
         with pytest.raises(PreconditionFailed):
-            for_reading({"if-match": TAG}, None, None)
+            evaluate_read({"if-match": TAG}, None, None)
 
 
 class TestIfRange:
@@ -129,20 +135,20 @@ class TestWriting:
 
     def test_no_headers_no_conditions(self) -> None:
         """An unconditional request stays one."""
-        assert for_writing({}) == Preconditions()
+        assert write_preconditions({}) == Preconditions()
 
     def test_tags_and_dates_are_parsed(self) -> None:
         """Each header into its field, weak tags of If-None-Match without their mark."""
-        assert for_writing({"if-match": '"a", W/"b"'}).if_match == ('"a"', 'W/"b"')
-        assert for_writing({"if-match": "*"}).if_match == ("*",)
-        assert for_writing({"if-none-match": 'W/"b"'}).if_none_match == ('"b"',)
-        assert for_writing({"if-none-match": " * "}).if_none_match == ("*",)
-        assert for_writing({"if-unmodified-since": AT}).if_unmodified_since == NOW - NOW % 1_000_000
+        assert write_preconditions({"if-match": '"a", W/"b"'}).if_match == ('"a"', 'W/"b"')
+        assert write_preconditions({"if-match": "*"}).if_match == ("*",)
+        assert write_preconditions({"if-none-match": 'W/"b"'}).if_none_match == ('"b"',)
+        assert write_preconditions({"if-none-match": " * "}).if_none_match == ("*",)
+        assert write_preconditions({"if-unmodified-since": AT}).if_unmodified_since == NOW - NOW % 1_000_000
 
     @pytest.mark.parametrize("text", ["abc", "", '"a', '"a" "b"', '*, "a"'])
     def test_a_malformed_if_match_holds_for_nothing(self, text: str) -> None:
         """It stays a condition, one that no entity tag meets."""
-        condition = for_writing({"if-match": text}).if_match
+        condition = write_preconditions({"if-match": text}).if_match
         assert condition is not None
         assert condition != ("*",)
         assert not any(tag.startswith('"') and tag.endswith('"') and tag.count('"') == 2 for tag in condition)
@@ -150,9 +156,9 @@ class TestWriting:
     def test_a_malformed_if_none_match_is_refused(self) -> None:
         """Ignoring it would overwrite what the client wants to keep."""
         with pytest.raises(BadRequest, match="If-None-Match"):
-            for_writing({"if-none-match": "abc"})
+            write_preconditions({"if-none-match": "abc"})
 
     def test_dates_that_do_not_count_are_ignored(self) -> None:
         """Beside If-Match, or when they are no dates (RFC 9110, section 13.1.4)."""
-        assert for_writing({"if-match": "*", "if-unmodified-since": AT}).if_unmodified_since is None
-        assert for_writing({"if-unmodified-since": "yesterday"}).if_unmodified_since is None
+        assert write_preconditions({"if-match": "*", "if-unmodified-since": AT}).if_unmodified_since is None
+        assert write_preconditions({"if-unmodified-since": "yesterday"}).if_unmodified_since is None

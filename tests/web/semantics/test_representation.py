@@ -15,7 +15,7 @@ from callfs.errors import InvalidPath
 from callfs.model import BlobRef, Inode, InodeType, LocalPlacement, Placement, S3Placement
 from callfs.web.semantics.representation import (
     attachment,
-    encoded,
+    encode_entries,
     entry,
     file_headers,
     location,
@@ -53,7 +53,7 @@ class TestEntries:
 
     def test_a_file_has_all_fields(self) -> None:
         """Exactly those of the contract, in its order."""
-        (line,) = encoded([a_file()], "here")
+        (line,) = encode_entries([a_file()], "here")
         assert list(msgspec.json.decode(line).items()) == [
             ("name", "a.txt"),
             ("path", "/docs/a.txt"),

@@ -18,15 +18,15 @@ from tests.support.tus import said
 def test_metadata() -> None:
     """Empty values, and keys without any, count as absent."""
     given = said({"path": "/ä b", "empty": ""}) + ",alone, type  " + b64encode(b"a/b").decode()
-    assert tus.metadata(given) == {"path": "/ä b", "type": "a/b"}
-    assert tus.metadata(None) == {}
+    assert tus.parse_metadata(given) == {"path": "/ä b", "type": "a/b"}
+    assert tus.parse_metadata(None) == {}
 
 
 @pytest.mark.parametrize("text", ["path x", "path ====", "path /w==", "pa\tth YQ=="])
 def test_bad_metadata(text: str) -> None:
     """What isn't UTF-8 in base64 is refused, not passed over."""
     with pytest.raises(BadRequest):
-        tus.metadata(text)
+        tus.parse_metadata(text)
 
 
 @pytest.mark.parametrize(
@@ -35,23 +35,28 @@ def test_bad_metadata(text: str) -> None:
 )
 def test_times(text: str, instant: int) -> None:
     """As JavaScript counts, or as RFC 3339 has it."""
-    assert tus.instant(text) == instant
+    assert tus.parse_mtime(text) == instant
 
 
 def test_time_without_a_date() -> None:
     """A time after the year 9999 is refused: no answer could show it, not even the listing of the folder."""
     with pytest.raises(BadRequest):
-        tus.instant("999999999999999")
+        tus.parse_mtime("999999999999999")
 
 
 @examples(300)
 @given(st.text(st.sampled_from("0123456789-:TZ.+ ,=/ aé\x00sh1256"), max_size=40))
 def test_anything(text: str) -> None:
     """Any header is read or refused."""
-    for read in (tus.metadata, tus.checksum, tus.instant, lambda given: tus.number("X", given)):
+    for read in (
+        tus.parse_metadata,
+        tus.parse_checksum,
+        tus.parse_mtime,
+        lambda given: tus.parse_byte_count("X", given),
+    ):
         with suppress(BadRequest):
             read(text)
     with suppress(BadRequest):
-        tus.path_of({"path": text})
+        tus.destination_path({"path": text})
     with suppress(BadRequest):
-        tus.path_of({"relativePath": text, "directory": text})
+        tus.destination_path({"relativePath": text, "directory": text})

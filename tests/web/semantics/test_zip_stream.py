@@ -19,7 +19,7 @@ CHANGED_AT = datetime(2026, 5, 4, 3, 2, 2, tzinfo=UTC).timestamp()
 def archive(contents: dict[str, list[bytes]], declared_size: int | None = None) -> bytes:
     """An archive of a folder with these files, each in pieces."""
     stream = ZipStream()
-    parts = [stream.folder("folder/", 0o755, CHANGED_AT)]
+    parts = [stream.add_directory("folder/", 0o755, CHANGED_AT)]
     for name, pieces in contents.items():
         size = sum(map(len, pieces)) if declared_size is None else declared_size
         parts.append(stream.begin(f"folder/{name}", 0o640, CHANGED_AT, size))
@@ -52,7 +52,7 @@ def test_what_32_bits_do_not_hold() -> None:
     """A file that is announced as large has its size in 64 bits; so have places far behind."""
     with ZipFile(io.BytesIO(archive({"a": [b"content"]}, 5 << 30))) as found:
         assert found.testzip() is None
-    stream = ZipStream(begins_at=5 << 30)
+    stream = ZipStream(start_offset=5 << 30)
     entry = stream.begin("a", 0o644, CHANGED_AT, 1) + stream.add(b"x") + stream.end()
     directory = b"".join(stream.finish())
     with ZipFile(_Behind(5 << 30, entry + directory)) as found:  # type: ignore[arg-type]

@@ -11,7 +11,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.errors import FileNotFound
 from callfs.metadata.commands import RegisterInstance
-from callfs.web.uploads.others import OtherUploads
+from callfs.web.uploads.others import RemoteUploads
 from tests.support.engine import EngineCase
 from tests.support.routes import made_request
 
@@ -35,10 +35,10 @@ class TestOthers(EngineCase):
         command = RegisterInstance(at=1, instance_id="far", root_id=None, api_endpoint="https://far.example:8443/")
         await self.store.apply(command)
         passer = Passer()
-        others = OtherUploads(self.filesystem, passer)
+        others = RemoteUploads(self.filesystem, passer)
         for wrong in ("a b", "a?b", "a/b", "a\r\nb", ""):
             with pytest.raises(FileNotFound):
-                await others.answer(made_request("HEAD"), "HEAD", f"{wrong}.far")
+                await others.handle(made_request("HEAD"), "HEAD", f"{wrong}.far")
         upload = "0" * 26 + ".far"
-        await others.answer(made_request("HEAD"), "HEAD", upload)
+        await others.handle(made_request("HEAD"), "HEAD", upload)
         assert passer.asked == [f"/v1/internal/uploads/{upload}"]

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from callfs.errors import BadRequest
 from callfs.web.webdav import if_header, names, request_xml
-from callfs.web.webdav.if_header import Condition, ConditionList, State
+from callfs.web.webdav.if_header import Condition, ConditionList, ResourceState
 from callfs.web.webdav.request_xml import Element, parse, write
 
 TOKEN = "urn:uuid:00000000-0000-4000-8000-000000000000"
@@ -87,16 +87,16 @@ class TestIf:
     )
     def test_outcome(self, text: str, outcome: bool) -> None:
         """One list has to hold as a whole."""
-        states = {"": State('"new"', frozenset((TOKEN,))), "/dav/gone": State(None)}
+        states = {"": ResourceState('"new"', frozenset((TOKEN,))), "/dav/gone": ResourceState(None)}
         assert if_header.holds(if_header.parse(text), states) is outcome
 
 
 def test_spellings() -> None:
     """A name is looked for as it came, composed, and decomposed."""
     composed, decomposed = "/\u00e4", "/a\u0308"
-    assert list(names.spellings("/a")) == ["/a"]
-    assert list(names.spellings(composed)) == [composed, decomposed]
-    assert list(names.spellings(decomposed)) == [decomposed, composed]
+    assert list(names.normalization_variants("/a")) == ["/a"]
+    assert list(names.normalization_variants(composed)) == [composed, decomposed]
+    assert list(names.normalization_variants(decomposed)) == [decomposed, composed]
 
 
 def test_names_of_properties() -> None:

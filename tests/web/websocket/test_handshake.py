@@ -8,19 +8,25 @@ from collections.abc import Mapping
 import pytest
 
 from callfs.errors import BadRequest, FileNotFound, InternalError, PermissionDenied
-from callfs.web.cors import CrossOrigin
-from callfs.web.websocket.close_codes import INTERNAL, MAX_REASON_BYTES, REFUSED, close_code, close_reason
-from callfs.web.websocket.handshake import Mode, Opening, authorization, opening
+from callfs.web.cors import CorsPolicy
+from callfs.web.websocket.close_codes import (
+    INTERNAL_ERROR,
+    MAX_REASON_BYTES,
+    POLICY_VIOLATION,
+    close_code,
+    close_reason,
+)
+from callfs.web.websocket.handshake import Handshake, Mode, authorization, parse_handshake
 
 NONCE = base64.b64encode(bytes(range(16))).decode()
 GOOD = {"sec-websocket-version": "13", "sec-websocket-key": NONCE}
 HOST = "files.example:8443"
 
 
-def opened(parameters: Mapping[str, str] | None = None, directory: bool = False, **headers: str) -> Opening:
+def opened(parameters: Mapping[str, str] | None = None, directory: bool = False, **headers: str) -> Handshake:
     """Check a handshake that is good but for what is given."""
     changed = {name.replace("_", "-"): value for name, value in headers.items()}
-    return opening({**GOOD, **changed}, parameters or {}, HOST, directory)
+    return parse_handshake({**GOOD, **changed}, parameters or {}, HOST, directory)
 
 
 def protocols(*names: str) -> dict[str, str]:
@@ -67,12 +73,12 @@ class TestAuthorization:
 class TestOpening:
     def test_default(self) -> None:
         """Without a mode it is a download from the first byte; no subprotocol is echoed that wasn't offered."""
-        assert opened() == Opening(NONCE, None, Mode.DOWNLOAD)
+        assert opened() == Handshake(NONCE, None, Mode.DOWNLOAD)
 
     def test_subprotocol(self) -> None:
         """Of what is offered only ``callfs`` is echoed."""
         headers = {**GOOD, **protocols("chat", "callfs", encoded("key"))}
-        assert opening(headers, {}, HOST, False).subprotocol == "callfs"
+        assert parse_handshake(headers, {}, HOST, False).subprotocol == "callfs"
         assert opened(sec_websocket_protocol=encoded("key")).subprotocol is None
 
     def test_parameters(self) -> None:
@@ -137,14 +143,14 @@ class TestOrigin:
     )
     def test_default_port(self, host: str, origin: str) -> None:
         """A port that goes without saying may be said."""
-        assert opening({**GOOD, "origin": origin}, {}, host, False)
+        assert parse_handshake({**GOOD, "origin": origin}, {}, host, False)
 
     def test_others(self) -> None:
         """Pages of other hosts may where they may use the API."""
-        others = CrossOrigin(["https://app.example"])
-        assert opening({**GOOD, "origin": "https://app.example"}, {}, HOST, False, others)
+        others = CorsPolicy(["https://app.example"])
+        assert parse_handshake({**GOOD, "origin": "https://app.example"}, {}, HOST, False, others)
         with pytest.raises(PermissionDenied):
-            opening({**GOOD, "origin": "https://evil.example"}, {}, HOST, False, others)
+            parse_handshake({**GOOD, "origin": "https://evil.example"}, {}, HOST, False, others)
 
     @pytest.mark.parametrize(
         "origin",
@@ -171,8 +177,8 @@ class TestOrigin:
 class TestCloseCodes:
     def test_unlisted(self) -> None:
         """What isn't the client's to mend is 1011."""
-        assert close_code(InternalError("x")) == INTERNAL
-        assert close_code(FileNotFound("x")) == REFUSED
+        assert close_code(InternalError("x")) == INTERNAL_ERROR
+        assert close_code(FileNotFound("x")) == POLICY_VIOLATION
 
     def test_reason(self) -> None:
         """A reason has the error's code, and is cut between two characters where it is too long."""

@@ -550,7 +550,7 @@ class TestStop(UploadCase):
         stopped: Deferred[None] = self.transfers.stop()
         await self.advance(STOP_CHECK_SECONDS)
         await self.advance(STOP_CHECK_SECONDS)
-        self.transfers.cut()
+        self.transfers.abort()
         await client.ended()
         assert not stopped.called
         self.backend.steps.release("commit")
