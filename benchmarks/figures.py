@@ -103,8 +103,8 @@ def compare(
     ours, theirs = rates
     ratios = [one / another for one, another in zip(ours, theirs, strict=True)]
     detail = (
-        f"{_format_value(statistics.median(ours))} vs. {_format_value(statistics.median(theirs))} {unit} ({baseline}); rounds from "
-        f"{min(ratios):.2f} to {max(ratios):.2f}"
+        f"{_format_value(statistics.median(ours))} vs. {_format_value(statistics.median(theirs))} {unit} "
+        f"({baseline}); rounds from {min(ratios):.2f} to {max(ratios):.2f}"
     )
     return Figure(name, statistics.median(ratios), target, detail, at_most)
 

@@ -197,8 +197,9 @@ async def measure(store: IMetadataStore, reactor: Any, files: int) -> None:
             during_purge += await creates(store, f"beside{len(during_purge)}", CREATES)
         seconds = time.perf_counter() - started
         print(
-            f"creations during the purge, 99th percentile: {p99(during_purge) * 1e3:.1f} vs. {idle_p99 * 1e3:.1f} ms   "
-            f"ratio {p99(during_purge) / idle_p99:.2f} (at most 3); purged after {seconds:.0f} s (at most 600)"
+            f"creations during the purge, 99th percentile: {p99(during_purge) * 1e3:.1f} vs. {idle_p99 * 1e3:.1f} "
+            f"ms   ratio {p99(during_purge) / idle_p99:.2f} (at most 3); purged after {seconds:.0f} s (at most "
+            "600)"
         )
     finally:
         await janitor.stopService()

@@ -102,7 +102,7 @@ def _costs(name: str, runs: Mapping[int, Sequence[Run]]) -> Iterator[Figure]:
         title = f"{name}, {workers} workers, {label}"
         return compare(title, target, (values[0], values[1]), unit, "one process", at_most=True)
 
-    yield versus_one_process("99th percentile", 1, 2, "slowest_ms", "ms")
+    yield versus_one_process("99th percentile", 1, 2, "p99_ms", "ms")
     for workers in sorted(runs.keys() - {_BASELINE, 1}):
         yield versus_one_process("CPU time", _MAX_CPU_RATIO, workers, "server_microseconds", "us")
 

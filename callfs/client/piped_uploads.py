@@ -50,7 +50,8 @@ def send(
     create = Request(method="POST", target=UPLOADS, headers=headers)
     try:
         # If a retry creates a second upload, the first one stays empty and eventually expires.
-        url = f"{UPLOADS}/{retries.run(lambda: _execute(send_once, create), is_transient).headers['Location'].rpartition('/')[2]}"
+        created = retries.run(lambda: _execute(send_once, create), is_transient)
+        url = f"{UPLOADS}/{created.headers['Location'].rpartition('/')[2]}"
     except NotFound:
         return Body(lambda: chain((first,), parts), None, repeatable=False)
     response = _Upload(send_once, retries, url).run(chain((first,), parts))

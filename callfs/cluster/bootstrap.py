@@ -90,10 +90,10 @@ class ClusterFormation:
         if self._existing_member is not None:
             raise BootstrapFailed(
                 "this node is configured to bootstrap a new cluster (raft.bootstrap), but node "
-                f"{self._existing_member.node_id} at {self._existing_member.raft_address} already belongs to a cluster and is "
-                "trying to reach it. This node seems to be a member that has lost its log. Set raft.bootstrap to "
-                f"false, remove the node from that cluster ('callfs cluster remove {self._settings.node_id}'), "
-                "and join it again ('callfs cluster join')"
+                f"{self._existing_member.node_id} at {self._existing_member.raft_address} already belongs to a "
+                "cluster and is trying to reach it. This node seems to be a member that has lost its log. Set "
+                "raft.bootstrap to false, remove the node from that cluster ('callfs cluster remove "
+                f"{self._settings.node_id}'), and join it again ('callfs cluster join')"
             )
 
     def _start_discovery(self, node_id: str, address: str) -> Deferred[PeerIdentity]:

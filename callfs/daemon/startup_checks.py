@@ -110,9 +110,9 @@ class IdentityChecks:
         mount_point = self._missing_mount(self._config.data_paths())
         if mount_point is not None:
             raise StartupError(
-                f"{mount_point} has no data of this node yet and isn't mounted, although /etc/fstab lists it: files "
-                "would be stored on the underlying file system. Mount it, or remove its line from /etc/fstab if "
-                "it is not needed"
+                f"{mount_point} has no data of this node yet and isn't mounted, although /etc/fstab lists it: "
+                "files would be stored on the underlying file system. Mount it, or remove its line from "
+                "/etc/fstab if it is not needed"
             )
 
     @returns_deferred

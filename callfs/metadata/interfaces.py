@@ -147,7 +147,9 @@ class IMetadataStore(Interface):
         """Return a blob's inline data, or ``None`` if the store has none."""
 
     def get_by_id(inode_id: str) -> Deferred[Inode | None]:
-        """Return the inode with this ID. A path deeper than :data:`callfs.paths.MAX_ANCESTOR_DEPTH` levels is truncated."""
+        """Return the inode with this ID.
+
+        A path deeper than :data:`callfs.paths.MAX_ANCESTOR_DEPTH` levels is truncated."""
 
     def get_by_blob(blob_id: str) -> Deferred[Inode | None]:
         """Like :meth:`get_by_id`, but return the file that references this blob as its primary or another copy."""
@@ -175,7 +177,8 @@ class IMetadataStore(Interface):
 
     def walk_below(directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """
-        Like :meth:`walk`, but for a directory at any depth. In the paths, :data:`callfs.paths.ELLIPSIS` stands for it.
+        Like :meth:`walk`, but for a directory at any depth. In the paths, :data:`callfs.paths.ELLIPSIS` stands for
+        it.
 
         To traverse a tree of any depth, start a new walk at each directory whose path is too long.
         """

@@ -185,7 +185,7 @@ def _explain(path: Path, error: OSError) -> str:
         return f"The data directory {path} is on a read-only file system. Remount it for writing."
     if is_disk_full_error(error):
         return (
-            f"The data directory {path} can't be used: its disk is full, {describe_free_space(path.parent)}. Free up some "
-            "space."
+            f"The data directory {path} can't be used: its disk is full, {describe_free_space(path.parent)}. Free "
+            "up some space."
         )
     return f"The data directory {path} can't be used: {error.strerror} ({error.filename})."

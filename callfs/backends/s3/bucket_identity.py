@@ -133,15 +133,15 @@ class S3Identity:
                 applied = await self._objects.put(self._keys.probe, _PROBE, policy=policy)
             except S3Refusal as retry_error:
                 raise S3Unusable(
-                    f"The server stores unencrypted objects but fails to store encrypted ones ({requested}), because "
-                    f"it has no encryption key. Configure a key on the server, or set {_ENCRYPTION_OFF_HINT}. ({self._location}) "
-                    f"[{retry_error}]"
+                    f"The server stores unencrypted objects but fails to store encrypted ones ({requested}), "
+                    "because it has no encryption key. Configure a key on the server, or set "
+                    f"{_ENCRYPTION_OFF_HINT}. ({self._location}) [{retry_error}]"
                 ) from retry_error
         if requested and applied != requested:
             raise S3Unusable(
                 f"The server did not apply the requested encryption ({requested}): it stored an object with "
-                f"{applied or 'no encryption'}. Set {_ENCRYPTION_OFF_HINT} if that is acceptable, or use another server. "
-                f"({self._location})"
+                f"{applied or 'no encryption'}. Set {_ENCRYPTION_OFF_HINT} if that is acceptable, or use another "
+                f"server. ({self._location})"
             )
 
     async def _has_blobs(self) -> bool:
@@ -166,8 +166,8 @@ class S3Identity:
             ) from error
         if marker.version != _VERSION:
             raise S3Unusable(
-                f"The bucket {self._settings.bucket} has layout version {marker.version}, but this program supports "
-                f"version {_VERSION}; upgrade CallFS."
+                f"The bucket {self._settings.bucket} has layout version {marker.version}, but this program "
+                f"supports version {_VERSION}; upgrade CallFS."
             )
         return marker
 
@@ -214,7 +214,8 @@ class S3Identity:
             "The metadata store references files on S3, but the bucket's prefix is new and empty, so they must "
             "be elsewhere. Correct backend.s3_bucket_name, backend.s3_key_prefix or backend.s3_endpoint. If the "
             f"bucket is lost and has been replaced, create an object {self._keys.identity} in it whose content is "
-            f"{_encode_marker(store_id).decode()}; files whose only copy was on S3 are then lost. ({self._location})"
+            f"{_encode_marker(store_id).decode()}; files whose only copy was on S3 are then lost. "
+            f"({self._location})"
         )
 
     def _refuse_foreign(self, marker: StoreMark, store_id: str, store_was_empty: bool) -> None:

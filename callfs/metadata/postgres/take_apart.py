@@ -39,7 +39,8 @@ LEAVES = f"""WITH RECURSIVE way AS (
     ORDER BY c.parent_id, c.name LIMIT %s) i"""
 LOCK_ENTRIES = f"SELECT id FROM callfs_inodes WHERE id = ANY(%s::uuid[]) AND {IN_DIRECTORY} ORDER BY id FOR UPDATE"
 REMOVE = f"DELETE FROM callfs_inodes i WHERE id = ANY(%s::uuid[]) AND (NOT is_directory OR {_EMPTY})"
-MOVE_TO_TOP = """UPDATE callfs_inodes SET parent_id = %s, name = replace(id::text, '-', ''), generation = generation + 1
+MOVE_TO_TOP = """UPDATE callfs_inodes SET parent_id = %s, name = replace(id::text, '-', ''),
+    generation = generation + 1
     WHERE id = ANY(%s::uuid[])"""
 _CLEAR_QUEUES = tuple(map(adapt_sql, (sql.CLEAR_GARBAGE, sql.CLEAR_CONDEMNED)))
 

@@ -69,8 +69,8 @@ async def open_store(
 def _check_format(stored_format: bytes, needs_upgrade: bool) -> None:
     if not stored_format.isdigit() or int(stored_format) > FORMAT:
         raise StoreUnusable(
-            f"the metadata in Redis has format {stored_format.decode()!r}, but this version supports up to {FORMAT}: use "
-            "the version of CallFS that wrote it"
+            f"the metadata in Redis has format {stored_format.decode()!r}, but this version supports up to "
+            f"{FORMAT}: use the version of CallFS that wrote it"
         )
     if needs_upgrade:
         raise StoreUnusable(

@@ -81,7 +81,10 @@ class DatabaseDisk:
     def describe_problem(self, error: sqlite3.Error) -> str | None:
         """Describe the disk problem for the operator, or return ``None`` if the disk did not cause the error."""
         if self.is_full(error):
-            return f"the disk of {self.directory} is full ({describe_free_space(self.directory)}): delete files, or enlarge it"
+            return (
+                f"the disk of {self.directory} is full ({describe_free_space(self.directory)}): delete files, or "
+                "enlarge it"
+            )
         if self.is_read_only(error):
             return f"the file system of {self.directory} is mounted read-only"
         return None

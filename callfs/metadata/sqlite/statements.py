@@ -102,8 +102,8 @@ DETACH = "UPDATE inodes SET parent_id = ?, name = ? WHERE id = ?"
 ADD_TOP = f"""INSERT INTO inodes (parent_id, name, id, is_directory, mode, owner, mtime, ctime, created_at,
     generation) VALUES (?1, '', ?1, 1, {DIRECTORY_MODE}, '{ROOT_USER}', 0, 0, 0, 1)"""
 """Inserts the root or the directory of removed trees."""
-UPDATE_ATTRIBUTES = """UPDATE inodes SET mode = ?, owner = ?, mtime = ?, ctime = ?, generation = ?, content_type = ?,
-    content_id = ?, headers = ? WHERE id = ?"""
+UPDATE_ATTRIBUTES = """UPDATE inodes SET mode = ?, owner = ?, mtime = ?, ctime = ?, generation = ?,
+    content_type = ?, content_id = ?, headers = ? WHERE id = ?"""
 """Like ``sql.CHANGE_INODE``, but leaves the parent and name unchanged, so that the row does not move."""
 TOUCH_DIRECTORY = "UPDATE inodes SET mtime = ?, ctime = ?, generation = generation + 1 WHERE id = ?"
 
@@ -157,7 +157,8 @@ def queue_garbage(condition: str) -> str:
     """
     return f"""INSERT INTO garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
     SELECT blob_id, p.kind, p.instance_id, size, sha256, CASE WHEN p.kind = ? AND role >= 0 THEN ? ELSE ? END
-    FROM blobs JOIN places p ON p.number = place WHERE {condition} AND place NOT IN {_INLINE_DATA_PLACES} ORDER BY blob_id"""
+    FROM blobs JOIN places p ON p.number = place WHERE {condition} AND place NOT IN {_INLINE_DATA_PLACES}
+    ORDER BY blob_id"""
 
 
 def drop_contents(condition: str) -> str:
