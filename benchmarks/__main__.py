@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from benchmarks import before, cluster, erasure, http3, large, memory, pages, s3, small, tls, webdav, workers
+from benchmarks import cluster, erasure, http3, large, memory, pages, regression, s3, small, tls, webdav, workers
 from benchmarks.figures import FULL, QUICK, Figure, Scale, format_table
 from benchmarks.servers import require_nginx
 from benchmarks.wrk import require_wrk
@@ -28,8 +28,8 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "erasure": erasure.measure,
     "webdav": webdav.measure,
     "workers": workers.measure,
-    "before-large": before.measure_large,
-    "before-raft": before.measure_raft,
+    "before-large": regression.measure_large,
+    "before-raft": regression.measure_raft,
 }
 
 

@@ -56,7 +56,7 @@ def _figure(times: dict[str, list[float]], scale: Scale) -> Figure:
 
 def fill(database: Path, directory: str, count: int) -> None:
     """Add files to the database of a stopped daemon."""
-    command = [sys.executable, "-m", "benchmarks.filling", str(database), directory, str(count)]
+    command = [sys.executable, "-m", "benchmarks.populate", str(database), directory, str(count)]
     subprocess.run(command, check=True, env=child_environment())
 
 

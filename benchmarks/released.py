@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from benchmarks.names import TOP, StoreFactory, import_export_file, store_factory, write_export
+from benchmarks.datasets import TOP, StoreFactory, import_export_file, store_factory, write_export
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from types import MappingProxyType
 
-from benchmarks.names import directory_path, import_export_file, store_factory, write_export
+from benchmarks.datasets import directory_path, import_export_file, store_factory, write_export
 from tests.support.daemon import Daemon
 from tests.support.http import Answer, Client
 

@@ -52,7 +52,6 @@ from callfs.web.resources.directories import DirectoryResource
 from callfs.web.resources.files import FileResource
 from callfs.web.resources.internal_blobs import InternalBlobResource
 from callfs.web.resources.nodes import NodeResource
-from callfs.web.resources.page import SessionResource, WebUIResource
 from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.resources.shards import ShardResource
 from callfs.web.resources.system import (
@@ -63,6 +62,7 @@ from callfs.web.resources.system import (
     Readiness,
     Render,
 )
+from callfs.web.resources.web_ui import SessionResource, WebUIResource
 from callfs.web.routing import route_table
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource

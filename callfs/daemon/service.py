@@ -29,8 +29,8 @@ from callfs.daemon.registration import register
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.startup_checks import IdentityChecks
 from callfs.daemon.supervisor import supervisor_from_environment
-from callfs.daemon.workers.crew import build_process_model
 from callfs.daemon.workers.fork_server import ForkServer
+from callfs.daemon.workers.pool import build_process_model
 from callfs.daemon.workers.reloading import apply_config
 from callfs.errors import (
     CallFSError,

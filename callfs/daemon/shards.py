@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from callfs.config.schema import Config
 from callfs.fs.context import StorageContext
-from callfs.fs.maintenance.bucket_census import BucketScanner
+from callfs.fs.maintenance.bucket_scan import BucketScanner
 from callfs.fs.maintenance.scrub import Scrubber
-from callfs.fs.maintenance.shard_watch import ShardMonitor
+from callfs.fs.maintenance.shard_monitor import ShardMonitor
 from callfs.fs.placement import S3_BACKEND
 
 ShardServices = tuple[ShardMonitor | Scrubber | BucketScanner, ...]

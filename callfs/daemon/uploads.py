@@ -5,13 +5,13 @@ from __future__ import annotations
 import secrets
 from urllib.parse import urlsplit
 
-from callfs.backends.peer.passing import PeerRequestForwarder
+from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
 from callfs.daemon.storage import PeerClients
 from callfs.fs.filesystem import Filesystem
 from callfs.web.resources.placement_options import PlacementValidator
-from callfs.web.uploads.others import RemoteUploads
-from callfs.web.uploads.own import LocalUploads
+from callfs.web.uploads.local import LocalUploads
+from callfs.web.uploads.remote import RemoteUploads
 from callfs.web.uploads.routes import InternalUploadResource, UploadResource
 
 

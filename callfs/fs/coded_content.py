@@ -23,8 +23,8 @@ from callfs.fs.erasure.rebuild import rebuild
 from callfs.fs.erasure.staged_shards import StagedShards
 from callfs.fs.erasure.stripes import Stripes, max_content_size
 from callfs.fs.erasure.upload import CodedUpload
-from callfs.fs.maintenance.repair_orders import queue_repair
-from callfs.fs.shard_places import BackendShardStorage, shard_placements
+from callfs.fs.maintenance.repair_queue import queue_repair
+from callfs.fs.shard_storage import BackendShardStorage, shard_placements
 from callfs.model import BlobRef, ErasurePlacement, S3Placement, Shard
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 

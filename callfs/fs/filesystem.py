@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
-from callfs.fs import namespace, read, shard_places, write
+from callfs.fs import namespace, read, shard_storage, write
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, EngineSettings, FileContext, Semaphore, always_true, do_nothing
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.unfinished import UnfinishedCopies
@@ -18,7 +18,7 @@ from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
-from callfs.fs.maintenance import closed_nodes, drain, replication, shard_scan
+from callfs.fs.maintenance import drain, drain_state, replication, shard_scan
 from callfs.fs.maintenance.drain import DrainProgress
 from callfs.fs.maintenance.replication import ReplicaScan
 from callfs.fs.maintenance.shard_scan import ShardScan
@@ -201,7 +201,7 @@ class Filesystem:
 
         :raises callfs.errors.PeerUnavailable: the shard is temporarily unreadable, or is missing and awaits repair.
         """
-        return await shard_places.open_shard(self._context, shard)
+        return await shard_storage.open_shard(self._context, shard)
 
     async def create_file(self, principal: Principal, path: str, upload: Upload) -> Written:
         """
@@ -370,11 +370,11 @@ class Filesystem:
 
     async def draining_nodes(self) -> frozenset[str]:
         """Return the nodes that are draining and therefore receive no new content."""
-        return await closed_nodes.draining_nodes(self._context)
+        return await drain_state.draining_nodes(self._context)
 
     async def undrain(self, instance_id: str) -> bool:
         """Let a node receive new content again, and return whether it was draining."""
-        return await closed_nodes.mark_draining(self._context, instance_id, False)
+        return await drain_state.mark_draining(self._context, instance_id, False)
 
     async def forget_instance(self, instance_id: str, force: bool = False) -> int:
         """

@@ -17,8 +17,8 @@ from callfs.backends.interfaces import BlobMissing, ContentReader, DetachedSocke
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable, PermissionDenied
 from callfs.fs.coded_content import open_coded
 from callfs.fs.context import FileContext, StorageContext
+from callfs.fs.inline_content import open_inline_content
 from callfs.fs.placement import backend_type, read_sources
-from callfs.fs.small_content import open_inline_content
 from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import (

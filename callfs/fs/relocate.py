@@ -20,8 +20,8 @@ from callfs.fs.commit import CommandOutcomeUnknown, apply_publishing
 from callfs.fs.context import FileContext, StorageContext
 from callfs.fs.copy_blob import NewContent, copy_blob, discard_all, is_intact
 from callfs.fs.erasure.stripes import max_content_size
-from callfs.fs.maintenance.closed_nodes import draining_nodes, refresh_write_target
-from callfs.fs.maintenance.whole_tree import descendant_pages
+from callfs.fs.maintenance.drain_state import draining_nodes, refresh_write_target
+from callfs.fs.maintenance.tree_walk import descendant_pages
 from callfs.fs.new_placement import coded_placement
 from callfs.fs.placement import (
     ERASURE_BACKEND,

@@ -35,7 +35,7 @@ from callfs.fs.commit import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.copy_blob import NewContent, discard_all
-from callfs.fs.maintenance.closed_nodes import refresh_write_target
+from callfs.fs.maintenance.drain_state import refresh_write_target
 from callfs.fs.new_placement import (
     blob_placement,
     is_coded,

@@ -11,7 +11,7 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError, MetadataUnavailable, ResourceLocked
 from callfs.locks.interfaces import ILease, ILockService
-from callfs.runtime.other_processes import IpcCall, IpcHandlers
+from callfs.runtime.ipc import IpcCall, IpcHandlers
 
 
 class _Wanted(msgspec.Struct, frozen=True, array_like=True):

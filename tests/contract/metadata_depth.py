@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs import paths
 from callfs.errors import LinkNotFound
-from callfs.fs.maintenance.whole_tree import descendant_pages
+from callfs.fs.maintenance.tree_walk import descendant_pages
 from callfs.metadata.decisions.imports import BeginImport, FinishImport, ImportRecords
 from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, Tally
 from callfs.metadata.export_reader import ExportReader

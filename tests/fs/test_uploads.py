@@ -8,7 +8,7 @@ import pytest
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import InternalError
-from callfs.fs.uploads.joining import Part, concatenate
+from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import new_blob_id

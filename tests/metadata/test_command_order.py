@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError
 
-from callfs.metadata.command_order import CommandScheduler, Ticket, lock_set
+from callfs.metadata.command_scheduler import CommandScheduler, Ticket, lock_set
 from callfs.metadata.commands import Command
 from tests.support.commands import Commands
 

@@ -27,9 +27,9 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import AuthenticationFailed
 from callfs.model import ByteRange, Principal
 from callfs.web.http.context import SiteSettings, UpgradeRoute
-from callfs.web.http.door import HTTP_1, HTTP_2
 from callfs.web.http.request_head import RequestHead
 from callfs.web.http.site import CallFSSite
+from callfs.web.http.tls_negotiator import HTTP_1, HTTP_2
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.routing import Access, route
 from tests.support.http import Answer, Trust, Wire

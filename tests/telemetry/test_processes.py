@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from callfs.backends.peer.circuit_breaker import BreakerState
 from callfs.backends.peer.metrics import PeerMetrics
+from callfs.telemetry.aggregation import AggregatingCollector, encode_samples
 from callfs.telemetry.metrics import Metrics
-from callfs.telemetry.processes import AggregatingCollector, encode_samples
 from callfs.telemetry.registry import exposition
 
 

@@ -26,18 +26,18 @@ from callfs.backends.interfaces import (
     IBlobReader,
     IStagedBlob,
 )
+from callfs.backends.localfs.backup_hold import hold_for_backup
+from callfs.backends.localfs.cache import MAX_CACHED_BLOB_BYTES, BlobCache
 from callfs.backends.localfs.commits import GroupCommitter
 from callfs.backends.localfs.disk import FreeSpace, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
-from callfs.backends.localfs.growing import LocalPartialUploadStore
-from callfs.backends.localfs.held import hold_for_backup
 from callfs.backends.localfs.layout import BlobLayout
+from callfs.backends.localfs.partial_uploads import LocalPartialUploadStore
 from callfs.backends.localfs.reader import LocalBlobReader
-from callfs.backends.localfs.recent import MAX_CACHED_BLOB_BYTES, BlobCache
 from callfs.backends.localfs.staged_file import Disk, StagedFile
+from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
 from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
-from callfs.backends.localfs.whole_sync import SyncfsFlusher
 from callfs.errors import CallFSError
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded

@@ -19,8 +19,8 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import CommittedBlob
 from callfs.backends.localfs.staged_file import StagedFile, reserve_batch
-from callfs.backends.localfs.whole_sync import SyncfsFlusher
-from callfs.runtime.gathering import Batcher
+from callfs.backends.localfs.syncfs import SyncfsFlusher
+from callfs.runtime.batching import Batcher
 from callfs.runtime.threads import ThreadRunner
 
 _MAX_BATCH_FILES = 64

@@ -18,7 +18,7 @@ import msgspec
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
-from callfs.backends.localfs.held import BackupInProgress, hold_deleted_blobs
+from callfs.backends.localfs.backup_hold import BackupInProgress, hold_deleted_blobs
 from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree, sync_disk

@@ -22,7 +22,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.backends.localfs.labels import Label, read_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.stray_log import move_stale_wal_aside
+from callfs.cli.backups.stale_wal import move_stale_wal_aside
 from callfs.cli.metadata import CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock

@@ -27,7 +27,7 @@ from callfs.cli.backups.generation import (
     read_manifest,
     select_backup,
 )
-from callfs.cli.backups.stray_log import move_stale_wal_aside
+from callfs.cli.backups.stale_wal import move_stale_wal_aside
 from callfs.cli.fsck import Disk, Options, Storage, check_all
 from callfs.cli.metadata import CommandFailed, import_batches, run_with_store
 from callfs.cli.metadata_file import Batches, open_input, validate_export

@@ -26,9 +26,9 @@ _PACKAGE = "callfs.cli.files"
 
 COMMANDS = {
     "login": (f"{_PACKAGE}.login", "login", "Save a server's URL and API key."),
-    "ls": (f"{_PACKAGE}.look", "ls", "List directories."),
-    "tree": (f"{_PACKAGE}.look", "tree", "Show a directory as a tree."),
-    "cat": (f"{_PACKAGE}.look", "cat", "Write files to standard output."),
+    "ls": (f"{_PACKAGE}.browse", "ls", "List directories."),
+    "tree": (f"{_PACKAGE}.browse", "tree", "Show a directory as a tree."),
+    "cat": (f"{_PACKAGE}.browse", "cat", "Write files to standard output."),
     "get": (f"{_PACKAGE}.transfer", "get", "Download files and directories."),
     "put": (f"{_PACKAGE}.transfer", "put", "Upload files and directories."),
     "sync": (f"{_PACKAGE}.transfer", "sync", "Synchronize a local and a remote directory."),

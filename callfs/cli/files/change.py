@@ -8,8 +8,8 @@ from posixpath import normpath
 
 import click
 
-from callfs.cli.files.outcome import STATUS_HELP, Failures, UsageFailure, report_failures
-from callfs.cli.files.places import RemotePath, Servers, check_unique_names, parse
+from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, parse
 from callfs.cli.files.trees import server_items
 from callfs.client import ApiError, Client, FileNotFound
 

@@ -10,7 +10,7 @@ import click
 
 from callfs.cli.files import servers
 from callfs.cli.files.common import json_option, print_json
-from callfs.cli.files.outcome import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 
 
 @click.command(epilog=STATUS_HELP)

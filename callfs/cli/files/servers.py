@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from callfs.cli.files.outcome import UsageFailure
+from callfs.cli.files.failures import UsageFailure
 from callfs.client import Client
 
 DEFAULT_NAME = "default"

@@ -10,8 +10,8 @@ from datetime import datetime
 import click
 
 from callfs.cli.files.common import json_option, local_time, print_json, printable
-from callfs.cli.files.outcome import STATUS_HELP, report_failures
-from callfs.cli.files.places import Servers, parse
+from callfs.cli.files.failures import STATUS_HELP, report_failures
+from callfs.cli.files.remote_paths import Servers, parse
 from callfs.client import LinkNotFound, OwnLink
 
 _UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}

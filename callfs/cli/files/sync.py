@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
-from callfs.cli.files.crew import TransferPool
-from callfs.cli.files.outcome import UsageFailure
+from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Warn, empty_if_missing, local_items, merge_trees, server_items
 from callfs.client import ApiError, Client, FileNotFound
 from callfs.client.bodies import Progress

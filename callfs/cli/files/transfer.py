@@ -14,10 +14,10 @@ import click
 
 from callfs.cli.files.change import is_directory
 from callfs.cli.files.common import jobs_option, json_option, print_json, printable
-from callfs.cli.files.crew import TransferPool
-from callfs.cli.files.outcome import STATUS_HELP, Failures, UsageFailure, report_failures
-from callfs.cli.files.places import RemotePath, Servers, check_unique_names, is_remote, parse
+from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, is_remote, parse
 from callfs.cli.files.sync import LocalToRemote, RemoteToLocal, SyncDirection, Synchronizer, SyncTotals
+from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.output import size_text

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.errors import MetadataUnavailable
-from callfs.runtime.other_processes import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers
 from callfs.runtime.tcp import send_now
 
 _LENGTH = struct.Struct("<I")

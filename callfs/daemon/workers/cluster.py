@@ -12,7 +12,7 @@ from callfs.daemon.workers.channel import Channel
 from callfs.locks.interfaces import ILockService
 from callfs.locks.shared import SharedLocks, WorkerLockHandler
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.runtime.other_processes import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:

@@ -101,12 +101,12 @@ class HandoffConnection(Protocol):
         self._ended(self)
 
     def close_gracefully(self) -> None:
-        """See :class:`callfs.web.http.door.SiteConnection`. A worker is notified separately."""
+        """See :class:`callfs.web.http.tls_negotiator.SiteConnection`. A worker is notified separately."""
         if self._local_protocol is not None:
             self._local_protocol.close_gracefully()
 
     def abort(self) -> None:
-        """See :class:`callfs.web.http.door.SiteConnection`. A worker enforces the same deadline itself."""
+        """See :class:`callfs.web.http.tls_negotiator.SiteConnection`. A worker enforces the same deadline itself."""
         if self._local_protocol is not None:
             self._local_protocol.abort()
 

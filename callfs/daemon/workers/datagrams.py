@@ -18,7 +18,7 @@ from twisted.internet.protocol import DatagramProtocol
 
 from callfs.daemon.workers.channel import Channel
 from callfs.errors import MetadataUnavailable
-from callfs.runtime.other_processes import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers
 from callfs.web.http.site import CallFSSite
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class DelegatedPort(DatagramProtocol):
 
 
 class _RemoteConnection:
-    """A placeholder :class:`callfs.web.http.door.SiteConnection` for a connection that a worker owns and closes."""
+    """A placeholder :class:`callfs.web.http.tls_negotiator.SiteConnection` for a connection that a worker owns and closes."""
 
     def close_gracefully(self) -> None:
         """Do nothing: the worker is notified separately."""

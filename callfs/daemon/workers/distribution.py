@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet.tcp import Connection
 
 from callfs.daemon.workers.connections import HandoffConnection, HandoffSocket, release
-from callfs.runtime.other_processes import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers
 
 _REASSIGN_RETRY_SECONDS = 0.02
 

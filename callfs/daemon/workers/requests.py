@@ -22,7 +22,7 @@ from callfs.daemon.workers.channel import Channel
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.other_processes import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry import tracing
 from callfs.web.errors import internal_error
 from callfs.web.http.exchange import error_as_response

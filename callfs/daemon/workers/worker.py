@@ -31,8 +31,8 @@ from callfs.daemon.workers.processes import ProcessModel
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
 from callfs.daemon.workers.reloading import apply_config, unpack
 from callfs.daemon.workers.requests import RequestForwarder
+from callfs.daemon.workers.semaphore import RemoteSemaphore
 from callfs.daemon.workers.stores import StoreShare, uses_database_server, with_connections
-from callfs.daemon.workers.turns import RemoteSemaphore
 from callfs.errors import MetadataUnavailable
 from callfs.fs.context import Semaphore
 from callfs.locks.interfaces import ILockService
@@ -44,11 +44,11 @@ from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import no_failpoint
 from callfs.runtime.threads import ThreadRunner
+from callfs.telemetry.aggregation import encode_samples
 from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import standard_output
 from callfs.telemetry.metrics import Metrics
-from callfs.telemetry.processes import encode_samples
 from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources.directories import DirectoryResource
 from callfs.web.resources.files import FileResource
@@ -56,9 +56,9 @@ from callfs.web.resources.internal_blobs import InternalBlobResource
 from callfs.web.resources.link_download import DownloadResource
 from callfs.web.resources.link_upload import LinkUploadResource
 from callfs.web.resources.links import LinkResource
-from callfs.web.resources.page import SessionResource, WebUIResource
 from callfs.web.resources.shards import ShardResource
 from callfs.web.resources.system import OpenAPIResource
+from callfs.web.resources.web_ui import SessionResource, WebUIResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 

@@ -10,7 +10,7 @@ from callfs.errors import ChecksumMismatch, PeerUnavailable
 from callfs.fs.commit import publish_content, write_placements
 from callfs.fs.context import FileContext
 from callfs.fs.copy_blob import NewContent, discard, iter_chunks, report_damage
-from callfs.fs.maintenance.closed_nodes import refresh_write_target
+from callfs.fs.maintenance.drain_state import refresh_write_target
 from callfs.fs.new_placement import new_file_placement, placement_of_content
 from callfs.fs.placement import backend_type, copy_at
 from callfs.fs.read import open_file, require_blob, stat

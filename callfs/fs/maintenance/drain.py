@@ -20,13 +20,13 @@ from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, Conflict, InsufficientStorage, PeerUnavailable
 from callfs.fs.context import FileContext, microseconds
-from callfs.fs.maintenance.closed_nodes import draining_nodes, mark_draining
+from callfs.fs.maintenance.drain_state import draining_nodes, mark_draining
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.maintenance.repair import repair_shards
 from callfs.fs.placement import backend_of, copy_at, replace_copy_at, replica_task
 from callfs.fs.read import Unreadable
 from callfs.fs.relocate import RelocationPlan, queue_replication, relocate_copies
-from callfs.fs.shard_places import shard_placements
+from callfs.fs.shard_storage import shard_placements
 from callfs.metadata.commands import ForgetInstance, PostponeReplication
 from callfs.model import (
     ROOT_USER,

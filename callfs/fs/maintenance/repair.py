@@ -13,7 +13,7 @@ from callfs.fs.copy_blob import NewContent
 from callfs.fs.erasure.reader import CodedContent, ShardAccess
 from callfs.fs.erasure.rebuild import rebuild
 from callfs.fs.relocate import MAX_RELOCATION_ATTEMPTS, switch_copies
-from callfs.fs.shard_places import BackendShardStorage, shard_placements
+from callfs.fs.shard_storage import BackendShardStorage, shard_placements
 from callfs.model import (
     ROOT_USER,
     BlobPlacement,

@@ -18,9 +18,9 @@ from twisted.logger import Logger
 
 from callfs.errors import CallFSError, ContentLost
 from callfs.fs.context import FileContext, StorageContext, microseconds
-from callfs.fs.maintenance.closed_nodes import refresh_write_target
+from callfs.fs.maintenance.drain_state import refresh_write_target
 from callfs.fs.maintenance.repair import repair_shards
-from callfs.fs.maintenance.whole_tree import with_deep_descendants
+from callfs.fs.maintenance.tree_walk import with_deep_descendants
 from callfs.fs.placement import copy_at, replica_task, with_replica
 from callfs.fs.read import Unreadable
 from callfs.fs.relocate import RelocationPlan, queue_replication, relocate_copies

@@ -17,7 +17,7 @@ from callfs.backends.interfaces import BlobMissing, IBlobReader
 from callfs.errors import CallFSError
 from callfs.fs.context import StorageContext
 from callfs.fs.copy_blob import CHUNK_BYTES, report_damage
-from callfs.fs.maintenance.repair_orders import queue_repair, rebalance_shards
+from callfs.fs.maintenance.repair_queue import queue_repair, rebalance_shards
 from callfs.fs.placement import LOCAL_BACKEND, replace_copy_at, replica_task
 from callfs.fs.read import Unreadable
 from callfs.fs.relocate import RelocationPlan, relocate_copies

@@ -28,17 +28,17 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.types import ExpectedDigest
-from callfs.fs.uploads.intake import Source, append_body
-from callfs.fs.uploads.plan import Progress, StoredFile, UploadPlan, with_length
-from callfs.fs.uploads.publish import check_upload, publish_upload
-from callfs.fs.uploads.refusals import (
+from callfs.fs.uploads.errors import (
     length_exceeded,
     not_yet_published,
     offset_mismatch,
     to_precondition_failed,
     upload_not_found,
 )
-from callfs.fs.uploads.turns import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
+from callfs.fs.uploads.intake import Source, append_body
+from callfs.fs.uploads.plan import Progress, StoredFile, UploadPlan, with_length
+from callfs.fs.uploads.publish import check_upload, publish_upload
+from callfs.fs.uploads.takeover_lock import TAKEOVER_TIMEOUT_SECONDS, TakeoverLock
 from callfs.ids import new_blob_id
 from callfs.model import Principal
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout

@@ -37,7 +37,7 @@ from callfs.metadata.decisions.imports import (
     import_records,
 )
 from callfs.metadata.decisions.instances import forget_instance, register_instance
-from callfs.metadata.decisions.link_uses import (
+from callfs.metadata.decisions.link_claims import (
     ClaimLink,
     RevokeLink,
     SettleClaim,

@@ -13,7 +13,7 @@ from zope.interface import implementer
 
 from callfs.errors import MetadataUnavailable
 from callfs.ids import TokenBytes
-from callfs.metadata.command_order import CommandScheduler
+from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, UnfinishedImport

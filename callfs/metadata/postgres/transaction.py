@@ -65,8 +65,8 @@ from callfs.metadata.postgres.directories import DirectoryChanges, ObservedInode
 from callfs.metadata.postgres.effects import EFFECTS
 from callfs.metadata.postgres.facts import PostgresFacts
 from callfs.metadata.postgres.lookup import Connection, adapt_sql
+from callfs.metadata.postgres.purge import clear_import, purge_removed
 from callfs.metadata.postgres.statements import Statement, execute_statements
-from callfs.metadata.postgres.take_apart import clear_import, purge_removed
 from callfs.metadata.sql import statements as sql
 
 # ruff: noqa: S608 -- statements are built only from constants and "?"

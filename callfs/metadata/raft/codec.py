@@ -27,11 +27,11 @@ from callfs import errors
 from callfs.errors import CallFSError, InternalError, RetryableError
 from callfs.metadata import commands
 from callfs.metadata.commands import Command, CreateFile, IssueLink, Move, PutFile, Relocate, TakeApart
-from callfs.metadata.decisions import draining, link_uses, repair, unfinished_copies, write_locks
+from callfs.metadata.decisions import draining, link_claims, repair, unfinished_copies, write_locks
 from callfs.metadata.decisions import imports as importing
 from callfs.metadata.decisions.draining import DRAINING, MarkDraining
 from callfs.metadata.decisions.imports import ImportRecords
-from callfs.metadata.decisions.link_uses import ClaimLink, RevokeLink, SettleClaim
+from callfs.metadata.decisions.link_claims import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.decisions.unfinished_copies import NoteCopy
 from callfs.metadata.decisions.write_locks import LockPath, RefreshLock, UnlockPath
@@ -120,7 +120,7 @@ def _command_types() -> tuple[type[Command[Any]], ...]:
     """Return all command classes."""
     found = {
         value
-        for module in (commands, importing, repair, link_uses, write_locks, unfinished_copies, draining)
+        for module in (commands, importing, repair, link_claims, write_locks, unfinished_copies, draining)
         for value in vars(module).values()
         if isinstance(value, type) and issubclass(value, Command) and value is not Command
     }

@@ -30,7 +30,7 @@ from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.raft.membership import OLDEST_VERSION
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.other_processes import IpcCall, IpcHandlers
+from callfs.runtime.ipc import IpcCall, IpcHandlers
 from callfs.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:

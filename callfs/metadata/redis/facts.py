@@ -17,7 +17,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
 from callfs.metadata.decisions.imports import BeginImport, FinishImport, ImportRecords
-from callfs.metadata.decisions.link_uses import ClaimLink, RevokeLink, SettleClaim
+from callfs.metadata.decisions.link_claims import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.decisions.relocate import new_blob_ids
 from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.redis.records import (

@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable
 from callfs.ids import TokenBytes
-from callfs.metadata.command_order import CommandScheduler, lock_set
+from callfs.metadata.command_scheduler import CommandScheduler, lock_set
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
@@ -153,7 +153,7 @@ class RedisStore(StoreReads):
         """
         Apply a command. The change is stored when the Deferred fires.
 
-        Conflicting commands from this node are applied in submission order (see ``callfs.metadata.command_order``).
+        Conflicting commands from this node are applied in submission order (see ``callfs.metadata.command_scheduler``).
         A canceled command may still have been applied.
         """
         commands, pool = self._commands, self._pool

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from callfs.ids import TokenBytes, new_store_id
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.sqlite.additions import ADD_COLUMNS_SQL, add_columns, missing_columns
+from callfs.metadata.sqlite.added_columns import ADD_COLUMNS_SQL, add_columns, missing_columns
 from callfs.metadata.sqlite.errors import is_contended, is_damaged
 from callfs.metadata.sqlite.queries import unfinished_import
 from callfs.metadata.sqlite.rows import REMOVED, ROOT

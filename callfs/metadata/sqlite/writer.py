@@ -35,8 +35,8 @@ from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.disk import DatabaseDisk
 from callfs.metadata.sqlite.errors import is_damaged
 from callfs.metadata.sqlite.group_commit import GroupCommit, Outcome
+from callfs.runtime.batching import Batcher
 from callfs.runtime.failpoints import Failpoint
-from callfs.runtime.gathering import Batcher
 from callfs.telemetry.metrics import Metrics
 
 MAX_BATCH = 512

@@ -30,12 +30,12 @@ from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.runtime.tcp import underlying_transport
 from callfs.web.http.access_log import report_rejection
 from callfs.web.http.context import Context, Upgraded
-from callfs.web.http.door import TLS_RECORD
 from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange, error_as_response
 from callfs.web.http.idle_timer import IdleTimer
 from callfs.web.http.parser import BodyDecoder, HTTP1Head, find_head, make_decoder, parse_head
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.response_body import head_of
+from callfs.web.http.tls_negotiator import TLS_RECORD
 from callfs.web.http.writer import CONTINUE, ResponseWriter
 
 _log = Logger()

@@ -18,10 +18,10 @@ from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.telemetry.metrics import Metrics
 from callfs.web.application import Application
 from callfs.web.cors import CorsPolicy
+from callfs.web.http.batching import RequestBatcher
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.idle_timer import MIN_READ_RATE
 from callfs.web.http.request_head import RequestHead
-from callfs.web.http.stages import RequestBatcher
 from callfs.web.messages import Request
 from callfs.web.routing import Access, RouteEntry
 

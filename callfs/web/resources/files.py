@@ -21,8 +21,8 @@ from callfs.web.query import Parameter
 from callfs.web.resources import file_download, file_patch
 from callfs.web.resources.bodies import decode, reject_body, reject_form
 from callfs.web.resources.directories import Listing
-from callfs.web.resources.folder_archive import archive_response
-from callfs.web.resources.folder_archive import is_requested as is_archive_requested
+from callfs.web.resources.directory_archive import archive_response
+from callfs.web.resources.directory_archive import is_requested as is_archive_requested
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.resources.placement_options import PARAMETERS as PLACEMENT
 from callfs.web.resources.placement_options import PlacementValidator

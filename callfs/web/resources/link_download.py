@@ -38,7 +38,7 @@ from callfs.web.page import link_page
 from callfs.web.query import Parameter
 from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources import file_download
-from callfs.web.resources.folder_archive import archive_name, archive_response
+from callfs.web.resources.directory_archive import archive_name, archive_response
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.routing import Access, route
 from callfs.web.semantics import conditional, ranges, representation

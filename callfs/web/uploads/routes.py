@@ -16,8 +16,8 @@ from callfs.web.resources.internal_blobs import INSTANCE_HEADER
 from callfs.web.resources.placement_options import PARAMETERS
 from callfs.web.routing import Access, route
 from callfs.web.semantics import tus
-from callfs.web.uploads.others import ADMIN_HEADER, RemoteUploads
-from callfs.web.uploads.own import COLLECTION, LocalUploads
+from callfs.web.uploads.local import COLLECTION, LocalUploads
+from callfs.web.uploads.remote import ADMIN_HEADER, RemoteUploads
 
 CHECKSUM_MISMATCH = 460
 

@@ -19,7 +19,7 @@ from callfs.web.semantics import conditional
 from callfs.web.webdav import headers
 from callfs.web.webdav.headers import PATTERN, URL_CHARS, XML_DECLARATION
 from callfs.web.webdav.request_xml import MAX_XML_BYTES, parse, write
-from callfs.web.webdav.requested import RequestResolver
+from callfs.web.webdav.resolver import RequestResolver
 
 MAX_LOCK_SECONDS = 3600
 """The maximum lifetime of a lock that is not refreshed, even if the client requests an infinite timeout."""

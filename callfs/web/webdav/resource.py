@@ -45,7 +45,7 @@ from callfs.web.webdav.properties import (
     stored_size,
 )
 from callfs.web.webdav.request_xml import MAX_XML_BYTES, Element, parse, write
-from callfs.web.webdav.requested import RequestResolver
+from callfs.web.webdav.resolver import RequestResolver
 
 _SECOND = 1_000_000
 

@@ -16,8 +16,8 @@ from callfs.backends.localfs.disk import FreeSpace, no_space_error
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.staged_file import Disk, StagedFile
+from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import Allocator
-from callfs.backends.localfs.whole_sync import SyncfsFlusher
 from callfs.errors import InsufficientStorage
 from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.threads import ThreadRunner

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from callfs.backends.localfs.recent import BlobCache
+from callfs.backends.localfs.cache import BlobCache
 
 
 def kept(path: Path) -> BlobCache:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.backends.localfs.held import BackupInProgress
+from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.cli.backups.backup import BackupBuilder, prune_backups
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.generation import BLOBS, MANIFEST, NoBackup, read_manifest, select_backup

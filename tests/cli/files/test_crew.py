@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from callfs.cli.files.crew import TransferPool
-from callfs.cli.files.outcome import Failures
+from callfs.cli.files.failures import Failures
+from callfs.cli.files.transfer_pool import TransferPool
 
 
 def test_names_in_messages(capsys: pytest.CaptureFixture[str]) -> None:

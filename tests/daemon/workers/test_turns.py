@@ -9,7 +9,7 @@ from twisted.test.iosim import FakeTransport, IOPump, connect
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.daemon.workers.channel import Channel
-from callfs.daemon.workers.turns import RemoteSemaphore, WorkerPermits
+from callfs.daemon.workers.semaphore import RemoteSemaphore, WorkerPermits
 
 
 class Worker:

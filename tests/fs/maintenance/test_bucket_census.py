@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from callfs.fs.context import StorageContext
-from callfs.fs.maintenance.bucket_census import BucketScanner
+from callfs.fs.maintenance.bucket_scan import BucketScanner
 from callfs.model import DamagedShards
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import settled

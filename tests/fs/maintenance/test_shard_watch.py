@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.fs.context import StorageContext
 from callfs.fs.maintenance.heartbeat import HEARTBEAT_SECONDS
-from callfs.fs.maintenance.shard_watch import DISK_SCAN_SECONDS, ShardMonitor
+from callfs.fs.maintenance.shard_monitor import DISK_SCAN_SECONDS, ShardMonitor
 from callfs.model import DamagedShards, LocalPlacement
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.commands import Commands

@@ -10,17 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from callfs.metadata.postgres import (
-    directories,
-    effects,
-    export,
-    facts,
-    lookup,
-    queries,
-    take_apart,
-    transaction,
-    tree,
-)
+from callfs.metadata.postgres import directories, effects, export, facts, lookup, purge, queries, transaction, tree
 from callfs.metadata.postgres.migrations import migrations, prepare
 from callfs.metadata.postgres.pool import prepare_session
 from tests.support.postgres import shared_server
@@ -59,10 +49,10 @@ REQUESTS = {
     "condemned or not": (facts.ANY_CONDEMNED, "ARRAY['a']"),
     "lock on what is moved": (transaction.LOCK_PATHS, f"{NAMES}, {NAMES}, 2, 2"),
     "purge of links": (transaction.PURGE_LINKS, "1, 1, 1, 100"),
-    "leaves of a tree": (take_apart.LEAVES, f"{FOLDER}, 50"),
-    "lock on leaves": (take_apart.LOCK_ENTRIES, f"ARRAY[{FOLDER}]::uuid[], {FOLDER}"),
-    "leaves that come to the top": (take_apart.MOVE_TO_TOP, f"{FOLDER}, ARRAY[{FOLDER}]::uuid[]"),
-    "removal of leaves": (take_apart.REMOVE, f"ARRAY[{FOLDER}]::uuid[]"),
+    "leaves of a tree": (purge.LEAVES, f"{FOLDER}, 50"),
+    "lock on leaves": (purge.LOCK_ENTRIES, f"ARRAY[{FOLDER}]::uuid[], {FOLDER}"),
+    "leaves that come to the top": (purge.MOVE_TO_TOP, f"{FOLDER}, ARRAY[{FOLDER}]::uuid[]"),
+    "removal of leaves": (purge.REMOVE, f"ARRAY[{FOLDER}]::uuid[]"),
     "foreign key": ("SELECT 1 FROM ONLY callfs_inodes x WHERE %s = parent_id FOR KEY SHARE OF x", FOLDER),
     "garbage of some inodes": (effects.QUEUE_GARBAGE, f"'localfs', 1, 1, ARRAY[{FOLDER}]::uuid[]"),
     "links of some inodes": (effects.UNLINK, f"ARRAY[{FOLDER}]::uuid[]"),

@@ -14,7 +14,7 @@ from callfs.errors import CallFSError, Conflict, InternalError, MetadataUnavaila
 from callfs.metadata.commands import Command, TakeApart
 from callfs.metadata.decisions.draining import DRAINING, MarkDraining
 from callfs.metadata.decisions.imports import ImportRecords
-from callfs.metadata.decisions.link_uses import SettleClaim
+from callfs.metadata.decisions.link_claims import SettleClaim
 from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.decisions.unfinished_copies import NoteCopy
 from callfs.metadata.export_format import InodeRecord, LinkRecord, ReplicationRecord

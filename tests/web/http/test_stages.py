@@ -9,7 +9,7 @@ from functools import partial
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.web.http.stages import MAX_PENDING_RESPONSES, PROBE_INTERVAL, RequestBatcher
+from callfs.web.http.batching import MAX_PENDING_RESPONSES, PROBE_INTERVAL, RequestBatcher
 from callfs.web.messages import Request, Response
 from tests.support.site import SiteCase, echo
 

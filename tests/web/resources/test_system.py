@@ -14,9 +14,9 @@ from callfs.web.resources.files import FileResource
 from callfs.web.resources.link_download import DownloadResource
 from callfs.web.resources.link_upload import LinkUploadResource
 from callfs.web.resources.links import LinkResource
-from callfs.web.resources.page import SessionResource
 from callfs.web.resources.shards import ShardResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
+from callfs.web.resources.web_ui import SessionResource
 from callfs.web.routing import Access, RouteEntry, call, route_table
 from callfs.web.uploads.routes import UploadResource
 from tests.support.routes import RouteCase, made_request

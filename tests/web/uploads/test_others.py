@@ -11,7 +11,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.errors import FileNotFound
 from callfs.metadata.commands import RegisterInstance
-from callfs.web.uploads.others import RemoteUploads
+from callfs.web.uploads.remote import RemoteUploads
 from tests.support.engine import EngineCase
 from tests.support.routes import made_request
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from callfs.errors import BadRequest
 from callfs.web.resources.placement_options import PlacementValidator
-from callfs.web.uploads.own import LocalUploads
+from callfs.web.uploads.local import LocalUploads
 from tests.support.engine import NODE, EngineCase, outcome
 from tests.support.routes import made_request
 

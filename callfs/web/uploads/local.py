@@ -8,7 +8,7 @@ from urllib.parse import quote, urlsplit
 
 from callfs.errors import BadRequest, CallFSError, FileNotFound, PayloadTooLarge, UnsupportedMediaType
 from callfs.fs.types import ExpectedDigest
-from callfs.fs.uploads.joining import Part, concatenate
+from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import PARTIAL, Progress, UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import TokenBytes, new_content_id

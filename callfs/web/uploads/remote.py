@@ -8,10 +8,10 @@ from urllib.parse import unquote
 from callfs.backends.interfaces import ForwardedResponse, IRequestForwarder
 from callfs.errors import BadRequest, FileNotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
-from callfs.fs.uploads.joining import Part
+from callfs.fs.uploads.concatenation import Part
 from callfs.ids import is_blob_id
 from callfs.web.messages import Request, Response
-from callfs.web.uploads.own import BLOB_HEADER
+from callfs.web.uploads.local import BLOB_HEADER
 
 ADMIN_HEADER = "X-CallFS-Admin"
 

@@ -11,7 +11,7 @@ from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.maintenance.blob_inventory import Inventory
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.maintenance.orphans import blob_pages
-from callfs.fs.maintenance.repair_orders import queue_repair
+from callfs.fs.maintenance.repair_queue import queue_repair
 from callfs.fs.placement import S3_BACKEND
 from callfs.model import S3Placement
 from callfs.runtime.failure_log import log_failed

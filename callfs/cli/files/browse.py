@@ -8,8 +8,8 @@ import sys
 import click
 
 from callfs.cli.files.common import json_option, local_time, print_entry, printable
-from callfs.cli.files.outcome import STATUS_HELP, report_failures
-from callfs.cli.files.places import RemotePath, Servers, parse
+from callfs.cli.files.failures import STATUS_HELP, report_failures
+from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.trees import warn_if_unreadable
 from callfs.cli.output import count_text, size_text
 from callfs.client import Entry

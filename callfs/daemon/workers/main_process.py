@@ -16,16 +16,16 @@ from callfs.daemon.workers.datagrams import PortConnectionTracker
 from callfs.daemon.workers.processes import ProcessModel, ServedNode
 from callfs.daemon.workers.rate_limits import SharedRateLimiter, shared_tables
 from callfs.daemon.workers.requests import ForwardedRequestHandler
-from callfs.daemon.workers.turns import WorkerPermits
+from callfs.daemon.workers.semaphore import WorkerPermits
 from callfs.errors import CallFSError, InternalError
 from callfs.fs.context import Semaphore
 from callfs.metadata.raft.codec import decode_command, encode_error, encode_result
 from callfs.metadata.sqlite.activity import WriterActivity, shared_memory
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred, with_timeout
-from callfs.runtime.other_processes import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers
+from callfs.telemetry.aggregation import AggregatingCollector
 from callfs.telemetry.metrics import Metrics
-from callfs.telemetry.processes import AggregatingCollector
 from callfs.telemetry.registry import exposition
 from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources.system import Render

@@ -38,7 +38,7 @@ from callfs.metadata.commands import (
     Remove,
 )
 from callfs.metadata.decisions.draining import MarkDraining
-from callfs.metadata.decisions.link_uses import ClaimLink, RevokeLink, SettleClaim
+from callfs.metadata.decisions.link_claims import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.decisions.unfinished_copies import NoteCopy
 from callfs.metadata.decisions.write_locks import LockPath, RefreshLock, UnlockPath

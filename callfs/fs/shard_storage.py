@@ -12,7 +12,7 @@ from callfs.backends.interfaces import BlobMissing, IBlobReader, ISeekingBackend
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.erasure.placement import node_order
-from callfs.fs.maintenance.closed_nodes import draining_nodes
+from callfs.fs.maintenance.drain_state import draining_nodes
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.placement import LOCAL_BACKEND, S3_BACKEND
 from callfs.ids import new_shard_ids

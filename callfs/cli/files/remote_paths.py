@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from callfs.cli.files import servers
-from callfs.cli.files.outcome import UsageFailure
+from callfs.cli.files.failures import UsageFailure
 from callfs.client import Client, Entry, FileNotFound, NotADirectory
 
 

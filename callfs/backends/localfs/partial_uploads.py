@@ -13,8 +13,8 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from callfs.backends.interfaces import CommittedBlob, Hasher, IPartialUpload, IPartialUploadStore
-from callfs.backends.localfs.growing_file import PartialFile
 from callfs.backends.localfs.labels import current_file
+from callfs.backends.localfs.partial_file import PartialFile
 from callfs.backends.localfs.staged_file import Disk
 from callfs.backends.write_next import WriteNext
 from callfs.ids import is_blob_id

@@ -9,7 +9,7 @@ from twisted.python.failure import Failure
 
 from callfs.daemon.workers.channel import Channel
 from callfs.runtime.deferreds import release_if_cancelled
-from callfs.runtime.other_processes import IpcHandlers
+from callfs.runtime.ipc import IpcHandlers
 
 _ACQUIRE = "turn"
 _RELEASE = "turn_over"

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 from typing import Self
 
-from callfs.cli.files.meter import ProgressMeter
-from callfs.cli.files.outcome import Failures
+from callfs.cli.files.failures import Failures
+from callfs.cli.files.progress import ProgressMeter
 from callfs.client import AuthenticationFailed, ConnectionFailed, InsufficientStorage
 from callfs.client.bodies import Progress
 
