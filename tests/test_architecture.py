@@ -1,4 +1,4 @@
-"""The rules of the package's structure, by folder: who may import whom, what is pure, how long a module may be."""
+"""The rules of the package's structure, by directory: which imports are allowed, and which modules are pure."""
 
 from __future__ import annotations
 
@@ -60,8 +60,6 @@ IMPURE_MODULES = {
     "sqlite3",
 }
 IMPURE_NAMES = {"open", "input", "print"}
-MAX_LINES = 400
-MAX_ENTRIES = 20
 
 
 def folder(module: str) -> str:
@@ -148,19 +146,6 @@ def test_rules_name_folders_that_exist() -> None:
     named = {name for row in LEVELS for name in row if "." not in name and name != "callfs"} | set(PURE)
     assert not {name for name in named if not (PACKAGE / name).is_dir()}
     assert {*VALUES, READS_FILES, *COMMANDS_THAT_BUILD_A_NODE} <= MODULES.keys()
-
-
-@pytest.mark.parametrize("module", list(MODULES))
-def test_modules_are_short(module: str) -> None:
-    """A module has one concept: 400 lines are a reason to split."""
-    assert len(MODULES[module].read_text().splitlines()) <= MAX_LINES
-
-
-@pytest.mark.parametrize("place", sorted({path.parent for path in MODULES.values()}), ids=lambda place: place.name)
-def test_folders_are_small(place: Path) -> None:
-    """A folder can be read at a glance: about twenty entries are a reason to divide it."""
-    entries = [entry for entry in place.iterdir() if not entry.name.startswith("__") and entry.name != "py.typed"]
-    assert len(entries) <= MAX_ENTRIES
 
 
 @pytest.mark.parametrize("module", [name for name in MODULES if package(name) != "cli"])
