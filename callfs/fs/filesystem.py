@@ -26,8 +26,7 @@ from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, IssuedLink, MoveR
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import TokenBytes
 from callfs.locks.interfaces import ILockService
-from callfs.metadata.commands import Written
-from callfs.metadata.decisions.write_locks import Locked, WriteLock
+from callfs.metadata.commands import Locked, WriteLock, Written
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import NO_PRECONDITIONS, BlobPlacement, Inode, Preconditions, Principal, Shard
 from callfs.runtime.failpoints import Failpoint, no_failpoint

@@ -17,12 +17,22 @@ from callfs.fs.placement import METADATA_ONLY, backend_type
 from callfs.fs.read import stat
 from callfs.fs.relocate import Relocation, check_target
 from callfs.fs.types import MoveRequest, Page
-from callfs.metadata.commands import CreateDirectory, Move, Remove, Written
+from callfs.metadata.commands import (
+    CreateDirectory,
+    Locked,
+    LockPath,
+    Move,
+    RefreshLock,
+    Remove,
+    UnlockPath,
+    WriteLock,
+    Written,
+)
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.lookup import existing_inode
 from callfs.metadata.decisions.preconditions import check_preconditions
 from callfs.metadata.decisions.rename import move as decide_move
-from callfs.metadata.decisions.write_locks import Locked, LockPath, RefreshLock, UnlockPath, WriteLock, locks_in
+from callfs.metadata.decisions.write_locks import locks_in
 from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import ROOT, ancestors, name
 from callfs.permissions import may_delete, may_read

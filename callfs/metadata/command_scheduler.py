@@ -24,24 +24,28 @@ from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.metadata.commands import (
+    ClaimLink,
     Command,
     ConsumeLink,
     CreateDirectory,
     CreateFile,
     ForgetInstance,
     IssueLink,
+    LockPath,
+    MarkDraining,
     Move,
+    NoteCopy,
     PostponeReplication,
     PutFile,
+    QueueRepair,
+    RefreshLock,
     RegisterInstance,
     Relocate,
     Remove,
+    RevokeLink,
+    SettleClaim,
+    UnlockPath,
 )
-from callfs.metadata.decisions.draining import MarkDraining
-from callfs.metadata.decisions.link_claims import ClaimLink, RevokeLink, SettleClaim
-from callfs.metadata.decisions.repair import QueueRepair
-from callfs.metadata.decisions.unfinished_copies import NoteCopy
-from callfs.metadata.decisions.write_locks import LockPath, RefreshLock, UnlockPath
 
 LockSet = tuple[str, ...]
 """The resources that a command locks: paths, and keys without a leading slash for resources that have no path."""

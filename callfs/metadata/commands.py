@@ -12,9 +12,14 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from callfs.metadata.export_format import (
+    MAX_BATCH_RECORDS,
+    Record,
+)
 from callfs.model import (
     NO_PRECONDITIONS,
     BlobRef,
+    Claim,
     Inode,
     Link,
     LinkTerms,
@@ -234,6 +239,95 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     preconditions: Preconditions = NO_PRECONDITIONS
 
 
+class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    A WebDAV write lock, which prevents changes by other clients until it expires.
+
+    :param path: the path of the file or directory. The lock applies only while the inode there is ``inode_id``.
+    :param exclusive: whether the lock excludes all other locks on the resource.
+    :param deep: whether the lock also covers all descendants.
+    :param owner: the client's description of itself, as XML.
+    """
+
+    token: str
+    path: str
+    inode_id: str
+    user: str
+    ends_at: int
+    exclusive: bool = True
+    deep: bool = False
+    owner: str = ""
+
+
+class Locked(msgspec.Struct, frozen=True):
+    """The current state of a lock, and the inode that the command addressed."""
+
+    lock: WriteLock
+    inode: Inode
+
+
+class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
+    """
+    Lock a file or directory for writing. See :class:`WriteLock` for the fields.
+
+    :raises callfs.errors.FileNotFound: the path does not exist.
+    :raises callfs.errors.PermissionDenied: the inode belongs to another user.
+    :raises callfs.errors.ResourceLocked: a conflicting lock exists.
+    :raises callfs.errors.InsufficientStorage: there are too many locks.
+    """
+
+    principal: Principal
+    path: str
+    token: str
+    ends_at: int
+    exclusive: bool
+    deep: bool
+    owner: str
+
+
+class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"):
+    """
+    Extend one of the principal's locks.
+
+    :param tokens: candidate lock tokens, one of which identifies the lock.
+    :raises callfs.errors.PreconditionFailed: none of the tokens belongs to a lock that covers the path.
+    """
+
+    principal: Principal
+    path: str
+    tokens: tuple[str, ...]
+    ends_at: int
+
+
+class Unlocked(msgspec.Struct, frozen=True):
+    """The result of releasing a lock."""
+
+
+class UnlockPath(Command[Unlocked], frozen=True, kw_only=True, tag="unlock_path"):
+    """
+    Release a lock.
+
+    :raises callfs.errors.Conflict: no lock with this token covers the path.
+    :raises callfs.errors.PermissionDenied: the lock belongs to another user.
+    """
+
+    principal: Principal
+    path: str
+    token: str
+
+
+class NoteCopy(Command[None], frozen=True, kw_only=True, tag="note_copy"):
+    """
+    Record that a directory is an in-progress copy, extend the record, or delete it.
+
+    :param inode_id: the ID of the directory, which may not exist yet.
+    :param ends_at: the time after which the copy counts as abandoned, or 0 to delete the record.
+    """
+
+    inode_id: str
+    ends_at: int
+
+
 class Relocated(msgspec.Struct, frozen=True):
     """The inode with its updated copies."""
 
@@ -281,6 +375,25 @@ class PostponeReplication(Command[Purged], frozen=True, kw_only=True, tag="postp
     by: str | None = None
 
 
+class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"):
+    """
+    Queue an immediate rebuild of a file's shards.
+
+    If a repair is already queued, these shards are added to it and the assigned node stays the same. It is not an
+    error if the file no longer exists or its content or shards have changed.
+
+    :param blob_id: the ID of the file's content blob.
+    :param damaged: the IDs of damaged or lost shards. Shards missing from the metadata are always rebuilt.
+    :param by: the node that performs the repair.
+    :return: 1 if anything was queued, otherwise 0.
+    """
+
+    inode_id: str
+    blob_id: str
+    damaged: tuple[str, ...]
+    by: str
+
+
 class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     """
     Store a link to the file that is currently at ``path``.
@@ -307,6 +420,45 @@ class ConsumeLink(Command[Link], frozen=True, kw_only=True, tag="consume_link"):
     :raises callfs.errors.LinkUsed: the link was already used.
     """
 
+    token_hash: bytes
+
+
+class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
+    """
+    Claim one of a link's uses for a transfer, or renew the claim.
+
+    :raises callfs.errors.LinkNotFound: the link or its target does not exist.
+    :raises callfs.errors.LinkExpired: the link had expired at ``at``. A transfer in progress can still renew its
+        claim.
+    :raises callfs.errors.LinkUsed: all uses are consumed or claimed.
+    :raises callfs.errors.ResourceLocked: there are too many concurrent transfers.
+    """
+
+    token_hash: bytes
+    claim: Claim
+
+
+class SettleClaim(Command[Link], frozen=True, kw_only=True, tag="settle_claim"):
+    """
+    End a claim. Settling a claim that no longer exists changes nothing, so this command is idempotent.
+
+    :param used: whether the transfer completed and counts as a use.
+    :raises callfs.errors.LinkNotFound: the link does not exist.
+    """
+
+    token_hash: bytes
+    claim_id: str
+    used: bool
+
+
+class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
+    """
+    Revoke a link.
+
+    :raises callfs.errors.LinkNotFound: the link does not exist or belongs to another user.
+    """
+
+    principal: Principal
     token_hash: bytes
 
 
@@ -364,6 +516,17 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     replace_root: bool = False
 
 
+class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_draining"):
+    """
+    Close a node to new content, or reopen it.
+
+    :return: 1 if the flag changed, otherwise 0.
+    """
+
+    instance_id: str
+    draining: bool
+
+
 class ForgetInstance(Command[Purged], frozen=True, kw_only=True, tag="forget_instance"):
     """
     Unregister a permanently removed node and drop the garbage queued for its disk.
@@ -377,3 +540,54 @@ class ForgetInstance(Command[Purged], frozen=True, kw_only=True, tag="forget_ins
     """
 
     instance_id: str
+
+
+class BeginImport(Command[None], frozen=True, kw_only=True, tag="begin_import"):
+    """
+    Mark the store as having an import in progress.
+
+    :param import_id: a random ID that every step of this import carries.
+    :param again: take over from an unfinished import. The caller must clear that import's data next.
+    :raises callfs.errors.Conflict: the store is not empty, or it has an unfinished import and ``again`` is false.
+    """
+
+    import_id: str
+    again: bool = False
+
+
+class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_records"):
+    """
+    Add records. Inodes must follow their parent directories, and links and replications their files.
+
+    :param records: at most :data:`callfs.metadata.export_format.MAX_BATCH_RECORDS` records.
+    :raises callfs.errors.Conflict: this import is not the active one.
+    :raises callfs.errors.BadRequest: there are too many records.
+    """
+
+    import_id: str
+    records: tuple[Record, ...]
+
+
+class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"):
+    """
+    Remove a batch of the data left by an unfinished import.
+
+    Nothing is removed unless ``import_id`` is the active import.
+
+    :param limit: the approximate maximum number of entries, which keeps the transaction short.
+    :return: the number of entries removed, or 0 if only the root is left.
+    """
+
+    import_id: str
+    limit: int = MAX_BATCH_RECORDS
+
+
+class FinishImport(Command[None], frozen=True, kw_only=True, tag="finish_import"):
+    """
+    Finish the import. The store adopts the ID of the source store and becomes usable.
+
+    :raises callfs.errors.Conflict: this import is not the active one.
+    """
+
+    import_id: str
+    store_id: str

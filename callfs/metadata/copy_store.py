@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from callfs.errors import OutcomeUnknown
 from callfs.ids import TokenBytes
-from callfs.metadata.decisions.imports import BeginImport, ClearImport, FinishImport, ImportRecords
+from callfs.metadata.commands import BeginImport, ClearImport, FinishImport, ImportRecords
 from callfs.metadata.export_format import Counts, ExportWriter, Header, Record, Tally
 from callfs.metadata.interfaces import IMetadataStore
 

@@ -15,7 +15,8 @@ import pytest
 import yaml
 
 from callfs.cli.metadata_file import validate_export
-from callfs.metadata.decisions.write_locks import LOCKS, MAX_LOCK_CHARACTERS_PER_USER, WriteLock
+from callfs.metadata.commands import WriteLock
+from callfs.metadata.decisions.write_locks import LOCKS, MAX_LOCK_CHARACTERS_PER_USER
 from callfs.metadata.export_format import (
     CondemnedRecord,
     ExportWriter,

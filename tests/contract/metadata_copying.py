@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from callfs.errors import ResourceLocked
-from callfs.metadata.decisions.unfinished_copies import NoteCopy, copies_in
-from callfs.metadata.decisions.write_locks import LockPath
+from callfs.metadata.commands import LockPath, NoteCopy
+from callfs.metadata.decisions.unfinished_copies import copies_in
 from callfs.model import Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR

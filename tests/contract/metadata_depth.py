@@ -5,7 +5,7 @@ from __future__ import annotations
 from callfs import paths
 from callfs.errors import LinkNotFound
 from callfs.fs.maintenance.tree_walk import descendant_pages
-from callfs.metadata.decisions.imports import BeginImport, FinishImport, ImportRecords
+from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
 from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, Tally
 from callfs.metadata.export_reader import ExportReader
 from callfs.model import S3Placement

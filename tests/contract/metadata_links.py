@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked
-from callfs.metadata.decisions.link_claims import ClaimLink, RevokeLink, SettleClaim
+from callfs.metadata.commands import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.export_format import LinkRecord, Record
 from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkKind, LinkTerms, Principal
 from tests.contract.metadata_base import StoreTests

@@ -6,8 +6,16 @@ from collections.abc import Sequence
 from typing import Any
 
 from callfs.errors import BadRequest, Conflict, LinkUsed
-from callfs.metadata.commands import Condemn, PostponeReplication, PurgeLinks, RegisterInstance
-from callfs.metadata.decisions.imports import BeginImport, ClearImport, FinishImport, ImportRecords
+from callfs.metadata.commands import (
+    BeginImport,
+    ClearImport,
+    Condemn,
+    FinishImport,
+    ImportRecords,
+    PostponeReplication,
+    PurgeLinks,
+    RegisterInstance,
+)
 from callfs.metadata.export_format import (
     MAX_BATCH_RECORDS,
     CondemnedRecord,

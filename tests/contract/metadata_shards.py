@@ -7,9 +7,8 @@ from typing import Any
 import msgspec
 
 from callfs.errors import Conflict, ContentMoved
-from callfs.metadata.commands import Condemn, ForgetInstance, PostponeReplication
+from callfs.metadata.commands import Condemn, ForgetInstance, PostponeReplication, QueueRepair
 from callfs.metadata.copy_store import Import
-from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.export_format import GarbageRecord, InodeRecord, Record, Tally
 from callfs.model import (
     BlobRef,

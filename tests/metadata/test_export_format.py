@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from callfs.cluster.node import MAX_COMMAND_BYTES
 from callfs.errors import InvalidPath
-from callfs.metadata.decisions.imports import ImportRecords
+from callfs.metadata.commands import ImportRecords
 from callfs.metadata.export_format import (
     CondemnedRecord,
     ExportWriter,

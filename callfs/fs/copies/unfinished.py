@@ -13,8 +13,7 @@ from callfs.errors import CallFSError, FileNotFound, ServiceUnavailable
 from callfs.fs import namespace
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.types import MoveRequest
-from callfs.metadata.commands import AttributeChanges
-from callfs.metadata.decisions.unfinished_copies import NoteCopy
+from callfs.metadata.commands import AttributeChanges, NoteCopy
 from callfs.model import Preconditions, Principal
 from callfs.runtime.deferreds import returns_deferred
 
@@ -62,7 +61,7 @@ class CopyDirectory:
             await self.record_lease(self._context.now() + microseconds(LEASE_SECONDS))
 
     async def record_lease(self, ends_at: int) -> None:
-        """Record the lease. See :class:`callfs.metadata.decisions.unfinished_copies.NoteCopy`."""
+        """Record the lease. See :class:`callfs.metadata.commands.NoteCopy`."""
         context = self._context
         # A Raft cluster enables this command only when all nodes support it.
         if context.metadata.supports_copy_tracking:

@@ -14,7 +14,7 @@ from callfs.fs.links.tokens import LinkTokens, parse_token, token_hash
 from callfs.fs.links.use import LinkUse
 from callfs.fs.placement import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
-from callfs.metadata.decisions.link_claims import RevokeLink
+from callfs.metadata.commands import RevokeLink
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkTerms, Principal
 
 PAGE_SIZE = 1000
@@ -103,7 +103,7 @@ class SharedLinks:
         Claim one of the link's uses for a transfer.
 
         :raises callfs.errors.LinkUsed: all uses are consumed or claimed.
-        :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.decisions.link_claims.ClaimLink`.
+        :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.ClaimLink`.
         """
         use = LinkUse(self._context, found.link.token_hash)
         await use.begin()

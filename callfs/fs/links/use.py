@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 
 from callfs.errors import CallFSError, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.context import FileContext, microseconds
-from callfs.metadata.decisions.link_claims import ClaimLink, SettleClaim
+from callfs.metadata.commands import ClaimLink, SettleClaim
 from callfs.model import Claim
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred
 
@@ -67,7 +67,7 @@ class LinkUse:
         """
         Claim a use.
 
-        :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.decisions.link_claims.ClaimLink`.
+        :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.ClaimLink`.
         """
         claiming = self._context.background.shield(self._lock.run(self._claim))
         try:

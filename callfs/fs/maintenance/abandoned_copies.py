@@ -9,8 +9,8 @@ from twisted.logger import Logger
 from callfs import paths
 from callfs.errors import FileNotFound, ResourceLocked
 from callfs.fs.copies.unfinished import has_temporary_name
-from callfs.metadata.commands import Remove
-from callfs.metadata.decisions.unfinished_copies import NoteCopy, copies_in
+from callfs.metadata.commands import NoteCopy, Remove
+from callfs.metadata.decisions.unfinished_copies import copies_in
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
 

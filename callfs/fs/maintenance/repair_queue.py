@@ -8,7 +8,7 @@ from callfs.fs.context import StorageContext
 from callfs.fs.erasure.placement import surplus
 from callfs.fs.placement import S3_BACKEND
 from callfs.fs.shard_storage import shard_placements
-from callfs.metadata.decisions.repair import QueueRepair
+from callfs.metadata.commands import QueueRepair
 from callfs.model import Inode, LocalPlacement
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from callfs import paths
-from callfs.metadata.commands import Command, Purged
+from callfs.metadata.commands import MarkDraining, Purged
 from callfs.metadata.decisions.effects import ChangeInode, Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.properties import set_root_value
@@ -18,17 +18,6 @@ from callfs.model import Inode
 
 DRAINING = "draining"
 """The key in the root inode's headers that holds the IDs of draining nodes."""
-
-
-class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_draining"):
-    """
-    Close a node to new content, or reopen it.
-
-    :return: 1 if the flag changed, otherwise 0.
-    """
-
-    instance_id: str
-    draining: bool
 
 
 _decoder = msgspec.json.Decoder(tuple[str, ...])

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from callfs.errors import BadRequest, Conflict
-from callfs.metadata.commands import Command, Purged
+from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
 from callfs.metadata.decisions.effects import (
     AddCondemned,
     AddGarbage,
@@ -38,57 +38,6 @@ from callfs.metadata.export_format import (
     ReplicationRecord,
 )
 from callfs.model import ROOT_INODE_ID
-
-
-class BeginImport(Command[None], frozen=True, kw_only=True, tag="begin_import"):
-    """
-    Mark the store as having an import in progress.
-
-    :param import_id: a random ID that every step of this import carries.
-    :param again: take over from an unfinished import. The caller must clear that import's data next.
-    :raises callfs.errors.Conflict: the store is not empty, or it has an unfinished import and ``again`` is false.
-    """
-
-    import_id: str
-    again: bool = False
-
-
-class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_records"):
-    """
-    Add records. Inodes must follow their parent directories, and links and replications their files.
-
-    :param records: at most :data:`callfs.metadata.export_format.MAX_BATCH_RECORDS` records.
-    :raises callfs.errors.Conflict: this import is not the active one.
-    :raises callfs.errors.BadRequest: there are too many records.
-    """
-
-    import_id: str
-    records: tuple[Record, ...]
-
-
-class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"):
-    """
-    Remove a batch of the data left by an unfinished import.
-
-    Nothing is removed unless ``import_id`` is the active import.
-
-    :param limit: the approximate maximum number of entries, which keeps the transaction short.
-    :return: the number of entries removed, or 0 if only the root is left.
-    """
-
-    import_id: str
-    limit: int = MAX_BATCH_RECORDS
-
-
-class FinishImport(Command[None], frozen=True, kw_only=True, tag="finish_import"):
-    """
-    Finish the import. The store adopts the ID of the source store and becomes usable.
-
-    :raises callfs.errors.Conflict: this import is not the active one.
-    """
-
-    import_id: str
-    store_id: str
 
 
 def begin_import(command: BeginImport, facts: Facts) -> Decision:

@@ -12,51 +12,12 @@ import msgspec
 
 from callfs import paths
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, ResourceLocked
-from callfs.metadata.commands import Command
+from callfs.metadata.commands import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.decisions.effects import ChangeLink, Decision, RemoveLink
 from callfs.metadata.decisions.facts import Facts
-from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkTerms, Principal
+from callfs.model import MAX_LINK_CLAIMS, Link, LinkTerms
 
 _NOT_FOUND = "no such link, or its target no longer exists"
-
-
-class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
-    """
-    Claim one of a link's uses for a transfer, or renew the claim.
-
-    :raises callfs.errors.LinkNotFound: the link or its target does not exist.
-    :raises callfs.errors.LinkExpired: the link had expired at ``at``. A transfer in progress can still renew its
-        claim.
-    :raises callfs.errors.LinkUsed: all uses are consumed or claimed.
-    :raises callfs.errors.ResourceLocked: there are too many concurrent transfers.
-    """
-
-    token_hash: bytes
-    claim: Claim
-
-
-class SettleClaim(Command[Link], frozen=True, kw_only=True, tag="settle_claim"):
-    """
-    End a claim. Settling a claim that no longer exists changes nothing, so this command is idempotent.
-
-    :param used: whether the transfer completed and counts as a use.
-    :raises callfs.errors.LinkNotFound: the link does not exist.
-    """
-
-    token_hash: bytes
-    claim_id: str
-    used: bool
-
-
-class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
-    """
-    Revoke a link.
-
-    :raises callfs.errors.LinkNotFound: the link does not exist or belongs to another user.
-    """
-
-    principal: Principal
-    token_hash: bytes
 
 
 def claim_link(command: ClaimLink, facts: Facts) -> Decision:

@@ -4,29 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from callfs.metadata.commands import Command, Purged
+from callfs.metadata.commands import Purged, QueueRepair
 from callfs.metadata.decisions.effects import Decision, ReplaceReplication
 from callfs.metadata.decisions.facts import Facts
 from callfs.model import DamagedShards, ErasurePlacement, Replication, ReplicationTask
-
-
-class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"):
-    """
-    Queue an immediate rebuild of a file's shards.
-
-    If a repair is already queued, these shards are added to it and the assigned node stays the same. It is not an
-    error if the file no longer exists or its content or shards have changed.
-
-    :param blob_id: the ID of the file's content blob.
-    :param damaged: the IDs of damaged or lost shards. Shards missing from the metadata are always rebuilt.
-    :param by: the node that performs the repair.
-    :return: 1 if anything was queued, otherwise 0.
-    """
-
-    inode_id: str
-    blob_id: str
-    damaged: tuple[str, ...]
-    by: str
 
 
 def queue_repair(command: QueueRepair, facts: Facts) -> Decision:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import msgspec
 
 from callfs import paths
-from callfs.metadata.commands import Command
+from callfs.metadata.commands import NoteCopy
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.properties import set_root_value
@@ -20,18 +20,6 @@ from callfs.model import Inode
 
 COPIES = "copies"
 """The key in the root inode's headers that holds the in-progress copies."""
-
-
-class NoteCopy(Command[None], frozen=True, kw_only=True, tag="note_copy"):
-    """
-    Record that a directory is an in-progress copy, extend the record, or delete it.
-
-    :param inode_id: the ID of the directory, which may not exist yet.
-    :param ends_at: the time after which the copy counts as abandoned, or 0 to delete the record.
-    """
-
-    inode_id: str
-    ends_at: int
 
 
 _decoder = msgspec.json.Decoder(dict[str, int])

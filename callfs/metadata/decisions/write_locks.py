@@ -16,7 +16,7 @@ import msgspec
 from callfs import paths
 from callfs import permissions as access
 from callfs.errors import Conflict, InsufficientStorage, PermissionDenied, PreconditionFailed, ResourceLocked
-from callfs.metadata.commands import Command
+from callfs.metadata.commands import Locked, LockPath, RefreshLock, Unlocked, UnlockPath, WriteLock
 from callfs.metadata.decisions.effects import ChangeInode, Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.lookup import existing_inode
@@ -32,83 +32,6 @@ _SECOND = 1_000_000
 
 LOCKS = "locks"
 """The key in the root inode's headers that holds the locks."""
-
-
-class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """
-    A WebDAV write lock, which prevents changes by other clients until it expires.
-
-    :param path: the path of the file or directory. The lock applies only while the inode there is ``inode_id``.
-    :param exclusive: whether the lock excludes all other locks on the resource.
-    :param deep: whether the lock also covers all descendants.
-    :param owner: the client's description of itself, as XML.
-    """
-
-    token: str
-    path: str
-    inode_id: str
-    user: str
-    ends_at: int
-    exclusive: bool = True
-    deep: bool = False
-    owner: str = ""
-
-
-class Locked(msgspec.Struct, frozen=True):
-    """The current state of a lock, and the inode that the command addressed."""
-
-    lock: WriteLock
-    inode: Inode
-
-
-class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
-    """
-    Lock a file or directory for writing. See :class:`WriteLock` for the fields.
-
-    :raises callfs.errors.FileNotFound: the path does not exist.
-    :raises callfs.errors.PermissionDenied: the inode belongs to another user.
-    :raises callfs.errors.ResourceLocked: a conflicting lock exists.
-    :raises callfs.errors.InsufficientStorage: there are too many locks.
-    """
-
-    principal: Principal
-    path: str
-    token: str
-    ends_at: int
-    exclusive: bool
-    deep: bool
-    owner: str
-
-
-class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"):
-    """
-    Extend one of the principal's locks.
-
-    :param tokens: candidate lock tokens, one of which identifies the lock.
-    :raises callfs.errors.PreconditionFailed: none of the tokens belongs to a lock that covers the path.
-    """
-
-    principal: Principal
-    path: str
-    tokens: tuple[str, ...]
-    ends_at: int
-
-
-class Unlocked(msgspec.Struct, frozen=True):
-    """The result of releasing a lock."""
-
-
-class UnlockPath(Command[Unlocked], frozen=True, kw_only=True, tag="unlock_path"):
-    """
-    Release a lock.
-
-    :raises callfs.errors.Conflict: no lock with this token covers the path.
-    :raises callfs.errors.PermissionDenied: the lock belongs to another user.
-    """
-
-    principal: Principal
-    path: str
-    token: str
 
 
 _decoder = msgspec.json.Decoder(tuple[WriteLock, ...])

@@ -15,8 +15,7 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError, OutcomeUnknown
 from callfs.ids import TokenBytes
 from callfs.metadata.command_scheduler import CommandScheduler, Ticket, lock_set
-from callfs.metadata.commands import Command
-from callfs.metadata.decisions.imports import FinishImport
+from callfs.metadata.commands import Command, FinishImport
 from callfs.metadata.postgres.commit import (
     COMMAND_ID_BYTES,
     CommandAttempt,

@@ -11,9 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from callfs.metadata.commands import Purged, TakeApart
+from callfs.metadata.commands import ClearImport, Purged, TakeApart
 from callfs.metadata.decisions.effects import Retention
-from callfs.metadata.decisions.imports import ClearImport
 from callfs.metadata.postgres.effects import DROP_CONTENTS, UNLINK, detach_blobs, queue_for_deletion
 from callfs.metadata.postgres.export import LOCKED_IMPORT
 from callfs.metadata.postgres.lookup import IN_DIRECTORY, Connection, adapt_sql
@@ -57,7 +56,7 @@ def purge_removed(connection: Connection, command: TakeApart) -> Purged:
 
 
 def clear_import(connection: Connection, command: ClearImport) -> Purged:
-    """Apply :class:`callfs.metadata.decisions.imports.ClearImport`."""
+    """Apply :class:`callfs.metadata.commands.ClearImport`."""
     row = connection.execute(LOCKED_IMPORT).fetchone()
     if row is None or row[0] != command.import_id:
         return Purged(0)

@@ -28,6 +28,7 @@ import msgspec
 
 from callfs import paths
 from callfs.metadata.commands import (
+    ClearImport,
     Command,
     Condemn,
     Condemned,
@@ -36,16 +37,21 @@ from callfs.metadata.commands import (
     DropGarbage,
     ForgetCondemned,
     ForgetInstance,
+    LockPath,
+    MarkDraining,
     Move,
+    NoteCopy,
     PostponeReplication,
     Purged,
     PurgeLinks,
     PutFile,
+    QueueRepair,
+    RefreshLock,
     Relocate,
     Remove,
     TakeApart,
+    UnlockPath,
 )
-from callfs.metadata.decisions.draining import MarkDraining
 from callfs.metadata.decisions.effects import (
     ChangeInode,
     Decision,
@@ -55,11 +61,7 @@ from callfs.metadata.decisions.effects import (
     SetForeignCount,
     TouchDirectory,
 )
-from callfs.metadata.decisions.imports import ClearImport
-from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.decisions.table import DECISIONS
-from callfs.metadata.decisions.unfinished_copies import NoteCopy
-from callfs.metadata.decisions.write_locks import LockPath, RefreshLock, UnlockPath
 from callfs.metadata.postgres import lookup, queries
 from callfs.metadata.postgres.directories import DirectoryChanges, ObservedInode
 from callfs.metadata.postgres.effects import EFFECTS

@@ -26,15 +26,26 @@ import msgspec
 from callfs import errors
 from callfs.errors import CallFSError, InternalError, RetryableError
 from callfs.metadata import commands
-from callfs.metadata.commands import Command, CreateFile, IssueLink, Move, PutFile, Relocate, TakeApart
-from callfs.metadata.decisions import draining, link_claims, repair, unfinished_copies, write_locks
-from callfs.metadata.decisions import imports as importing
-from callfs.metadata.decisions.draining import DRAINING, MarkDraining
-from callfs.metadata.decisions.imports import ImportRecords
-from callfs.metadata.decisions.link_claims import ClaimLink, RevokeLink, SettleClaim
-from callfs.metadata.decisions.repair import QueueRepair
-from callfs.metadata.decisions.unfinished_copies import NoteCopy
-from callfs.metadata.decisions.write_locks import LockPath, RefreshLock, UnlockPath
+from callfs.metadata.commands import (
+    ClaimLink,
+    Command,
+    CreateFile,
+    ImportRecords,
+    IssueLink,
+    LockPath,
+    MarkDraining,
+    Move,
+    NoteCopy,
+    PutFile,
+    QueueRepair,
+    RefreshLock,
+    Relocate,
+    RevokeLink,
+    SettleClaim,
+    TakeApart,
+    UnlockPath,
+)
+from callfs.metadata.decisions.draining import DRAINING
 from callfs.metadata.export_format import InodeRecord, LinkRecord, Record, ReplicationRecord
 from callfs.model import BlobRef, DamagedShards, LocalPlacement, S3Placement
 from callfs.raft.membership import OLDEST_VERSION
@@ -118,12 +129,7 @@ class _RawOutcome(msgspec.Struct, frozen=True, array_like=True):
 
 def _command_types() -> tuple[type[Command[Any]], ...]:
     """Return all command classes."""
-    found = {
-        value
-        for module in (commands, importing, repair, link_claims, write_locks, unfinished_copies, draining)
-        for value in vars(module).values()
-        if isinstance(value, type) and issubclass(value, Command) and value is not Command
-    }
+    found = [value for value in vars(commands).values() if isinstance(value, type) and Command in value.__bases__]
     return tuple(sorted(found, key=lambda kind: kind.__name__))
 
 

@@ -12,8 +12,17 @@ from zope.interface import implementer
 
 from callfs.cluster.interfaces import Applied
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.commands import Command, CreateDirectory, CreateFile, IssueLink, Purged, PutFile, TakeApart
-from callfs.metadata.decisions.imports import BeginImport, ImportRecords
+from callfs.metadata.commands import (
+    BeginImport,
+    Command,
+    CreateDirectory,
+    CreateFile,
+    ImportRecords,
+    IssueLink,
+    Purged,
+    PutFile,
+    TakeApart,
+)
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import (
     IMetadataStore,

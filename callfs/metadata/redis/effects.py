@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any
 
 from callfs.metadata.commands import (
+    ClearImport,
     Command,
     Condemn,
     Condemned,
@@ -43,7 +44,6 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
     UseLink,
 )
-from callfs.metadata.decisions.imports import ClearImport
 from callfs.metadata.redis.records import (
     blob_record,
     decode_reply,

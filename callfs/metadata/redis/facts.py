@@ -6,20 +6,24 @@ from collections.abc import Mapping, Sequence
 
 from callfs import paths
 from callfs.metadata.commands import (
+    BeginImport,
+    ClaimLink,
     Command,
     ConsumeLink,
     CreateFile,
+    FinishImport,
     ForgetInstance,
+    ImportRecords,
     Move,
     PutFile,
+    QueueRepair,
     RegisterInstance,
     Relocate,
+    RevokeLink,
+    SettleClaim,
 )
 from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
-from callfs.metadata.decisions.imports import BeginImport, FinishImport, ImportRecords
-from callfs.metadata.decisions.link_claims import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.decisions.relocate import new_blob_ids
-from callfs.metadata.decisions.repair import QueueRepair
 from callfs.metadata.redis.records import (
     decode_reply,
     encode_placement,

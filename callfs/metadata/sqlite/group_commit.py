@@ -14,9 +14,17 @@ from typing import Any
 from twisted.python.failure import Failure
 
 from callfs.errors import CallFSError, InternalError, OutcomeUnknown
-from callfs.metadata.commands import Command, CreateDirectory, CreateFile, IssueLink, Move, PutFile
-from callfs.metadata.decisions.imports import BeginImport, ImportRecords
-from callfs.metadata.decisions.write_locks import LockPath
+from callfs.metadata.commands import (
+    BeginImport,
+    Command,
+    CreateDirectory,
+    CreateFile,
+    ImportRecords,
+    IssueLink,
+    LockPath,
+    Move,
+    PutFile,
+)
 from callfs.metadata.sqlite.disk import DatabaseDisk, has_free_pages
 from callfs.metadata.sqlite.errors import failed_before_commit_frame, is_contended, is_environmental
 from callfs.metadata.sqlite.transaction import RULES, Transaction

@@ -12,6 +12,7 @@ from typing import Any
 
 from callfs import paths
 from callfs.metadata.commands import (
+    ClearImport,
     Command,
     Condemn,
     Condemned,
@@ -29,7 +30,6 @@ from callfs.metadata.commands import (
     TakeApart,
 )
 from callfs.metadata.decisions.effects import Retention
-from callfs.metadata.decisions.imports import ClearImport
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import LOCAL_KIND, unpack_id

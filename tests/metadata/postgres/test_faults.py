@@ -17,7 +17,7 @@ from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown
-from callfs.metadata.decisions.imports import BeginImport, FinishImport
+from callfs.metadata.commands import BeginImport, FinishImport
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.runtime.deferreds import with_timeout

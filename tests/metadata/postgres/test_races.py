@@ -19,9 +19,17 @@ from callfs.errors import (
     PermissionDenied,
     ResourceLocked,
 )
-from callfs.metadata.commands import Command, Moved, Purged, Removed, TakeApart, Written
-from callfs.metadata.decisions.repair import QueueRepair
-from callfs.metadata.decisions.write_locks import Locked, LockPath
+from callfs.metadata.commands import (
+    Command,
+    Locked,
+    LockPath,
+    Moved,
+    Purged,
+    QueueRepair,
+    Removed,
+    TakeApart,
+    Written,
+)
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.model import DamagedShards, Principal
 from tests.metadata.postgres.binding import PostgresBinding

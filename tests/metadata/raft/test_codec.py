@@ -11,12 +11,16 @@ import pytest
 
 from callfs import errors
 from callfs.errors import CallFSError, Conflict, InternalError, MetadataUnavailable
-from callfs.metadata.commands import Command, TakeApart
-from callfs.metadata.decisions.draining import DRAINING, MarkDraining
-from callfs.metadata.decisions.imports import ImportRecords
-from callfs.metadata.decisions.link_claims import SettleClaim
-from callfs.metadata.decisions.repair import QueueRepair
-from callfs.metadata.decisions.unfinished_copies import NoteCopy
+from callfs.metadata.commands import (
+    Command,
+    ImportRecords,
+    MarkDraining,
+    NoteCopy,
+    QueueRepair,
+    SettleClaim,
+    TakeApart,
+)
+from callfs.metadata.decisions.draining import DRAINING
 from callfs.metadata.export_format import InodeRecord, LinkRecord, ReplicationRecord
 from callfs.metadata.raft.codec import (
     COMMAND_TYPES,

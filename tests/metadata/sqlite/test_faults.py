@@ -14,7 +14,7 @@ from twisted.internet.defer import DeferredList
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.decisions.imports import BeginImport, FinishImport
+from callfs.metadata.commands import BeginImport, FinishImport
 from callfs.metadata.interfaces import StoreUnusable
 from tests.contract.metadata_base import failure
 from tests.metadata.processes import DatabaseUser, run_store
