@@ -25,9 +25,9 @@ from callfs.daemon.metadata import tool_store
 from callfs.daemon.process import wall_clock
 from callfs.errors import CallFSError, StartupError
 from callfs.ids import is_blob_id
-from callfs.metadata.copy_store import Import, ImportMismatch, export_metadata
-from callfs.metadata.export_format import Counts
-from callfs.metadata.export_reader import ExportReader, ExportUnreadable
+from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
+from callfs.metadata.export.format import Counts
+from callfs.metadata.export.reader import ExportReader, ExportUnreadable
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.raft.state_files import current_state, read_meta
 from callfs.metadata.sqlite.database_file import DatabaseFile

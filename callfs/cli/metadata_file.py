@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 from callfs.cli.interrupt import cleanup_on_signal
-from callfs.metadata.export_format import Record, batch_records
-from callfs.metadata.export_reader import MAX_LINE_BYTES, ExportReader
+from callfs.metadata.export.format import Record, batch_records
+from callfs.metadata.export.reader import MAX_LINE_BYTES, ExportReader
 from callfs.runtime.durable_files import sync_directory
 
 STDIO = "-"
@@ -88,7 +88,7 @@ class Batches:
         """
         Read the next batch. An empty batch means that the export has ended and was verified. This call blocks.
 
-        :raises callfs.metadata.export_reader.ExportUnreadable: the export is invalid.
+        :raises callfs.metadata.export.reader.ExportUnreadable: the export is invalid.
         """
         return next(self._batches, ())
 
@@ -105,7 +105,7 @@ def validate_export(stream: BinaryIO) -> ExportReader:
     Validate a whole export before it is used, then rewind the stream. This call blocks.
 
     :return: the reader, which holds the export's header and totals.
-    :raises callfs.metadata.export_reader.ExportUnreadable: the export is invalid.
+    :raises callfs.metadata.export.reader.ExportUnreadable: the export is invalid.
     :raises OSError: the stream cannot be read.
     """
     batches = Batches(stream)

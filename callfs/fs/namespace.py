@@ -29,10 +29,10 @@ from callfs.metadata.commands import (
     Written,
 )
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.lookup import existing_inode
-from callfs.metadata.decisions.preconditions import check_preconditions
-from callfs.metadata.decisions.rename import move as decide_move
-from callfs.metadata.decisions.write_locks import locks_in
+from callfs.metadata.decisions.tree.lookup import existing_inode
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.rename import move as decide_move
+from callfs.metadata.decisions.tree.write_locks import locks_in
 from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import ROOT, ancestors, name
 from callfs.permissions import may_delete, may_read

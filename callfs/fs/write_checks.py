@@ -6,8 +6,8 @@ from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooL
 from callfs.fs.context import FileContext
 from callfs.fs.maintenance.drain_state import refresh_write_target
 from callfs.fs.types import Upload
-from callfs.metadata.decisions.lookup import already_exists_error
-from callfs.metadata.decisions.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.lookup import already_exists_error
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Inode, Principal
 from callfs.permissions import may_add_child, may_write, visible
 

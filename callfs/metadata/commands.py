@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from callfs.metadata.export_format import (
+from callfs.metadata.export.format import (
     MAX_BATCH_RECORDS,
     Record,
 )
@@ -559,7 +559,7 @@ class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_record
     """
     Add records. Inodes must follow their parent directories, and links and replications their files.
 
-    :param records: at most :data:`callfs.metadata.export_format.MAX_BATCH_RECORDS` records.
+    :param records: at most :data:`callfs.metadata.export.format.MAX_BATCH_RECORDS` records.
     :raises callfs.errors.Conflict: this import is not the active one.
     :raises callfs.errors.BadRequest: there are too many records.
     """

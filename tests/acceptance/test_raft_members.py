@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from callfs.metadata.export_format import ExportWriter, Header, InodeRecord
+from callfs.metadata.export.format import ExportWriter, Header, InodeRecord
 from callfs.model import ROOT_INODE, Inode, InodeType
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.support.cluster import instance_of

@@ -16,8 +16,8 @@ import yaml
 
 from callfs.cli.metadata_file import validate_export
 from callfs.metadata.commands import WriteLock
-from callfs.metadata.decisions.write_locks import LOCKS, MAX_LOCK_CHARACTERS_PER_USER
-from callfs.metadata.export_format import (
+from callfs.metadata.decisions.tree.write_locks import LOCKS, MAX_LOCK_CHARACTERS_PER_USER
+from callfs.metadata.export.format import (
     CondemnedRecord,
     ExportWriter,
     GarbageRecord,
@@ -27,7 +27,7 @@ from callfs.metadata.export_format import (
     LinkRecord,
     Record,
 )
-from callfs.metadata.export_reader import ExportReader
+from callfs.metadata.export.reader import ExportReader
 from callfs.model import INLINE, ROOT_INODE, BlobRef, Instance, Link, LocalPlacement, S3Placement
 from tests.metadata.test_export_format import DIRECTORY, FILE, HEADER, RECORDS, lines
 from tests.support.commands import NODE, Commands

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from callfs.errors import ResourceLocked
 from callfs.metadata.commands import LockPath, NoteCopy
-from callfs.metadata.decisions.unfinished_copies import copies_in
+from callfs.metadata.decisions.tree.unfinished_copies import copies_in
 from callfs.model import Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR

@@ -6,8 +6,8 @@ from callfs import paths
 from callfs.errors import LinkNotFound
 from callfs.fs.maintenance.tree_walk import descendant_pages
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
-from callfs.metadata.export_format import ExportWriter, Header, InodeRecord, Record, Tally
-from callfs.metadata.export_reader import ExportReader
+from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, Record, Tally
+from callfs.metadata.export.reader import ExportReader
 from callfs.model import S3Placement
 from tests.contract.metadata_base import StoreTests
 

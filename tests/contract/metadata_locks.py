@@ -13,7 +13,7 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.metadata.commands import LockPath, RefreshLock, UnlockPath
-from callfs.metadata.decisions.write_locks import MAX_LOCK_CHARACTERS_PER_USER, MAX_LOCKS_PER_USER
+from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER, MAX_LOCKS_PER_USER
 from callfs.model import Preconditions, Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN

@@ -6,7 +6,7 @@ import msgspec
 
 from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, RegisterInstance
-from callfs.metadata.decisions.draining import draining_in
+from callfs.metadata.decisions.instances import draining_in
 from callfs.model import BlobRef, LocalPlacement, ReplicationTask
 from tests.contract.metadata_copies import OTHER, S3, CopiesTests
 from tests.support.commands import NODE

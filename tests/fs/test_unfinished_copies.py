@@ -8,7 +8,7 @@ from callfs.errors import FileNotFound, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.copies.unfinished import LEASE_SECONDS, RENEWAL_INTERVAL_SECONDS
 from callfs.fs.filesystem import MoveRequest
 from callfs.fs.maintenance.abandoned_copies import remove_abandoned
-from callfs.metadata.decisions.unfinished_copies import copies_in
+from callfs.metadata.decisions.tree.unfinished_copies import copies_in
 from callfs.model import NO_PRECONDITIONS
 from tests.support.engine import ALICE, BOB, EngineCase, started
 

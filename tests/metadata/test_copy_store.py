@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import pytest
 from twisted.trial.unittest import TestCase
 
-from callfs.metadata.copy_store import Import, ImportMismatch, export_metadata
-from callfs.metadata.export_format import LinkRecord, Record
-from callfs.metadata.export_reader import ExportReader
+from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
+from callfs.metadata.export.format import LinkRecord, Record
+from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.interfaces import IMetadataStore, UnfinishedImport
 from callfs.model import Link
 from tests.contract.metadata_base import failure

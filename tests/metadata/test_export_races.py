@@ -11,7 +11,7 @@ from twisted.internet.threads import blockingCallFromThread
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.export_format import Record
+from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.redis.export import export
 from tests.contract.metadata_base import failure

@@ -21,8 +21,8 @@ from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.commands import Remove, TakeApart
-from callfs.metadata.export_format import Record
-from callfs.metadata.export_reader import ExportReader
+from callfs.metadata.export.format import Record
+from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.state_files import read_meta
 from callfs.metadata.sqlite import queries

@@ -38,8 +38,8 @@ from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.copy_store import export_metadata
-from callfs.metadata.export_format import InodeRecord
+from callfs.metadata.export.copy_store import export_metadata
+from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import S3Placement
 from callfs.runtime.file_owner import copy_owner

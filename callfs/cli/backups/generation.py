@@ -22,7 +22,7 @@ from pathlib import Path
 import msgspec
 
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, parse_identity
-from callfs.metadata.export_format import InodeRecord, Record
+from callfs.metadata.export.format import InodeRecord, Record
 from callfs.model import BlobRef, LocalPlacement
 
 UNFINISHED = "unfinished"

@@ -28,8 +28,8 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict, InvalidPath
 from callfs.ids import is_blob_id, new_store_id
-from callfs.metadata.copy_store import Import
-from callfs.metadata.export_format import InodeRecord, InstanceRecord, Record, Tally, batch_records
+from callfs.metadata.export.copy_store import Import
+from callfs.metadata.export.format import InodeRecord, InstanceRecord, Record, Tally, batch_records
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import (
     DIRECTORY_MODE,

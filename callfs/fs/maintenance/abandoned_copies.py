@@ -10,7 +10,7 @@ from callfs import paths
 from callfs.errors import FileNotFound, ResourceLocked
 from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.metadata.commands import NoteCopy, Remove
-from callfs.metadata.decisions.unfinished_copies import copies_in
+from callfs.metadata.decisions.tree.unfinished_copies import copies_in
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
 

@@ -6,7 +6,7 @@ from callfs.errors import PeerUnavailable
 from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.metadata.commands import MarkDraining
-from callfs.metadata.decisions.draining import draining_in
+from callfs.metadata.decisions.instances import draining_in
 from callfs.model import Inode
 from callfs.paths import ROOT
 

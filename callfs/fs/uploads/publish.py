@@ -20,7 +20,7 @@ from callfs.fs.write import put_command_factory, put_file
 from callfs.fs.write_checks import check_put
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import AttributeChanges, Written
-from callfs.metadata.decisions.write_locks import covers
+from callfs.metadata.decisions.tree.write_locks import covers
 from callfs.model import INLINE, LocalPlacement, Placement, Preconditions, Principal
 from callfs.runtime.written_file import set_written_path
 

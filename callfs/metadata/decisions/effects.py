@@ -152,7 +152,7 @@ class DetachTree(msgspec.Struct, frozen=True):
 
 
 class SetForeignCount(msgspec.Struct, frozen=True):
-    """Set a directory's foreign entry count; see :mod:`callfs.metadata.decisions.foreign_entries`."""
+    """Set a directory's foreign entry count; see :mod:`callfs.metadata.decisions.tree.foreign_entries`."""
 
     directory_id: str
     count: int

@@ -27,7 +27,7 @@ from callfs.metadata.decisions.effects import (
     UseLink,
 )
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.export_format import (
+from callfs.metadata.export.format import (
     MAX_BATCH_RECORDS,
     CondemnedRecord,
     GarbageRecord,

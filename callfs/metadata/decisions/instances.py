@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import msgspec
+
+from callfs import paths
 from callfs.errors import Conflict
-from callfs.metadata.commands import ForgetInstance, Purged, RegisterInstance
-from callfs.metadata.decisions.draining import drain_flag_effects
-from callfs.metadata.decisions.effects import Decision, PutInstance, RemoveInstance
+from callfs.metadata.commands import ForgetInstance, MarkDraining, Purged, RegisterInstance
+from callfs.metadata.decisions.effects import ChangeInode, Decision, PutInstance, RemoveInstance
 from callfs.metadata.decisions.facts import Facts
-from callfs.model import Instance
+from callfs.metadata.decisions.tree.properties import set_root_value
+from callfs.model import Inode, Instance
 
 
 def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
@@ -36,3 +39,30 @@ def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
         raise Conflict(f"pending replications are assigned to or target {command.instance_id}; drain it first")
     clear_drain_flag = drain_flag_effects(facts, command.instance_id, False, command.at)
     return Decision(Purged(usage.garbage), (RemoveInstance(command.instance_id), *clear_drain_flag))
+
+
+DRAINING = "draining"
+"""The key in the root inode's headers that holds the IDs of draining nodes."""
+_decoder = msgspec.json.Decoder(tuple[str, ...])
+
+
+def draining_in(root: Inode) -> frozenset[str]:
+    """Return the IDs of the nodes that are draining or drained."""
+    text = (root.headers or {}).get(DRAINING)
+    return frozenset() if text is None else frozenset(_decoder.decode(text))
+
+
+def mark_draining(command: MarkDraining, facts: Facts) -> Decision:
+    """Decide :class:`MarkDraining`."""
+    effects = drain_flag_effects(facts, command.instance_id, command.draining, command.at)
+    return Decision(Purged(len(effects)), effects)
+
+
+def drain_flag_effects(facts: Facts, instance_id: str, draining: bool, at: int) -> tuple[ChangeInode, ...]:
+    """Return the effects that set or clear a node's drain flag."""
+    root = facts.chain(paths.ROOT)[0]
+    marked = draining_in(root)
+    if (instance_id in marked) == draining:
+        return ()
+    names = sorted(marked ^ {instance_id})
+    return (set_root_value(root, DRAINING, msgspec.json.encode(names).decode() if names else "", at),)

@@ -36,20 +36,18 @@ from callfs.metadata.commands import (
     SettleClaim,
     UnlockPath,
 )
-from callfs.metadata.decisions.create import create_directory, create_file, put_file
-from callfs.metadata.decisions.draining import mark_draining
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
-from callfs.metadata.decisions.instances import forget_instance, register_instance
-from callfs.metadata.decisions.link_claims import claim_link, revoke_link, settle_claim
-from callfs.metadata.decisions.links import consume_link, issue_link
-from callfs.metadata.decisions.relocate import relocate
-from callfs.metadata.decisions.remove import remove
-from callfs.metadata.decisions.rename import move
-from callfs.metadata.decisions.repair import queue_repair
-from callfs.metadata.decisions.unfinished_copies import note_copy
-from callfs.metadata.decisions.write_locks import lock_path, refresh_lock, unlock_path
+from callfs.metadata.decisions.instances import forget_instance, mark_draining, register_instance
+from callfs.metadata.decisions.links import claim_link, consume_link, issue_link, revoke_link, settle_claim
+from callfs.metadata.decisions.placement.relocate import relocate
+from callfs.metadata.decisions.placement.repair import queue_repair
+from callfs.metadata.decisions.tree.create import create_directory, create_file, put_file
+from callfs.metadata.decisions.tree.remove import remove
+from callfs.metadata.decisions.tree.rename import move
+from callfs.metadata.decisions.tree.unfinished_copies import note_copy
+from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
 
 DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
     {

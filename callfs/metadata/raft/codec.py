@@ -45,8 +45,8 @@ from callfs.metadata.commands import (
     TakeApart,
     UnlockPath,
 )
-from callfs.metadata.decisions.draining import DRAINING
-from callfs.metadata.export_format import InodeRecord, LinkRecord, Record, ReplicationRecord
+from callfs.metadata.decisions.instances import DRAINING
+from callfs.metadata.export.format import InodeRecord, LinkRecord, Record, ReplicationRecord
 from callfs.model import BlobRef, DamagedShards, LocalPlacement, S3Placement
 from callfs.raft.membership import OLDEST_VERSION
 

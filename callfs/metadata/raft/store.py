@@ -23,7 +23,7 @@ from callfs.metadata.commands import (
     PutFile,
     TakeApart,
 )
-from callfs.metadata.export_format import Record
+from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import (
     IMetadataStore,
     ReplicationBacklog,

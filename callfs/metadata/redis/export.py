@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.export_format import (
+from callfs.metadata.export.format import (
     CondemnedRecord,
     GarbageRecord,
     InodeRecord,

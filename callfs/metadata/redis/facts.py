@@ -23,7 +23,7 @@ from callfs.metadata.commands import (
     SettleClaim,
 )
 from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
-from callfs.metadata.decisions.relocate import new_blob_ids
+from callfs.metadata.decisions.placement.relocate import new_blob_ids
 from callfs.metadata.redis.records import (
     decode_reply,
     encode_placement,

@@ -19,7 +19,7 @@ from callfs.errors import CallFSError, InternalError, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.command_scheduler import CommandScheduler, lock_set
 from callfs.metadata.commands import Command
-from callfs.metadata.export_format import Record
+from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.redis.apply import CommandExecutor

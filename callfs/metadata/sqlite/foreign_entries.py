@@ -16,7 +16,7 @@ _COUNT = """UPDATE main.inodes AS d SET others = (SELECT count(*) FROM main.inod
 
 def count_foreign_entries(connection: sqlite3.Connection) -> None:
     """
-    Recompute the ``others`` column of every directory; see :mod:`callfs.metadata.decisions.foreign_entries`.
+    Recompute the ``others`` column of every directory; see :mod:`callfs.metadata.decisions.tree.foreign_entries`.
 
     :param connection: a connection with an open transaction.
     """

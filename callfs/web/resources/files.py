@@ -13,7 +13,7 @@ from callfs import permissions as access
 from callfs.errors import BadRequest, FileAlreadyExists, NotADirectory, NotAFile, PayloadTooLarge, PermissionDenied
 from callfs.fs.filesystem import Coding, ExpectedDigest, Filesystem, Upload
 from callfs.metadata.commands import Written
-from callfs.metadata.decisions.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text

@@ -5,7 +5,7 @@ from __future__ import annotations
 from callfs import paths
 from callfs.fs.filesystem import Filesystem, MoveRequest
 from callfs.metadata.commands import AttributeChanges
-from callfs.metadata.decisions.properties import property_names
+from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DIRECTORY_MODE, Inode, Preconditions, Principal
 
 _PAGE_ENTRIES = 500

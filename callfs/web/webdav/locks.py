@@ -12,7 +12,7 @@ from klein import Klein
 from callfs.errors import BadRequest, CallFSError, PreconditionFailed
 from callfs.fs.filesystem import Filesystem, Upload
 from callfs.metadata.commands import Locked, WriteLock
-from callfs.metadata.decisions.write_locks import locks_on
+from callfs.metadata.decisions.tree.write_locks import locks_on
 from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.routing import Access, route

@@ -16,7 +16,7 @@ from urllib.parse import quote
 from xml.sax.saxutils import escape, quoteattr  # nosec B406
 
 from callfs import paths
-from callfs.metadata.decisions.properties import property_names
+from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import Inode, InodeType
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.representation import content_type_of, modified_at

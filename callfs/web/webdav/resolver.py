@@ -8,7 +8,7 @@ from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, PermissionDenied, PreconditionFailed
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.commands import WriteLock
-from callfs.metadata.decisions.write_locks import locks_on
+from callfs.metadata.decisions.tree.write_locks import locks_on
 from callfs.model import Inode
 from callfs.web.messages import Request
 from callfs.web.webdav import headers, if_header, names

@@ -12,7 +12,7 @@ from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.cli.backups.backup import BackupBuilder, prune_backups
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.generation import BLOBS, MANIFEST, NoBackup, read_manifest, select_backup
-from callfs.metadata.export_format import ExportWriter, Header, InodeRecord
+from callfs.metadata.export.format import ExportWriter, Header, InodeRecord
 from callfs.model import FILE_MODE, ROOT_INODE, ROOT_INODE_ID, BlobRef, Inode, InodeType, LocalPlacement
 
 STORE = "a" * 32

@@ -9,8 +9,8 @@ from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.fs.maintenance.fsck_repair import Removed, Repair
 from callfs.fs.maintenance.orphans import Sweep
-from callfs.metadata.copy_store import Import
-from callfs.metadata.export_format import Record, Tally
+from callfs.metadata.export.copy_store import Import
+from callfs.metadata.export.format import Record, Tally
 from callfs.model import BlobPlacement, DamagedShards, LocalPlacement, S3Placement
 from tests.fs.test_coded_content import CHUNK, CODED, CONTENT, CodedCase
 from tests.support.coded_files import content_of, put_coded

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from callfs.errors import PreconditionFailed
-from callfs.metadata.decisions.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import ROOT_INODE, Inode, InodeType, Preconditions
 
 SECOND = 1_000_000

@@ -20,8 +20,8 @@ from callfs.metadata.commands import (
     SettleClaim,
     TakeApart,
 )
-from callfs.metadata.decisions.draining import DRAINING
-from callfs.metadata.export_format import InodeRecord, LinkRecord, ReplicationRecord
+from callfs.metadata.decisions.instances import DRAINING
+from callfs.metadata.export.format import InodeRecord, LinkRecord, ReplicationRecord
 from callfs.metadata.raft.codec import (
     COMMAND_TYPES,
     COMMAND_VERSION,

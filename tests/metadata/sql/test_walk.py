@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from callfs import paths
-from callfs.metadata.decisions.lookup import new_directory
+from callfs.metadata.decisions.tree.lookup import new_directory
 from callfs.metadata.sql.walk import Entry, walk, walk_all
 from callfs.model import ROOT_INODE_ID, Inode
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from callfs.metadata.decisions.lookup import new_directory
+from callfs.metadata.decisions.tree.lookup import new_directory
 from callfs.metadata.sqlite.transaction_cache import InodeCache
 from callfs.model import ROOT_INODE, ROOT_INODE_ID, Inode
 

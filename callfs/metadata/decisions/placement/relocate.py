@@ -20,7 +20,7 @@ from callfs.metadata.decisions.effects import (
     Retention,
 )
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.same_content import check_same_content
+from callfs.metadata.decisions.placement.same_content import check_same_content
 from callfs.model import BlobRef, DamagedShards, Replication, ReplicationTask
 
 

@@ -15,8 +15,9 @@ from callfs.errors import Conflict, ContentMoved, NotAFile, PermissionDenied
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.foreign_entries import ForeignEntries
-from callfs.metadata.decisions.lookup import (
+from callfs.metadata.decisions.placement.relocate import replication_effects
+from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
+from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
     already_exists_error,
     check_parents,
@@ -24,10 +25,9 @@ from callfs.metadata.decisions.lookup import (
     new_parents,
     resolve_path,
 )
-from callfs.metadata.decisions.preconditions import check_preconditions
-from callfs.metadata.decisions.properties import with_new_headers
-from callfs.metadata.decisions.relocate import replication_effects
-from callfs.metadata.decisions.write_locks import check_locks
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.properties import with_new_headers
+from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType
 
 

@@ -19,8 +19,8 @@ from callfs.errors import Conflict, InsufficientStorage, PermissionDenied, Preco
 from callfs.metadata.commands import Locked, LockPath, RefreshLock, Unlocked, UnlockPath, WriteLock
 from callfs.metadata.decisions.effects import ChangeInode, Decision
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.lookup import existing_inode
-from callfs.metadata.decisions.properties import set_root_value
+from callfs.metadata.decisions.tree.lookup import existing_inode
+from callfs.metadata.decisions.tree.properties import set_root_value
 from callfs.model import Inode, Preconditions, Principal
 
 MAX_LOCKS = 1000

@@ -18,10 +18,10 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
-from callfs.metadata.decisions.foreign_entries import ForeignEntries
-from callfs.metadata.decisions.lookup import existing_inode
-from callfs.metadata.decisions.preconditions import check_preconditions
-from callfs.metadata.decisions.write_locks import check_locks
+from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
+from callfs.metadata.decisions.tree.lookup import existing_inode
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.model import Inode
 
 

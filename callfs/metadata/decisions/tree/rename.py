@@ -32,8 +32,8 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
-from callfs.metadata.decisions.foreign_entries import ForeignEntries
-from callfs.metadata.decisions.lookup import (
+from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
+from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
     already_exists_error,
     check_parents,
@@ -41,9 +41,9 @@ from callfs.metadata.decisions.lookup import (
     new_parents,
     resolve_path,
 )
-from callfs.metadata.decisions.preconditions import check_preconditions
-from callfs.metadata.decisions.properties import property_names
-from callfs.metadata.decisions.write_locks import check_locks
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.properties import property_names
+from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.model import Inode
 
 _MAX_PATH_BYTES_BY_RULES_1 = 2048

@@ -15,7 +15,7 @@ from callfs import paths
 from callfs.metadata.commands import NoteCopy
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.properties import set_root_value
+from callfs.metadata.decisions.tree.properties import set_root_value
 from callfs.model import Inode
 
 COPIES = "copies"

@@ -1,0 +1,1 @@
+"""Decisions that change the directory tree: create, remove, move, attributes and WebDAV locks."""

@@ -1,0 +1,1 @@
+"""Export and import of all metadata as JSON Lines, which moves a store to any other store type."""
