@@ -8,8 +8,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from callfs.fs.context import EngineSettings
 from callfs.fs.filesystem import Filesystem, Upload
+from callfs.fs.settings import EngineSettings
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Written
 from callfs.metadata.interfaces import IMetadataStore

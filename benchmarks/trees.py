@@ -25,8 +25,8 @@ from twisted.internet.task import react
 from twisted.python.threadpool import ThreadPool
 
 from benchmarks.stores import create_command, direct_creator
-from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.settings import JanitorSettings
 from callfs.metadata.commands import Move, Remove
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.postgres.store import PostgresStore

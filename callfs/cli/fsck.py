@@ -34,7 +34,7 @@ from callfs.fs.maintenance.fsck import (
     Report,
 )
 from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
-from callfs.fs.placement import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.telemetry.metrics import Metrics

@@ -30,11 +30,12 @@ from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, JanitorSettings, StorageContext
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.maintenance.replication import Replicator
-from callfs.fs.placement import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.settings import JanitorSettings
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.failpoints import Failpoint

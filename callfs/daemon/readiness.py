@@ -14,7 +14,7 @@ from callfs.config.schema import Config
 from callfs.daemon.node import Node
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, StartupError
-from callfs.fs.placement import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 
 if TYPE_CHECKING:

@@ -42,7 +42,7 @@ from callfs.errors import (
     StartupError,
 )
 from callfs.fs.maintenance.heartbeat import Heartbeat
-from callfs.fs.placement import LOCAL_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.file_owner import foreign_owner_warning

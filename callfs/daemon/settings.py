@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
-from callfs.fs.context import EngineSettings, ErasureSettings
+from callfs.fs.settings import EngineSettings, ErasureSettings
 from callfs.web.auth import ApiKeys
 
 

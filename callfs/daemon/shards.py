@@ -7,7 +7,7 @@ from callfs.fs.context import StorageContext
 from callfs.fs.maintenance.bucket_scan import BucketScanner
 from callfs.fs.maintenance.scrub import Scrubber
 from callfs.fs.maintenance.shard_monitor import ShardMonitor
-from callfs.fs.placement import S3_BACKEND
+from callfs.fs.placement.rules import S3_BACKEND
 
 ShardServices = tuple[ShardMonitor | Scrubber | BucketScanner, ...]
 

@@ -10,18 +10,22 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
-from callfs.fs import namespace, read, shard_storage, write
-from callfs.fs.context import MAX_S3_CODED_UPLOADS, EngineSettings, FileContext, Semaphore, always_true, do_nothing
+from callfs.fs import namespace
+from callfs.fs.content import read, write
+from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, do_nothing
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.unfinished import UnfinishedCopies
+from callfs.fs.erasure import shard_storage
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
-from callfs.fs.maintenance import drain, drain_state, replication, shard_scan
+from callfs.fs.maintenance import drain, replication, shard_scan
 from callfs.fs.maintenance.drain import DrainProgress
 from callfs.fs.maintenance.replication import ReplicaScan
 from callfs.fs.maintenance.shard_scan import ShardScan
+from callfs.fs.placement import drain_state
+from callfs.fs.settings import EngineSettings
 from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, IssuedLink, MoveRequest, OpenFile, Page, Upload
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import TokenBytes

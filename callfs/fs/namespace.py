@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from typing import cast
 
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
+from callfs.fs.content.read import stat
 from callfs.fs.context import FileContext, locked, microseconds
-from callfs.fs.placement import METADATA_ONLY, backend_type
-from callfs.fs.read import stat
-from callfs.fs.relocate import Relocation, check_target
+from callfs.fs.placement.relocate import Relocation, check_target
+from callfs.fs.placement.rules import METADATA_ONLY, backend_type
 from callfs.fs.types import MoveRequest, Page
 from callfs.metadata.commands import (
     CreateDirectory,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from callfs.fs.context import ErasureSettings
 from callfs.fs.filesystem import Coding
+from callfs.fs.settings import ErasureSettings
 from callfs.model import DamagedShards, Shard
 from tests.cli.test_node import CommandCase
 from tests.support.engine import NODE

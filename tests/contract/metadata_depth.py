@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs import paths
 from callfs.errors import LinkNotFound
-from callfs.fs.maintenance.tree_walk import descendant_pages
+from callfs.fs.tree_walk import descendant_pages
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
 from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, Record, Tally
 from callfs.metadata.export.reader import ExportReader

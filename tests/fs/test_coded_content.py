@@ -23,11 +23,12 @@ from callfs.errors import (
     PreconditionFailed,
     ServiceUnavailable,
 )
-from callfs.fs.context import ErasureSettings, microseconds
+from callfs.fs.context import microseconds
 from callfs.fs.erasure.damage_reports import REPORT_INTERVAL_SECONDS
 from callfs.fs.erasure.placement import tolerance
 from callfs.fs.filesystem import NOT_CODED, Coding
-from callfs.fs.placement import backend_of
+from callfs.fs.placement.rules import backend_of
+from callfs.fs.settings import ErasureSettings
 from callfs.fs.types import ExpectedDigest
 from callfs.metadata.commands import RegisterInstance
 from callfs.model import (

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from callfs.fs.placement import (
+from callfs.fs.placement.rules import (
     copy_at,
     move_target,
     replace_copy_at,

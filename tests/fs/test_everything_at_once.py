@@ -8,8 +8,8 @@ from random import Random
 from twisted.internet.defer import Deferred, gatherResults
 
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, PeerUnavailable
-from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.settings import JanitorSettings
 from tests.support.engine import ADMIN, ALICE, settled, started
 from tests.support.nodes import NODES, S3, NodesCase
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from callfs.fs.placement import (
+from callfs.fs.placement.rules import (
     backend_of,
     backend_type,
     is_local,

@@ -19,9 +19,9 @@ from callfs.errors import (
     PeerUnavailable,
     PermissionDenied,
 )
-from callfs.fs.context import EngineSettings
 from callfs.fs.filesystem import Filesystem, MoveRequest
 from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
+from callfs.fs.settings import EngineSettings
 from callfs.model import INLINE, Inode, LocalPlacement, S3Placement
 from tests.fs import test_write_in_memory
 from tests.fs.test_write_in_memory import at_hand

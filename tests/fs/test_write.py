@@ -23,8 +23,8 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs.context import EngineSettings
 from callfs.fs.filesystem import ExpectedDigest
+from callfs.fs.settings import EngineSettings
 from callfs.model import LocalPlacement, Preconditions
 from tests.support.engine import (
     ADMIN,

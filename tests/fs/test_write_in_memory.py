@@ -26,8 +26,8 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs.context import EngineSettings
 from callfs.fs.filesystem import ExpectedDigest, Upload
+from callfs.fs.settings import EngineSettings
 from callfs.model import Preconditions, S3Placement
 from tests.support.engine import (
     ALICE,

@@ -18,8 +18,8 @@ from twisted.trial.unittest import TestCase
 from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobStat, CommittedBlob, Hasher, IBlobBackend, IBlobReader, IStagedBlob
-from callfs.fs.context import EngineSettings
 from callfs.fs.filesystem import Filesystem, OpenFile, Upload
+from callfs.fs.settings import EngineSettings
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command

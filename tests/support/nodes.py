@@ -20,9 +20,10 @@ from callfs.backends.interfaces import (
 )
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import PeerUnavailable
-from callfs.fs.context import EngineSettings, StorageContext
+from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import Filesystem, MoveRequest
 from callfs.fs.maintenance.replication import Replicator
+from callfs.fs.settings import EngineSettings
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
 from tests.support.engine import ALICE, NODE, Counts, EngineCase, SteppedBackend, read_all, upload

@@ -10,7 +10,7 @@ from twisted.python.threadpool import ThreadPool
 from callfs.cli.metadata import CommandFailed, run_with_store
 from callfs.cli.options import config_option
 from callfs.cli.output import size_text, table
-from callfs.fs.placement import backend_of
+from callfs.fs.placement.rules import backend_of
 from callfs.ids import is_blob_id
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobRef, Inode, LocalPlacement

@@ -7,16 +7,16 @@ from contextlib import aclosing
 
 from callfs.backends.interfaces import BlobMissing, ICopyingBackend
 from callfs.errors import ChecksumMismatch, PeerUnavailable
-from callfs.fs.commit import publish_content, write_placements
+from callfs.fs.content.commit import publish_content, write_placements
+from callfs.fs.content.read import open_file, require_blob, stat
+from callfs.fs.content.write import create_command_factory, create_file, put_command_factory, put_file
+from callfs.fs.content.write_checks import check_create, check_put
 from callfs.fs.context import FileContext
-from callfs.fs.copy_blob import NewContent, discard, iter_chunks, report_damage
-from callfs.fs.maintenance.drain_state import refresh_write_target
-from callfs.fs.new_placement import new_file_placement, placement_of_content
-from callfs.fs.placement import backend_type, copy_at
-from callfs.fs.read import open_file, require_blob, stat
+from callfs.fs.placement.copy_blob import NewContent, discard, iter_chunks, report_damage
+from callfs.fs.placement.drain_state import refresh_write_target
+from callfs.fs.placement.new_content import new_file_placement, placement_of_content
+from callfs.fs.placement.rules import backend_type, copy_at
 from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
-from callfs.fs.write import create_command_factory, create_file, put_command_factory, put_file
-from callfs.fs.write_checks import check_create, check_put
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal

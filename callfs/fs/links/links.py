@@ -6,10 +6,10 @@ import msgspec
 
 from callfs.backends.interfaces import ILazyReader
 from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed
+from callfs.fs.content.read import MAX_LOOKUP_ATTEMPTS, open_with_retry, require_blob, stat
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
-from callfs.fs.placement import backend_type
-from callfs.fs.read import MAX_LOOKUP_ATTEMPTS, open_with_retry, require_blob, stat
+from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.interfaces import StoredFile

@@ -12,7 +12,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.links import links, passwords
 from callfs.fs.links.tokens import LinkTokens, parse_token, token_hash
 from callfs.fs.links.use import LinkUse
-from callfs.fs.placement import backend_type
+from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkTerms, Principal

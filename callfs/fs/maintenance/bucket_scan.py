@@ -8,11 +8,11 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing
 from callfs.fs.context import StorageContext, microseconds
+from callfs.fs.erasure.repair_queue import queue_repair
 from callfs.fs.maintenance.blob_inventory import Inventory
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.maintenance.orphans import blob_pages
-from callfs.fs.maintenance.repair_queue import queue_repair
-from callfs.fs.placement import S3_BACKEND
+from callfs.fs.placement.rules import S3_BACKEND
 from callfs.model import S3Placement
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService

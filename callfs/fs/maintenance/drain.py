@@ -19,14 +19,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, Conflict, InsufficientStorage, PeerUnavailable
+from callfs.fs.content.read import Unreadable
 from callfs.fs.context import FileContext, microseconds
-from callfs.fs.maintenance.drain_state import draining_nodes, mark_draining
+from callfs.fs.erasure.shard_storage import shard_placements
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.fs.maintenance.repair import repair_shards
-from callfs.fs.placement import backend_of, copy_at, replace_copy_at, replica_task
-from callfs.fs.read import Unreadable
-from callfs.fs.relocate import RelocationPlan, queue_replication, relocate_copies
-from callfs.fs.shard_storage import shard_placements
+from callfs.fs.placement.drain_state import draining_nodes, mark_draining
+from callfs.fs.placement.relocate import RelocationPlan, queue_replication, relocate_copies
+from callfs.fs.placement.rules import backend_of, copy_at, replace_copy_at, replica_task
 from callfs.metadata.commands import ForgetInstance, PostponeReplication
 from callfs.model import (
     ROOT_USER,
@@ -60,7 +60,7 @@ class DrainProgress:
     :param failed: the path and failure reason of each copy that remains on the node.
     :param after: the cursor for the next batch, or ``None`` after the last batch.
     :param closing: whether this batch marked the node as draining. The node may still accept new content for
-        :data:`callfs.fs.maintenance.drain_state.DRAIN_STATE_TTL_SECONDS`.
+        :data:`callfs.fs.placement.drain_state.DRAIN_STATE_TTL_SECONDS`.
     """
 
     moved: int

@@ -17,8 +17,8 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from callfs.backends.interfaces import BlobMissing, IBlobBackend, IBlobReader
 from callfs.errors import CallFSError
+from callfs.fs.content.inline import open_inline_content
 from callfs.fs.context import microseconds
-from callfs.fs.inline_content import open_inline_content
 from callfs.fs.maintenance.blob_inventory import Inventory
 from callfs.fs.maintenance.orphans import (
     blob_pages,
@@ -26,7 +26,7 @@ from callfs.fs.maintenance.orphans import (
     is_old,
     quarantined_ids,
 )
-from callfs.fs.placement import S3_BACKEND, backend_of, is_local, without_blob
+from callfs.fs.placement.rules import S3_BACKEND, backend_of, is_local, without_blob
 from callfs.ids import UploadCount
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import INLINE, BlobRef, S3Placement

@@ -9,7 +9,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest
 from callfs.fs.maintenance.fsck import PAGE_SIZE, Finding, FindingKind
 from callfs.fs.maintenance.orphans import Verdict, check_orphan_ratio, condemn_and_quarantine, restore_referenced
-from callfs.fs.placement import without_blob
+from callfs.fs.placement.rules import without_blob
 from callfs.ids import UploadCount
 from callfs.metadata.commands import Relocate, Remove
 from callfs.metadata.interfaces import IMetadataStore

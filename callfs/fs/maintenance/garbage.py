@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.fs.placement import LOCAL_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND
 from callfs.metadata.commands import DropGarbage
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Garbage

@@ -13,11 +13,12 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import ResourceLocked
-from callfs.fs.context import JanitorSettings, microseconds
+from callfs.fs.context import microseconds
 from callfs.fs.maintenance.abandoned_copies import remove_abandoned
 from callfs.fs.maintenance.garbage import GarbageQueue
 from callfs.fs.maintenance.orphans import Sweep
-from callfs.fs.placement import LOCAL_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND
+from callfs.fs.settings import JanitorSettings
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import PurgeLinks, TakeApart
 from callfs.metadata.interfaces import IMetadataStore

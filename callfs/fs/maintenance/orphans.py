@@ -27,7 +27,8 @@ from twisted.logger import Logger, LogLevel
 
 from callfs.backends.interfaces import BlobMissing, BlobStat, IBlobBackend
 from callfs.errors import CallFSError
-from callfs.fs.context import JanitorSettings, microseconds
+from callfs.fs.context import microseconds
+from callfs.fs.settings import JanitorSettings
 from callfs.ids import UploadCount, blob_created_at, is_blob_id
 from callfs.metadata.commands import Condemn, ForgetCondemned
 from callfs.metadata.interfaces import IMetadataStore

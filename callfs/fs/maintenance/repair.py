@@ -9,11 +9,11 @@ import msgspec
 
 from callfs.errors import Conflict
 from callfs.fs.context import StorageContext
-from callfs.fs.copy_blob import NewContent
 from callfs.fs.erasure.reader import CodedContent, ShardAccess
 from callfs.fs.erasure.rebuild import rebuild
-from callfs.fs.relocate import MAX_RELOCATION_ATTEMPTS, switch_copies
-from callfs.fs.shard_storage import BackendShardStorage, shard_placements
+from callfs.fs.erasure.shard_storage import BackendShardStorage, shard_placements
+from callfs.fs.placement.copy_blob import NewContent
+from callfs.fs.placement.relocate import MAX_RELOCATION_ATTEMPTS, switch_copies
 from callfs.model import (
     ROOT_USER,
     BlobPlacement,

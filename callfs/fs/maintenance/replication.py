@@ -17,13 +17,13 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, ContentLost
+from callfs.fs.content.read import Unreadable
 from callfs.fs.context import FileContext, StorageContext, microseconds
-from callfs.fs.maintenance.drain_state import refresh_write_target
 from callfs.fs.maintenance.repair import repair_shards
-from callfs.fs.maintenance.tree_walk import with_deep_descendants
-from callfs.fs.placement import copy_at, replica_task, with_replica
-from callfs.fs.read import Unreadable
-from callfs.fs.relocate import RelocationPlan, queue_replication, relocate_copies
+from callfs.fs.placement.drain_state import refresh_write_target
+from callfs.fs.placement.relocate import RelocationPlan, queue_replication, relocate_copies
+from callfs.fs.placement.rules import copy_at, replica_task, with_replica
+from callfs.fs.tree_walk import with_deep_descendants
 from callfs.metadata.commands import PostponeReplication
 from callfs.model import ROOT_USER, BlobPlacement, BlobRef, DamagedShards, Principal, Replication
 from callfs.paths import shortened

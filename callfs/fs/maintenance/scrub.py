@@ -15,12 +15,12 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, IBlobReader
 from callfs.errors import CallFSError
+from callfs.fs.content.read import Unreadable
 from callfs.fs.context import StorageContext
-from callfs.fs.copy_blob import CHUNK_BYTES, report_damage
-from callfs.fs.maintenance.repair_queue import queue_repair, rebalance_shards
-from callfs.fs.placement import LOCAL_BACKEND, replace_copy_at, replica_task
-from callfs.fs.read import Unreadable
-from callfs.fs.relocate import RelocationPlan, relocate_copies
+from callfs.fs.erasure.repair_queue import queue_repair, rebalance_shards
+from callfs.fs.placement.copy_blob import CHUNK_BYTES, report_damage
+from callfs.fs.placement.relocate import RelocationPlan, relocate_copies
+from callfs.fs.placement.rules import LOCAL_BACKEND, replace_copy_at, replica_task
 from callfs.model import ROOT_USER, BlobRef, LocalPlacement, Principal, ReplicationTask
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.periodic_job import PeriodicJob, PeriodicService

@@ -19,9 +19,9 @@ from callfs.backends.interfaces import BlobMissing
 from callfs.errors import CallFSError
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.placement import node_order
+from callfs.fs.erasure.repair_queue import queue_repair
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
-from callfs.fs.maintenance.repair_queue import queue_repair
-from callfs.fs.placement import LOCAL_BACKEND
+from callfs.fs.placement.rules import LOCAL_BACKEND
 from callfs.ids import upload_prefix
 from callfs.metadata.commands import PostponeReplication
 from callfs.model import BlobRef, DamagedShards

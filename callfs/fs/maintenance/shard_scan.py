@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import CallFSError
 from callfs.fs.context import FileContext
+from callfs.fs.erasure.repair_queue import queue_repair
 from callfs.fs.maintenance.repair import missing_indexes
-from callfs.fs.maintenance.repair_queue import queue_repair
-from callfs.fs.maintenance.tree_walk import with_deep_descendants
+from callfs.fs.tree_walk import with_deep_descendants
 from callfs.model import ErasurePlacement, Inode, Shard
 from callfs.runtime.deferreds import returns_deferred, run_in_batches
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from callfs.errors import CallFSError
-from callfs.fs.copy_blob import iter_chunks
+from callfs.fs.placement.copy_blob import iter_chunks
 from callfs.fs.uploads.plan import Progress, UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.model import Principal

@@ -9,15 +9,15 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import CallFSError, ChecksumMismatch, ResourceLocked
-from callfs.fs.commit import publish_content, write_placements
+from callfs.fs.content.commit import publish_content, write_placements
+from callfs.fs.content.write import put_command_factory, put_file
+from callfs.fs.content.write_checks import check_put
 from callfs.fs.context import FileContext
-from callfs.fs.copy_blob import NewContent, iter_chunks
 from callfs.fs.namespace import move, write_locks
-from callfs.fs.new_placement import placement_of_content
+from callfs.fs.placement.copy_blob import NewContent, iter_chunks
+from callfs.fs.placement.new_content import placement_of_content
 from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
 from callfs.fs.uploads.plan import UploadPlan
-from callfs.fs.write import put_command_factory, put_file
-from callfs.fs.write_checks import check_put
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.write_locks import covers

@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.internet import reactor, task
 from twisted.internet.defer import Deferred
 
-from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.heartbeat import Heartbeat
 from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.settings import JanitorSettings
 from tests.support.engine import HOUR_SECONDS, settled
 from tests.support.nodes import NODES, NodesCase
 

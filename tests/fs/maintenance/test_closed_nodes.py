@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from callfs.errors import BadRequest, Conflict
-from callfs.fs.maintenance.drain_state import DRAIN_STATE_TTL_SECONDS
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
+from callfs.fs.placement.drain_state import DRAIN_STATE_TTL_SECONDS
 from callfs.model import LocalPlacement
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import ADMIN, ALICE, NODE, upload

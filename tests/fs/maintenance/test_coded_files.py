@@ -5,10 +5,10 @@ from __future__ import annotations
 import secrets
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind
 from callfs.fs.maintenance.fsck_repair import Removed, Repair
 from callfs.fs.maintenance.orphans import Sweep
+from callfs.fs.settings import JanitorSettings
 from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export.format import Record, Tally
 from callfs.model import BlobPlacement, DamagedShards, LocalPlacement, S3Placement

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
-from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.settings import JanitorSettings
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
 from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started
 

@@ -7,9 +7,9 @@ from typing import Any
 from twisted.internet.defer import maybeDeferred
 
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
-from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.garbage import BATCH_SIZE
 from callfs.fs.maintenance.janitor import Janitor
+from callfs.fs.settings import JanitorSettings
 from tests.support.engine import ALICE, HOUR_SECONDS, NODE, settled
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 

@@ -12,8 +12,8 @@ from twisted.internet import reactor
 from callfs.backends.interfaces import BlobStat, IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.errors import Conflict, MetadataUnavailable, OutcomeUnknown
-from callfs.fs.context import JanitorSettings
 from callfs.fs.maintenance.orphans import MAX_ORPHANS_WITHOUT_ALARM, Sweep, Verdict, check_orphan_ratio, is_old
+from callfs.fs.settings import JanitorSettings
 from callfs.ids import new_blob_id, new_shard_ids
 from tests.support.engine import ALICE, DAY_SECONDS, HOUR_SECONDS, NODE, START_AT, EngineCase, Feed, started, upload
 

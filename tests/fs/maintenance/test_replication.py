@@ -17,7 +17,8 @@ from callfs.errors import (
     OutcomeUnknown,
     PeerUnavailable,
 )
-from callfs.fs.context import JanitorSettings, StorageContext
+from callfs.fs.content.read import AllCopiesMissing
+from callfs.fs.context import StorageContext
 from callfs.fs.filesystem import ExpectedDigest
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.maintenance.replication import (
@@ -29,7 +30,7 @@ from callfs.fs.maintenance.replication import (
     Replicator,
     retry_seconds,
 )
-from callfs.fs.read import AllCopiesMissing
+from callfs.fs.settings import JanitorSettings
 from callfs.metadata.commands import PostponeReplication
 from callfs.metadata.interfaces import ReplicationBacklog
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS

@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
-from callfs.fs.context import EngineSettings, ErasureSettings
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.settings import EngineSettings, ErasureSettings
 from tests.support.engine import BOB, NODE
 from tests.support.routes import RouteCase
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from callfs.errors import BadRequest, PeerUnavailable, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.erasure.stripes import fitting_chunk_size, max_content_size
-from callfs.fs.placement import is_reachable, placement_for
+from callfs.fs.placement.rules import is_reachable, placement_for
 from callfs.fs.types import Coding, Upload
 from callfs.model import INLINE, MAX_SHARDS, ErasurePlacement, Inode, Placement
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge, PermissionDenied
 from callfs.fs.context import FileContext
-from callfs.fs.maintenance.drain_state import refresh_write_target
+from callfs.fs.placement.drain_state import refresh_write_target
 from callfs.fs.types import Upload
 from callfs.metadata.decisions.tree.lookup import already_exists_error
 from callfs.metadata.decisions.tree.preconditions import check_preconditions

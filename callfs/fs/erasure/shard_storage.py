@@ -12,9 +12,9 @@ from callfs.backends.interfaces import BlobMissing, IBlobReader, ISeekingBackend
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.erasure.placement import node_order
-from callfs.fs.maintenance.drain_state import draining_nodes
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
-from callfs.fs.placement import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.placement.drain_state import draining_nodes
+from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.ids import new_shard_ids
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement, Shard
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout

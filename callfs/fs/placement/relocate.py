@@ -16,14 +16,14 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, Conflict, FileNotFound, PeerUnavailable, PermissionDenied
-from callfs.fs.commit import CommandOutcomeUnknown, apply_publishing
+from callfs.fs.content.commit import CommandOutcomeUnknown, apply_publishing
+from callfs.fs.content.read import Unreadable, report_unreadable
 from callfs.fs.context import FileContext, StorageContext
-from callfs.fs.copy_blob import NewContent, copy_blob, discard_all, is_intact
 from callfs.fs.erasure.stripes import max_content_size
-from callfs.fs.maintenance.drain_state import draining_nodes, refresh_write_target
-from callfs.fs.maintenance.tree_walk import descendant_pages
-from callfs.fs.new_placement import coded_placement
-from callfs.fs.placement import (
+from callfs.fs.placement.copy_blob import NewContent, copy_blob, discard_all, is_intact
+from callfs.fs.placement.drain_state import draining_nodes, refresh_write_target
+from callfs.fs.placement.new_content import coded_placement
+from callfs.fs.placement.rules import (
     ERASURE_BACKEND,
     LOCAL_BACKEND,
     copy_at,
@@ -32,7 +32,7 @@ from callfs.fs.placement import (
     task_for_new_content,
     with_new_primary,
 )
-from callfs.fs.read import Unreadable, report_unreadable
+from callfs.fs.tree_walk import descendant_pages
 from callfs.fs.types import Coding, MoveRequest
 from callfs.metadata.commands import Relocate
 from callfs.model import BlobRef, Inode, Placement, Principal, ReplicationTask
@@ -87,8 +87,8 @@ async def relocate_copies(
     :param task_for: a function that returns the replication task to queue for the new arrangement.
     :raises callfs.errors.PermissionDenied: the file now belongs to another user.
     :raises callfs.errors.Conflict: the content is replaced faster than it can be copied.
-    :raises callfs.fs.read.Unreadable: no copy is readable.
-    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.copy_blob.copy_blob` and the metadata store.
+    :raises callfs.fs.content.read.Unreadable: no copy is readable.
+    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.placement.copy_blob.copy_blob` and the metadata store.
     """
     found: Inode | None = inode
     for _ in range(MAX_RELOCATION_ATTEMPTS):
@@ -251,7 +251,7 @@ class Relocation:
         Relocate all files.
 
         :raises callfs.errors.PeerUnavailable: a file's content is unreadable, or the target is unreachable.
-        :raises callfs.errors.CallFSError: as for :func:`callfs.fs.relocate.relocate_copies`.
+        :raises callfs.errors.CallFSError: as for :func:`callfs.fs.placement.relocate.relocate_copies`.
         """
         for _ in range(_MAX_PASSES):
             relocated = 0

@@ -20,11 +20,11 @@ from callfs.fs.erasure.reader import (
     ShardAccess,
 )
 from callfs.fs.erasure.rebuild import rebuild
+from callfs.fs.erasure.repair_queue import queue_repair
+from callfs.fs.erasure.shard_storage import BackendShardStorage, shard_placements
 from callfs.fs.erasure.staged_shards import StagedShards
 from callfs.fs.erasure.stripes import Stripes, max_content_size
 from callfs.fs.erasure.upload import CodedUpload
-from callfs.fs.maintenance.repair_queue import queue_repair
-from callfs.fs.shard_storage import BackendShardStorage, shard_placements
 from callfs.model import BlobRef, ErasurePlacement, S3Placement, Shard
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 
@@ -45,7 +45,7 @@ async def begin_coded(
 
     :param instances: the nodes that may hold shards. If empty, any node may.
     :raises callfs.errors.PayloadTooLarge: the declared size exceeds the maximum for this shard layout.
-    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.shard_storage.shard_placements` and
+    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.erasure.shard_storage.shard_placements` and
         :meth:`callfs.fs.erasure.staged_shards.StagedShards.stage`.
     """
     if declared_size is not None and declared_size > max_content_size(placement):

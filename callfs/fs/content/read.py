@@ -15,10 +15,10 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobMissing, ContentReader, DetachedSocket, IBlobReader, ISocketReader
 from callfs.errors import ContentLost, FileNotFound, NotADirectory, NotAFile, PeerUnavailable, PermissionDenied
-from callfs.fs.coded_content import open_coded
+from callfs.fs.content.inline import open_inline_content
 from callfs.fs.context import FileContext, StorageContext
-from callfs.fs.inline_content import open_inline_content
-from callfs.fs.placement import backend_type, read_sources
+from callfs.fs.erasure.content import open_coded
+from callfs.fs.placement.rules import backend_type, read_sources
 from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import (

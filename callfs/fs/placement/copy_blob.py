@@ -11,10 +11,10 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IBlobReader, IPartialUpload, IStagedBlob
 from callfs.errors import PeerUnavailable
-from callfs.fs.coded_content import begin_coded, open_coded
+from callfs.fs.erasure.content import begin_coded, open_coded
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.interfaces import CodedBlob
-from callfs.fs.read import AllCopiesMissing, Unreadable, open_copy, readable_copies
+from callfs.fs.content.read import AllCopiesMissing, Unreadable, open_copy, readable_copies
 from callfs.ids import new_blob_id
 from callfs.model import BlobRef, ErasurePlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
@@ -75,8 +75,8 @@ async def copy_blob(
     :param checksums: the chunk checksums, if the source is unpublished erasure-coded content.
     :return: the durable copy, which the caller must publish or discard. Failure or cancellation leaves nothing
         behind.
-    :raises callfs.fs.read.AllCopiesMissing: every copy is missing.
-    :raises callfs.fs.read.Unreadable: no copy could be read.
+    :raises callfs.fs.content.read.AllCopiesMissing: every copy is missing.
+    :raises callfs.fs.content.read.Unreadable: no copy could be read.
     :raises callfs.errors.PeerUnavailable: the target is unreachable.
     :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """

@@ -6,8 +6,8 @@ from collections.abc import Collection
 
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.placement import surplus
-from callfs.fs.placement import S3_BACKEND
-from callfs.fs.shard_storage import shard_placements
+from callfs.fs.erasure.shard_storage import shard_placements
+from callfs.fs.placement.rules import S3_BACKEND
 from callfs.metadata.commands import QueueRepair
 from callfs.model import Inode, LocalPlacement
 

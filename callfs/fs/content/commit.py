@@ -18,10 +18,10 @@ from twisted.python.failure import Failure
 
 from callfs.backends.interfaces import CommittedBlob, Hasher, IStagedBlob
 from callfs.errors import CallFSError, Conflict, ContentMoved, InternalError, OutcomeUnknown, PeerUnavailable
+from callfs.fs.content.read import Unreadable
 from callfs.fs.context import FileContext, StorageContext, locked
-from callfs.fs.copy_blob import NewContent, begin_blob, copy_blob, discard_all
-from callfs.fs.placement import backend_of, backend_type, placement_for, with_copies, without_replicas
-from callfs.fs.read import Unreadable
+from callfs.fs.placement.copy_blob import NewContent, begin_blob, copy_blob, discard_all
+from callfs.fs.placement.rules import backend_of, backend_type, placement_for, with_copies, without_replicas
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Command, CreateFile, PutFile, Written
 from callfs.model import INLINE, BlobRef, ErasurePlacement, Placement

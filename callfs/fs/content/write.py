@@ -25,7 +25,7 @@ from callfs.errors import (
     MetadataUnavailable,
     OutcomeUnknown,
 )
-from callfs.fs.commit import (
+from callfs.fs.content.commit import (
     PublishCommand,
     StagedContent,
     publish_content,
@@ -33,19 +33,19 @@ from callfs.fs.commit import (
     stage_content,
     write_placements,
 )
+from callfs.fs.content.write_checks import check_create, check_put, check_upload, too_large
 from callfs.fs.context import FileContext
-from callfs.fs.copy_blob import NewContent, discard_all
-from callfs.fs.maintenance.drain_state import refresh_write_target
-from callfs.fs.new_placement import (
+from callfs.fs.placement.copy_blob import NewContent, discard_all
+from callfs.fs.placement.drain_state import refresh_write_target
+from callfs.fs.placement.new_content import (
     blob_placement,
     is_coded,
     may_be_inline,
     new_file_placement,
     placement_of_content,
 )
-from callfs.fs.placement import LOCAL_BACKEND, placement_for, task_for_new_content
+from callfs.fs.placement.rules import LOCAL_BACKEND, placement_for, task_for_new_content
 from callfs.fs.types import Upload
-from callfs.fs.write_checks import check_create, check_put, check_upload, too_large
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.model import INLINE, NO_PRECONDITIONS, BlobRef, ErasurePlacement, Placement, Principal, ReplicationTask
@@ -220,7 +220,7 @@ class _Write(msgspec.Struct, frozen=True):
     One write, which stores a body and publishes it. It cannot be interrupted once the body is complete.
 
     :param command: a function that builds the publishing command for a blob.
-    :param follow_relocation: see :func:`callfs.fs.commit.publish_content`.
+    :param follow_relocation: see :func:`callfs.fs.content.commit.publish_content`.
     """
 
     context: FileContext

@@ -1,0 +1,1 @@
+"""Reading and writing of file content: access checks, staging, commit and publication."""
