@@ -8,10 +8,10 @@ from urllib.parse import urlsplit
 from callfs.config.schema import Config
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.metrics import Metrics
-from callfs.web.rate_limit import RateLimiter
-from callfs.web.resources.link_download import DownloadResource
-from callfs.web.resources.link_upload import LinkUploadResource
-from callfs.web.resources.links import LinkResource
+from callfs.web.access.rate_limit import RateLimiter
+from callfs.web.resources.links.download import DownloadResource
+from callfs.web.resources.links.resource import LinkResource
+from callfs.web.resources.links.upload import LinkUploadResource
 
 
 def link_resources(

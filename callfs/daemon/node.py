@@ -41,20 +41,19 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
-from callfs.web.auth import PEPPER_BYTES, ApiKeys, Authenticator
-from callfs.web.cors import CorsPolicy
+from callfs.web.access.auth import PEPPER_BYTES, ApiKeys, Authenticator
+from callfs.web.access.cors import CorsPolicy
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.context import SiteSettings, UpgradeRoute
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.site import CallFSSite
-from callfs.web.page import link_files, page_files
-from callfs.web.rate_limit import RateLimiter
-from callfs.web.resources.cluster import ClusterResource
-from callfs.web.resources.directories import DirectoryResource
-from callfs.web.resources.files import FileResource
-from callfs.web.resources.internal_blobs import InternalBlobResource
-from callfs.web.resources.nodes import NodeResource
-from callfs.web.resources.placement_options import PlacementValidator
-from callfs.web.resources.shards import ShardResource
+from callfs.web.resources.files.directories import DirectoryResource
+from callfs.web.resources.files.placement_options import PlacementValidator
+from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.internal.blobs import InternalBlobResource
+from callfs.web.resources.internal.cluster import ClusterResource
+from callfs.web.resources.internal.nodes import NodeResource
 from callfs.web.resources.system import (
     HealthResource,
     MetricsResource,
@@ -63,8 +62,9 @@ from callfs.web.resources.system import (
     Readiness,
     Render,
 )
-from callfs.web.resources.web_ui import SessionResource, WebUIResource
 from callfs.web.routing import route_table
+from callfs.web.ui import link_files, page_files
+from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 from callfs.web.websocket.connection import ConnectionLimits

@@ -5,7 +5,7 @@ from __future__ import annotations
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.fs.settings import EngineSettings, ErasureSettings
-from callfs.web.auth import ApiKeys
+from callfs.web.access.auth import ApiKeys
 
 
 def engine_settings(config: Config) -> EngineSettings:

@@ -9,7 +9,7 @@ from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
 from callfs.daemon.storage import PeerClients
 from callfs.fs.filesystem import Filesystem
-from callfs.web.resources.placement_options import PlacementValidator
+from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.uploads.local import LocalUploads
 from callfs.web.uploads.remote import RemoteUploads
 from callfs.web.uploads.routes import InternalUploadResource, UploadResource

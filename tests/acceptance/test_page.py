@@ -16,7 +16,7 @@ from zipfile import ZipFile
 import pytest
 from playwright.sync_api import Browser, Page, Route, sync_playwright
 
-from callfs.web.page import page_files
+from callfs.web.ui import page_files
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon, callfs
 from tests.support.http import Client

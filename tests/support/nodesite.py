@@ -13,10 +13,10 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.internet.threads import deferToThread
 
 from callfs.metadata.commands import RegisterInstance
-from callfs.web.auth import ApiKeys, Authenticator
+from callfs.web.access.auth import ApiKeys, Authenticator
 from callfs.web.http.context import SiteSettings
 from callfs.web.http.site import CallFSSite
-from callfs.web.resources.nodes import NodeResource
+from callfs.web.resources.internal.nodes import NodeResource
 from tests.support.engine import NODE
 from tests.support.http import Answer, Client
 from tests.support.nodes import NODES, NodesCase

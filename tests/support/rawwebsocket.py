@@ -18,11 +18,11 @@ from twisted.internet.protocol import Protocol
 from twisted.logger import LogEvent, Logger
 
 from callfs.telemetry.metrics import Metrics
-from callfs.web.auth import ApiKeys, Authenticator
+from callfs.web.access.auth import ApiKeys, Authenticator
 from callfs.web.http.context import SiteSettings
 from callfs.web.http.site import CallFSSite
-from callfs.web.resources.files import FileResource
-from callfs.web.resources.placement_options import PlacementValidator
+from callfs.web.resources.files.placement_options import PlacementValidator
+from callfs.web.resources.files.resource import FileResource
 from callfs.web.websocket.connection import ConnectionLimits
 from callfs.web.websocket.transfers import WebSocketTransfers
 from tests.support.engine import NODE, EngineCase

@@ -13,17 +13,17 @@ from twisted.internet.defer import succeed
 from callfs.errors import CallFSError, PayloadTooLarge
 from callfs.model import Principal
 from callfs.telemetry.metrics import Metrics
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.application import Application
 from callfs.web.http.exchange import error_as_response
 from callfs.web.messages import BlobBody, Request, Response
-from callfs.web.rate_limit import RateLimiter
-from callfs.web.resources.directories import DirectoryResource
-from callfs.web.resources.files import FileResource
-from callfs.web.resources.link_download import DownloadResource
-from callfs.web.resources.link_upload import LinkUploadResource
-from callfs.web.resources.links import LinkResource
-from callfs.web.resources.placement_options import PlacementValidator
-from callfs.web.resources.shards import ShardResource
+from callfs.web.resources.files.directories import DirectoryResource
+from callfs.web.resources.files.placement_options import PlacementValidator
+from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.links.download import DownloadResource
+from callfs.web.resources.links.resource import LinkResource
+from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.system import HealthResource, MetricsResource
 from callfs.web.routing import Access
 from tests.support.engine import ALICE, NODE, EngineCase

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from callfs.errors import CallFSError
 from callfs.model import Principal
-from callfs.web.auth import bearer_token
-from callfs.web.browser_session import BrowserSessions, cookie_name
+from callfs.web.access.auth import bearer_token
+from callfs.web.access.browser_session import BrowserSessions, cookie_name
 from callfs.web.errors import status_of
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.request_head import MAX_HEADER_LINE_BYTES, declared_length, is_host, tokens

@@ -8,9 +8,9 @@ import pytest
 
 from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.model import Principal
-from callfs.web.auth import ApiKeys, Authenticator
+from callfs.web.access.auth import ApiKeys, Authenticator
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.request_head import RequestHead
-from callfs.web.rate_limit import RateLimiter
 from callfs.web.routing import Access
 
 SECRET = "internal-secret-of-the-peers"

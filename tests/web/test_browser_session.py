@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from callfs.model import Principal
-from callfs.web.browser_session import (
+from callfs.web.access.browser_session import (
     LIFETIME_SECONDS,
     BrowserSessions,
     cookie_name,

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 import callfs
-from callfs.web.cors import ALLOWED_HEADERS, EXPOSED_HEADERS, CorsPolicy
+from callfs.web.access.cors import ALLOWED_HEADERS, EXPOSED_HEADERS, CorsPolicy
 from callfs.web.http.context import SiteSettings
 from callfs.web.messages import Policy, Request, Response
 from tests.support.site import KEY, SiteCase

@@ -27,7 +27,7 @@ from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry.aggregation import AggregatingCollector
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.registry import exposition
-from callfs.web.rate_limit import RateLimiter
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.resources.system import Render
 
 _RATE_LIMIT_COUNT = 3

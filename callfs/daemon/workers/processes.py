@@ -17,8 +17,8 @@ from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.telemetry.metrics import Metrics
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.site import CallFSSite
-from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources.system import Render
 
 if TYPE_CHECKING:

@@ -49,16 +49,16 @@ from callfs.telemetry.audit import AuditLog
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import standard_output
 from callfs.telemetry.metrics import Metrics
-from callfs.web.rate_limit import RateLimiter
-from callfs.web.resources.directories import DirectoryResource
-from callfs.web.resources.files import FileResource
-from callfs.web.resources.internal_blobs import InternalBlobResource
-from callfs.web.resources.link_download import DownloadResource
-from callfs.web.resources.link_upload import LinkUploadResource
-from callfs.web.resources.links import LinkResource
-from callfs.web.resources.shards import ShardResource
+from callfs.web.access.rate_limit import RateLimiter
+from callfs.web.resources.files.directories import DirectoryResource
+from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.internal.blobs import InternalBlobResource
+from callfs.web.resources.links.download import DownloadResource
+from callfs.web.resources.links.resource import LinkResource
+from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.system import OpenAPIResource
-from callfs.web.resources.web_ui import SessionResource, WebUIResource
+from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 

@@ -31,8 +31,9 @@ from callfs.runtime.tcp import underlying_transport
 from callfs.web.http.access_log import report_rejection
 from callfs.web.http.context import Context, Upgraded
 from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange, error_as_response
+from callfs.web.http.framing import BodyDecoder
 from callfs.web.http.idle_timer import IdleTimer
-from callfs.web.http.parser import BodyDecoder, HTTP1Head, find_head, make_decoder, parse_head
+from callfs.web.http.parser import HTTP1Head, find_head, make_decoder, parse_head
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.response_body import head_of
 from callfs.web.http.tls_negotiator import TLS_RECORD

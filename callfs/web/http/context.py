@@ -16,8 +16,8 @@ from callfs.ids import TokenBytes
 from callfs.model import Principal
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.telemetry.metrics import Metrics
+from callfs.web.access.cors import CorsPolicy
 from callfs.web.application import Application
-from callfs.web.cors import CorsPolicy
 from callfs.web.http.batching import RequestBatcher
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.idle_timer import MIN_READ_RATE

@@ -18,8 +18,8 @@ from callfs.model import INTERNAL_USER, Principal
 from callfs.paths import from_url
 from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
+from callfs.web.access.cors import METHODS
 from callfs.web.application import Target, is_served_before_ready
-from callfs.web.cors import METHODS
 from callfs.web.errors import error_response, internal_error, to_client_error
 from callfs.web.http.access_log import NO_INTERNAL_ROUTE, NO_ROUTE, RequestSummary, report, report_if_slow
 from callfs.web.http.context import Context, Upgraded, UpgradeRoute

@@ -15,13 +15,13 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.ids import TokenBytes
 from callfs.telemetry.metrics import Metrics
+from callfs.web.access.rate_limit import client_key
 from callfs.web.application import Application
 from callfs.web.http.channel import Channel
 from callfs.web.http.context import Authenticate, Context, SiteSettings, UpgradeRoute
 from callfs.web.http.refusal import RefusedConnection, too_many_connections, wrong_scheme
 from callfs.web.http.tls_negotiator import HTTP_2, ApplicationProtocol, SiteConnection, TLSLayer, TLSNegotiator
 from callfs.web.http2.connection import HTTP2Connection
-from callfs.web.rate_limit import client_key
 from callfs.web.routing import RouteEntry
 
 if TYPE_CHECKING:

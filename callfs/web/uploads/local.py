@@ -14,8 +14,8 @@ from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import TokenBytes, new_content_id
 from callfs.model import Preconditions
 from callfs.web.messages import Request, Response
+from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.parameters import parse_boolean
-from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.semantics import conditional, digests, tus
 from callfs.web.semantics.dates import http_date
 from callfs.web.semantics.representation import storable_content_type

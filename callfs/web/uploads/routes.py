@@ -12,8 +12,8 @@ from callfs.model import Principal
 from callfs.telemetry import tracing
 from callfs.web.errors import error_response, to_tus_error
 from callfs.web.messages import Request, Response
-from callfs.web.resources.internal_blobs import INSTANCE_HEADER
-from callfs.web.resources.placement_options import PARAMETERS
+from callfs.web.resources.files.placement_options import PARAMETERS
+from callfs.web.resources.internal.blobs import INSTANCE_HEADER
 from callfs.web.routing import Access, route
 from callfs.web.semantics import tus
 from callfs.web.uploads.local import COLLECTION, LocalUploads

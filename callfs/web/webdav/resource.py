@@ -26,7 +26,7 @@ from callfs.fs.filesystem import Filesystem, MoveRequest
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
-from callfs.web.resources.files import FileResource
+from callfs.web.resources.files.resource import FileResource
 from callfs.web.routing import Access, route
 from callfs.web.semantics import conditional
 from callfs.web.semantics.dates import rfc3339

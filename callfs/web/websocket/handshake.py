@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from callfs.errors import BadRequest, PermissionDenied
-from callfs.web.cors import CorsPolicy
+from callfs.web.access.cors import CorsPolicy
 from callfs.web.openapi.schemas import integer, text
 from callfs.web.query import Parameter
 from callfs.web.resources.parameters import parse_integer

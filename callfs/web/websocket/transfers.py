@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from callfs.errors import ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.metrics import Metrics
-from callfs.web.cors import CorsPolicy
+from callfs.web.access.cors import CorsPolicy
 from callfs.web.http.context import Upgraded
 from callfs.web.http.headers import static_fields
 from callfs.web.messages import Policy, Request

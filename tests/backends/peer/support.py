@@ -30,10 +30,10 @@ from callfs.backends.peer.tls import VerifiedPeers
 from callfs.config.secret import Secret
 from callfs.model import Instance
 from callfs.runtime.threads import ThreadRunner
-from callfs.web.auth import ApiKeys, Authenticator
+from callfs.web.access.auth import ApiKeys, Authenticator
 from callfs.web.http.context import SiteSettings
 from callfs.web.http.site import CallFSSite
-from callfs.web.resources.internal_blobs import InternalBlobResource
+from callfs.web.resources.internal.blobs import InternalBlobResource
 from tests.backends.support import start_pool
 from tests.support.site import Counted
 

@@ -10,15 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from callfs.errors import BadRequest, HeadersTooLarge, UriTooLong
-from callfs.web.http.parser import (
-    BodyDecoder,
-    ChunkedDecoder,
-    FixedLengthDecoder,
-    HTTP1Head,
-    find_head,
-    make_decoder,
-    parse_head,
-)
+from callfs.web.http.framing import BodyDecoder, ChunkedDecoder, FixedLengthDecoder
+from callfs.web.http.parser import HTTP1Head, find_head, make_decoder, parse_head
 from callfs.web.http.request_head import MAX_HEADER_LINE_BYTES, MAX_TARGET_BYTES
 
 PLAIN_HEAD = (

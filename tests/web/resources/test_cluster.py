@@ -14,7 +14,7 @@ from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.raft.membership import Member
 from callfs.raft.types import PeerStatus, Role, Status
 from callfs.web.http.context import SiteSettings
-from callfs.web.resources.cluster import ClusterResource
+from callfs.web.resources.internal.cluster import ClusterResource
 from tests.support.http import Answer
 from tests.support.site import INTERNAL_KEY, SiteCase, hello
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from callfs.errors import BadRequest
 from callfs.paths import MAX_PATH_BYTES, MAX_SEGMENT_BYTES
-from callfs.web.resources.cursors import decode_cursor as decode
-from callfs.web.resources.cursors import encode_cursor as encode
+from callfs.web.resources.files.cursors import decode_cursor as decode
+from callfs.web.resources.files.cursors import encode_cursor as encode
 
 positions = st.text(st.characters(codec="utf-8"), min_size=1, max_size=60)
 

@@ -7,7 +7,7 @@ from typing import Any
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.commands import ForgetInstance
 from callfs.web.openapi.document import document
-from callfs.web.resources.nodes import MAX_DRAIN_BATCH, MAX_SCAN_PAGE
+from callfs.web.resources.internal.nodes import MAX_DRAIN_BATCH, MAX_SCAN_PAGE
 from callfs.web.semantics.dates import rfc3339
 from tests.support.engine import NODE
 from tests.support.nodes import NODES, S3, SECOND, THIRD

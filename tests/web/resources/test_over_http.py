@@ -18,15 +18,15 @@ from twisted.web.iweb import UNKNOWN_LENGTH, IBodyProducer
 from zope.interface import implementer
 
 from callfs.telemetry.metrics import Metrics
-from callfs.web.auth import ApiKeys, Authenticator
+from callfs.web.access.auth import ApiKeys, Authenticator
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.context import SiteSettings
 from callfs.web.http.site import CallFSSite
-from callfs.web.rate_limit import RateLimiter
-from callfs.web.resources.directories import DirectoryResource
-from callfs.web.resources.files import FileResource
-from callfs.web.resources.link_download import DownloadResource
-from callfs.web.resources.links import LinkResource
-from callfs.web.resources.placement_options import PlacementValidator
+from callfs.web.resources.files.directories import DirectoryResource
+from callfs.web.resources.files.placement_options import PlacementValidator
+from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.links.download import DownloadResource
+from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.routing import route_table
 from tests.support.engine import ALICE, NODE, EngineCase, started

@@ -9,15 +9,15 @@ import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from callfs.web.openapi.document import ALL_OPERATIONS, document
-from callfs.web.resources.directories import DirectoryResource
-from callfs.web.resources.files import FileResource
-from callfs.web.resources.link_download import DownloadResource
-from callfs.web.resources.link_upload import LinkUploadResource
-from callfs.web.resources.links import LinkResource
-from callfs.web.resources.shards import ShardResource
+from callfs.web.resources.files.directories import DirectoryResource
+from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.shards import ShardResource
+from callfs.web.resources.links.download import DownloadResource
+from callfs.web.resources.links.resource import LinkResource
+from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
-from callfs.web.resources.web_ui import SessionResource
 from callfs.web.routing import Access, RouteEntry, call, route_table
+from callfs.web.ui.resource import SessionResource
 from callfs.web.uploads.routes import UploadResource
 from tests.support.routes import RouteCase, made_request
 

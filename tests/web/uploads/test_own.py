@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from callfs.errors import BadRequest
-from callfs.web.resources.placement_options import PlacementValidator
+from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.uploads.local import LocalUploads
 from tests.support.engine import NODE, EngineCase, outcome
 from tests.support.routes import made_request

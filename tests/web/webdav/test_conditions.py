@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from callfs.errors import PreconditionFailed
 from callfs.fs.filesystem import Filesystem
-from callfs.web.resources.files import FileResource
+from callfs.web.resources.files.resource import FileResource
 from callfs.web.webdav.resource import WebdavResource
 from tests.support.engine import ALICE, EngineCase, outcome, upload
 from tests.support.routes import made_request

@@ -20,12 +20,12 @@ from callfs.errors import (
 from callfs.fs.filesystem import ExpectedDigest, Filesystem, Upload
 from callfs.model import LinkKind, Principal
 from callfs.telemetry.metrics import Metrics
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean
 from callfs.web.query import Parameter
-from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources.bodies import reject_form
-from callfs.web.resources.link_download import link_cookie
+from callfs.web.resources.links.download import link_cookie
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.routing import Access, route
 from callfs.web.semantics import digests

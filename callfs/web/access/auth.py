@@ -18,9 +18,9 @@ from typing import Protocol
 
 from callfs.errors import AuthenticationFailed, NotSignedIn, PermissionDenied, RateLimited
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
-from callfs.web.browser_session import BrowserSessions, cookie_name, may_read_by_cookie
+from callfs.web.access.browser_session import BrowserSessions, cookie_name, may_read_by_cookie
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.request_head import RequestHead
-from callfs.web.rate_limit import RateLimiter
 from callfs.web.routing import Access
 
 ANONYMOUS = Principal("")
@@ -69,7 +69,7 @@ class ApiKeys:
         """
         Replace the keys after a configuration reload. The parameters are those of the constructor.
 
-        :param session_secrets: see :meth:`callfs.web.browser_session.BrowserSessions.replace`.
+        :param session_secrets: see :meth:`callfs.web.access.browser_session.BrowserSessions.replace`.
         """
         administrators = {ROOT_USER, *admins}
         named = [(user, key) for user, keys in users.items() for key in keys]

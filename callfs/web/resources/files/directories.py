@@ -18,7 +18,7 @@ from callfs.model import Principal
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, integer, text
 from callfs.web.query import Parameter
-from callfs.web.resources.cursors import decode_cursor, encode_cursor
+from callfs.web.resources.files.cursors import decode_cursor, encode_cursor
 from callfs.web.resources.parameters import parse_boolean, parse_integer, parse_integer_or_none
 from callfs.web.routing import route
 from callfs.web.semantics.representation import JSON, NDJSON, encode_entries, prefers

@@ -13,7 +13,7 @@ from callfs.errors import BadRequest, NotADirectory, PermissionDenied
 from callfs.fs.filesystem import MoveRequest
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions, Principal
-from callfs.web.resources.placement_options import PlacementValidator
+from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.semantics.dates import parse_rfc3339
 from callfs.web.semantics.representation import (
     MAX_STORED_HEADER_CHARACTERS,

@@ -32,16 +32,16 @@ from callfs.fs.links.use import LinkUse
 from callfs.fs.types import FoundLink
 from callfs.model import ByteRange, Inode, LinkKind, Principal
 from callfs.telemetry.metrics import LinkConsumption, Metrics
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Policy, Request, Response
-from callfs.web.page import link_page
 from callfs.web.query import Parameter
-from callfs.web.rate_limit import RateLimiter
-from callfs.web.resources import file_download
-from callfs.web.resources.directory_archive import archive_name, archive_response
+from callfs.web.resources.files import download as file_download
+from callfs.web.resources.files.directory_archive import archive_name, archive_response
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.routing import Access, route
 from callfs.web.semantics import conditional, ranges, representation
+from callfs.web.ui import link_page
 
 PATTERN = "/download/{token}"
 HTML = "text/html"

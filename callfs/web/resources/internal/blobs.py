@@ -28,7 +28,7 @@ from callfs.runtime.failure_log import log_failed
 from callfs.runtime.written_file import from_headers, set_written_path
 from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Policy, Request, Response
-from callfs.web.resources import file_download
+from callfs.web.resources.files import download
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import Access, route
 from callfs.web.semantics import digests, ranges
@@ -133,7 +133,7 @@ async def _read(backend: IBlobBackend, blob_id: str, request: Request) -> Respon
 def _content(reader: IBlobReader, headers: dict[str, str], request: Request) -> Response:
     parts = ranges.select(request.header("range"), reader.size)
     if parts is not None:
-        return file_download.partial_response(reader, headers, parts, reader.size, f"callfs-{request.request_id}")
+        return download.partial_response(reader, headers, parts, reader.size, f"callfs-{request.request_id}")
     body = BlobBody(reader, (ByteRange(0, reader.size),) if reader.size else ())
     return Response(headers=headers, body=body, policy=Policy.STORED)
 

@@ -7,13 +7,13 @@ from collections.abc import Callable, Mapping
 from klein import Klein
 
 from callfs.errors import NotFound, PermissionDenied
-from callfs.web.auth import bearer_token
-from callfs.web.browser_session import BrowserSessions, session_headers
+from callfs.web.access.auth import bearer_token
+from callfs.web.access.browser_session import BrowserSessions, session_headers
 from callfs.web.messages import Policy, Request, Response
-from callfs.web.page import INDEX_FILE, PageFile
 from callfs.web.routing import Access, route
 from callfs.web.semantics.conditional import ReadOutcome, evaluate_read
 from callfs.web.semantics.representation import JSON, prefers
+from callfs.web.ui import INDEX_FILE, PageFile
 
 HTML = "text/html"
 _NOT_FOUND_MESSAGE = "no resource at this URL; file paths begin with /v1/files/"

@@ -18,8 +18,8 @@ from callfs.fs.links.shared import link_id
 from callfs.fs.links.tokens import parse_token, token_hash
 from callfs.model import MAX_LINK_USES, Inode, Link, LinkKind, LinkTerms
 from callfs.telemetry.metrics import Metrics
+from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.messages import Request, Response
-from callfs.web.rate_limit import RateLimiter
 from callfs.web.resources.bodies import decode
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route

@@ -11,7 +11,7 @@ from callfs.fs.erasure.stripes import Stripes
 from callfs.fs.filesystem import Filesystem
 from callfs.model import DEFAULT_CONTENT_TYPE, ByteRange, ErasurePlacement, Inode, LocalPlacement
 from callfs.web.messages import BlobBody, Policy, Request, Response
-from callfs.web.resources import file_download
+from callfs.web.resources.files import download
 from callfs.web.resources.parameters import parse_integer_or_none
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, ranges
@@ -112,7 +112,7 @@ class ShardResource:
         shard = next((each for each in inode.blob.shards if each.index == index), None) if inode.blob else None
         if shard is None:
             raise ShardNotFound("the file has no shard with this index")
-        if (response := file_download.not_modified_response(request, inode, derived=True)) is not None:
+        if (response := download.not_modified_response(request, inode, derived=True)) is not None:
             return response
         headers = {
             "Content-Type": DEFAULT_CONTENT_TYPE,
@@ -126,8 +126,6 @@ class ShardResource:
         parts = ranges.select(request.header("range"), shard.size) if use_range else None
         reader = await self._filesystem.open_shard(shard)
         if parts is not None:
-            return file_download.partial_response(
-                reader, headers, parts, shard.size, f"callfs-{request.request_id}"
-            )
+            return download.partial_response(reader, headers, parts, shard.size, f"callfs-{request.request_id}")
         body = BlobBody(reader, (ByteRange(0, shard.size),) if shard.size else ())
         return Response(headers=headers, body=body, policy=Policy.STORED)

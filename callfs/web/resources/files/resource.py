@@ -18,16 +18,17 @@ from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text
 from callfs.web.query import Parameter
-from callfs.web.resources import file_download, file_patch
 from callfs.web.resources.bodies import decode, reject_body, reject_form
-from callfs.web.resources.directories import Listing
-from callfs.web.resources.directory_archive import archive_response
-from callfs.web.resources.directory_archive import is_requested as is_archive_requested
+from callfs.web.resources.files import download
+from callfs.web.resources.files import patch as file_patch
+from callfs.web.resources.files.directories import Listing
+from callfs.web.resources.files.directory_archive import archive_response
+from callfs.web.resources.files.directory_archive import is_requested as is_archive_requested
+from callfs.web.resources.files.placement_options import PARAMETERS as PLACEMENT
+from callfs.web.resources.files.placement_options import PlacementValidator
+from callfs.web.resources.files.shards import build_manifest
 from callfs.web.resources.parameters import parse_boolean
-from callfs.web.resources.placement_options import PARAMETERS as PLACEMENT
-from callfs.web.resources.placement_options import PlacementValidator
 from callfs.web.resources.responses import json_response
-from callfs.web.resources.shards import build_manifest
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, digests
 from callfs.web.semantics.representation import (
@@ -94,21 +95,18 @@ class FileResource:
             inode = await self._stat(request)
             if inode.is_directory:
                 return self._directory_head(request, inode)
-            return file_download.head_response(request, inode, self._instance_id, as_attachment=as_attachment)
+            return download.head_response(request, inode, self._instance_id, as_attachment=as_attachment)
         if conditional.is_conditional(request.headers):
             # Evaluate the preconditions before opening the content. If it is on another node, opening it would
             # start a needless transfer, or fail if that node is unreachable.
             inode = await self._stat(request)
-            if (
-                not inode.is_directory
-                and (response := file_download.not_modified_response(request, inode)) is not None
-            ):
+            if not inode.is_directory and (response := download.not_modified_response(request, inode)) is not None:
                 return response
         try:
             opened = await self._filesystem.open(request.principal, request.path, request.directory_expected)
         except NotAFile:
             return await self._list(request)
-        return file_download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
+        return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
 
     @route(router, PATTERN, methods=("POST",), parameters=CREATE_PARAMETERS)
     async def create(self, request: Request) -> Response:
@@ -216,9 +214,9 @@ class FileResource:
     async def _manifest(self, request: Request) -> Response:
         inode = await self._stat(request)
         manifest = build_manifest(inode, self._external_url, self._instance_id)
-        if (response := file_download.not_modified_response(request, inode, derived=True)) is not None:
+        if (response := download.not_modified_response(request, inode, derived=True)) is not None:
             return response
-        headers = validators(inode) | file_download.private_cache_headers(request)
+        headers = validators(inode) | download.private_cache_headers(request)
         return json_response(request, manifest, headers=headers)
 
     def _directory_head(self, request: Request, inode: Inode) -> Response:
@@ -234,9 +232,7 @@ class FileResource:
         )
         first = await listing.first_page()
         conditional.evaluate_read(request.headers, None, None)
-        headers = (
-            {"Content-Type": JSON} | common_headers(first.directory) | file_download.private_cache_headers(request)
-        )
+        headers = {"Content-Type": JSON} | common_headers(first.directory) | download.private_cache_headers(request)
         return Response(headers=headers, body=listing.json_array(first))
 
     async def _copy(

@@ -1,0 +1,1 @@
+"""Access to the API: authentication, browser sessions, CORS and rate limits."""

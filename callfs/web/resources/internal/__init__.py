@@ -1,0 +1,1 @@
+"""Routes under ``/v1/internal``, which peers and node commands call with the internal secret."""

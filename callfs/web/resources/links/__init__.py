@@ -1,0 +1,1 @@
+"""Routes for share links: ``/v1/links`` manages them, and ``/download`` serves them."""
