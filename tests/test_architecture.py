@@ -39,12 +39,12 @@ READS_FILES = "callfs.config.files"
 
 COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.server",
-    "callfs.cli.fsck",
-    "callfs.cli.metadata",
+    "callfs.cli.fsck.command",
+    "callfs.cli.metadata.commands",
     "callfs.cli.backups.backup",
     "callfs.cli.backups.restore",
-    "callfs.cli.backups.rebuild",
-    "callfs.cli.everyday.doctor",
+    "callfs.cli.fsck.rebuild",
+    "callfs.cli.doctor",
 )
 
 IMPURE_MODULES = {

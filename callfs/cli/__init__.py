@@ -45,9 +45,9 @@ from callfs.cli.output import os_error_text
 COMMANDS = {
     "server": ("callfs.cli.server", "server", "Run the daemon (the default command)."),
     "config": ("callfs.cli.config", "config", "Validate, show or create the configuration."),
-    "metadata": ("callfs.cli.metadata", "metadata", "Migrate the metadata to another store."),
+    "metadata": ("callfs.cli.metadata.commands", "metadata", "Migrate the metadata to another store."),
     "cluster": (
-        "callfs.cli.cluster",
+        "callfs.cli.cluster.commands",
         "cluster",
         "Manage the metadata cluster: join, status, remove, recover.",
     ),
@@ -56,12 +56,12 @@ COMMANDS = {
     "erasure": ("callfs.cli.erasure", "erasure", "Check and repair erasure-coded files."),
     "backup": ("callfs.cli.backups.backup", "backup", "Back up this node while it is running."),
     "restore": ("callfs.cli.backups.restore", "restore", "Restore this node from a backup."),
-    "fsck": ("callfs.cli.fsck", "fsck", "Check that metadata and content are consistent."),
-    "serve": ("callfs.cli.everyday.serve", "serve", "Start a server in a directory, with no configuration."),
-    "user": ("callfs.cli.everyday.user", "user", "Manage users and API keys: add, rotate, remove, list."),
-    "where": ("callfs.cli.everyday.where", "where", "Show where a file is stored, or which file owns a blob."),
-    "doctor": ("callfs.cli.everyday.doctor", "doctor", "Diagnose problems and suggest fixes."),
-    "completion": ("callfs.cli.everyday.completion", "completion", "Print a shell completion script."),
+    "fsck": ("callfs.cli.fsck.command", "fsck", "Check that metadata and content are consistent."),
+    "serve": ("callfs.cli.serve", "serve", "Start a server in a directory, with no configuration."),
+    "user": ("callfs.cli.user", "user", "Manage users and API keys: add, rotate, remove, list."),
+    "where": ("callfs.cli.where", "where", "Show where a file is stored, or which file owns a blob."),
+    "doctor": ("callfs.cli.doctor", "doctor", "Diagnose problems and suggest fixes."),
+    "completion": ("callfs.cli.completion", "completion", "Print a shell completion script."),
     "tls": ("callfs.cli.tls", "tls", "Create a certificate for testing."),
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""

@@ -7,7 +7,7 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from callfs.cli.config import init
-from callfs.cli.metadata_file import open_output
+from callfs.cli.metadata.export_file import open_output
 from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 

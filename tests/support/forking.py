@@ -34,10 +34,10 @@ CLOSE_SECONDS = 20.0
 
 PRELOADED = (
     "callfs.cli.server",
-    "callfs.cli.cluster",
+    "callfs.cli.cluster.commands",
     "callfs.cli.config",
-    "callfs.cli.fsck",
-    "callfs.cli.metadata",
+    "callfs.cli.fsck.command",
+    "callfs.cli.metadata.commands",
     "callfs.cli.node",
     "callfs.cli.replication",
     "callfs.daemon.service",

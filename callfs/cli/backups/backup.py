@@ -32,9 +32,9 @@ from callfs.cli.backups.generation import (
     blobs_of,
     generations,
 )
-from callfs.cli.metadata import CommandFailed, run_with_store
-from callfs.cli.metadata_file import Batches, open_input, open_output
+from callfs.cli.metadata.export_file import Batches, open_input, open_output
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import MetadataUnavailable

@@ -28,10 +28,11 @@ from callfs.cli.backups.generation import (
     select_backup,
 )
 from callfs.cli.backups.stale_wal import move_stale_wal_aside
-from callfs.cli.fsck import Disk, Options, Storage, check_all
-from callfs.cli.metadata import CommandFailed, import_batches, run_with_store
-from callfs.cli.metadata_file import Batches, open_input, validate_export
+from callfs.cli.fsck.command import Disk, Options, Storage, check_all
+from callfs.cli.metadata.commands import import_batches
+from callfs.cli.metadata.export_file import Batches, open_input, validate_export
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict

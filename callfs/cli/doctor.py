@@ -21,10 +21,10 @@ from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from callfs.cli.api_client import DaemonClient, DaemonFailure
-from callfs.cli.everyday.running_daemon import running_pid
-from callfs.cli.metadata import CommandFailed, run_with_store
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
+from callfs.cli.running_daemon import running_pid
+from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket

@@ -7,7 +7,8 @@ from typing import Any
 import click
 from twisted.python.threadpool import ThreadPool
 
-from callfs.cli.metadata import CommandFailed, run_with_store
+from callfs.cli.store_job import CommandFailed
+from callfs.cli.store_job import run_with_store
 from callfs.cli.options import config_option
 from callfs.cli.output import size_text, table
 from callfs.fs.placement.rules import backend_of

@@ -17,7 +17,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
-from callfs.cli.adoption import adopt
+from callfs.cli.fsck.adoption import adopt
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
@@ -129,7 +129,7 @@ async def check_disk(store: IMetadataStore, root: DataDirectory, config: Config,
     Verify that the data directory is the one registered in the store and that its disk is mounted.
 
     :raises RootUnusable: the directory is not the registered one, and adoption is impossible or was not requested.
-    :raises callfs.cli.adoption.NodeAlive: adoption was requested while the node is running with another directory.
+    :raises callfs.cli.fsck.adoption.NodeAlive: adoption was requested while the node is running with another directory.
     """
     instance_id = config.instance_discovery.instance_id
     registered = {instance.id: instance.root_id for instance in await store.instances()}
@@ -240,7 +240,7 @@ def fsck(
     options = Options(deep, repair, remove_lost, adopt_root, force, backend)
     loaded = load_configuration(config_path())
     if rebuild_metadata:
-        from callfs.cli.backups.rebuild import rebuild
+        from callfs.cli.fsck.rebuild import rebuild
 
         rebuild(loaded.config)
     config: Config = loaded.config

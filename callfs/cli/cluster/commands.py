@@ -11,8 +11,8 @@ import click
 import msgspec
 
 from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, DaemonFailure, run_or_exit, url_option
-from callfs.cli.cluster_recover import recover
-from callfs.cli.cluster_status import MemberView, NodeView, gather_view, parse_node_view, render_view
+from callfs.cli.cluster.recover import recover
+from callfs.cli.cluster.status import MemberView, NodeView, gather_view, parse_node_view, render_view
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.config.schema import Config
 

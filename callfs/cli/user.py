@@ -15,9 +15,9 @@ from typing import Any
 import click
 
 from callfs.cli.config import new_key
-from callfs.cli.everyday.running_daemon import reload_daemon
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import table
+from callfs.cli.running_daemon import reload_daemon
 from callfs.config.edit import CannotEdit, with_value
 from callfs.config.files import read_file, read_text
 from callfs.config.loader import LoadedConfig, load

@@ -1,0 +1,1 @@
+"""``callfs cluster``: membership, status and recovery of the metadata cluster."""

@@ -1,1 +1,0 @@
-"""Commands for routine operation: starting a server, managing users, locating files and diagnosing problems."""

@@ -1,0 +1,1 @@
+"""``callfs metadata``: export and import of the metadata store."""

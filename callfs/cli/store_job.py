@@ -1,0 +1,113 @@
+"""Runs a command against the configured metadata store, and reports its failure."""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any
+
+import click
+from twisted.internet.defer import Deferred
+from twisted.internet.task import react
+from twisted.python.threadpool import ThreadPool
+
+from callfs.cli.interrupt import exit_on_signals
+from callfs.cli.options import config_path, load_configuration
+from callfs.cli.output import os_error_text
+from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
+from callfs.config.schema import Config
+from callfs.daemon.metadata import tool_store
+from callfs.errors import CallFSError, StartupError
+from callfs.metadata.export.copy_store import ImportMismatch
+from callfs.metadata.export.reader import ExportUnreadable
+from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
+from callfs.metadata.raft.state_files import current_state, read_meta
+from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.runtime.file_owner import preserve_ownership
+
+FAILURE_STATUS = 1
+_BUSY_TIMEOUT_SECONDS = 10.0
+_THREADS = 2
+
+
+def describe_local_copy(data_dir: Path, node_id: str) -> str:
+    """
+    Describe the log position of this node's copy of the replicated metadata, which may lack recent changes.
+
+    :param data_dir: the value of ``raft.data_dir``.
+    :raises StoreUnusable: there is no copy, or the node has never been a member of a cluster.
+    """
+    path = current_state(data_dir)
+    if path is None:
+        raise StoreUnusable(f"there is no copy of the metadata in {data_dir}; start the daemon once")
+    meta = _read_snapshot_meta(path)
+    if not meta.membership.members:
+        raise StoreUnusable(
+            f"node {node_id} has no cluster metadata in {data_dir}; export on a node that 'callfs cluster status' "
+            "lists as a member"
+        )
+    return (
+        f"Using node {node_id}'s local copy of the metadata, up to entry {meta.index} of the cluster's log. "
+        "Later changes are not included; 'callfs cluster status' shows the leader's applied index."
+    )
+
+
+def _read_snapshot_meta(path: Path) -> SnapshotMeta:
+    file = DatabaseFile(path, read_only=True, busy_seconds=_BUSY_TIMEOUT_SECONDS)
+    try:
+        connection = file.reader(may_wait=True)
+        try:
+            return read_meta(connection)
+        finally:
+            connection.close()
+    except (sqlite3.Error, StateUnusable) as error:
+        raise StoreUnusable(f"cannot read the metadata copy {path}: {error}") from error
+
+
+Job = Callable[[IMetadataStore, Any, ThreadPool], Coroutine[Deferred[Any], Any, None]]
+"""The body of a command. It receives the store, the reactor and a thread pool."""
+
+
+class CommandFailed(Exception):
+    """A command failed. The message gives the cause and the remedy."""
+
+
+def run_with_store(command: str, job: Job, read_only: bool) -> None:
+    """
+    Run a command's job with the configured store, then exit with its status. The job must open the store.
+
+    :param command: the command as the user types it, without ``callfs``.
+    :param read_only: whether the job changes nothing, so that the daemon may keep running.
+    """
+    config: Config = load_configuration(config_path()).config
+    exit_on_signals(command)
+    with preserve_ownership(() if read_only else config.data_paths()):
+        react(lambda reactor: Deferred.fromCoroutine(_run_job(command, reactor, config, job, read_only)))
+
+
+async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_only: bool) -> None:
+    pool = ThreadPool(0, _THREADS, "callfs-metadata")
+    pool.start()
+    store = tool_store(config, reactor, pool, read_only=read_only)
+    try:
+        if config.raft_metadata and read_only:
+            click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
+        await job(store, reactor, pool)
+    except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, OSError) as error:
+        click.echo(f"callfs {command}: {_format_error(error)}", err=True)
+        sys.exit(FAILURE_STATUS)
+    finally:
+        await store.close()
+        pool.stop()
+
+
+def _format_error(error: Exception) -> str:
+    if isinstance(error, FileExistsError):
+        return f"{error.filename} already exists and was left unchanged"
+    if isinstance(error, OSError):
+        return os_error_text(error)
+    if isinstance(error, ExportUnreadable):
+        return f"cannot import this file: {error}"
+    return str(error)
