@@ -7,14 +7,12 @@ the commit. After the commit it is durable and never changes.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import Attribute, Interface, implementer
-
-from callfs.backends.write_next import WriteNext
 
 
 class Hasher(Protocol):
@@ -272,6 +270,16 @@ class ISeekingBackend(Interface):
         :raises BlobMissing: no blob with this ID and size exists.
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
+
+
+WriteNext = Callable[[str, int, int], Awaitable[int | bytes]]
+"""
+Wait for the next chunk, and have the process that received it write it to a file.
+
+The arguments are the path, the offset, and the maximum length of a chunk that may be written. The result is the
+number of bytes written, or the chunk itself if it was not written. An empty result marks the end of the input. When
+the call ends, even by cancellation, the other process has stopped writing.
+"""
 
 
 class IPartialUpload(Interface):

@@ -26,12 +26,12 @@ from callfs.daemon.node import build
 from callfs.daemon.process import on_hangup, on_repeated_stop_signal, prepare_reactor, raise_file_limit
 from callfs.daemon.readiness import ReadinessChecks
 from callfs.daemon.registration import register
+from callfs.daemon.reloading import apply_config
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.startup_checks import IdentityChecks
 from callfs.daemon.supervisor import supervisor_from_environment
 from callfs.daemon.workers.fork_server import ForkServer
 from callfs.daemon.workers.pool import build_process_model
-from callfs.daemon.workers.reloading import apply_config
 from callfs.errors import (
     CallFSError,
     CannotTakePart,

@@ -12,11 +12,10 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from callfs.backends.interfaces import CommittedBlob, Hasher, IPartialUpload, IPartialUploadStore
+from callfs.backends.interfaces import CommittedBlob, Hasher, IPartialUpload, IPartialUploadStore, WriteNext
 from callfs.backends.localfs.labels import current_file
 from callfs.backends.localfs.partial_file import PartialFile
 from callfs.backends.localfs.staged_file import Disk
-from callfs.backends.write_next import WriteNext
 from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.durable_files import make_directory, replace_durably

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import socket
 import struct
 from collections.abc import Callable
@@ -180,3 +181,13 @@ def connect(reactor: Any, connection: socket.socket, channel: Channel) -> None:
 
 def _no_reply_error() -> MetadataUnavailable:
     return MetadataUnavailable("another process of this node didn't respond")
+
+
+def pack(*values: object) -> bytes:
+    """Serialize values, such as the configuration, for another process of this node."""
+    return pickle.dumps(values)
+
+
+def unpack(data: bytes) -> Any:
+    """Deserialize the values that another process of this node passed to :func:`pack`."""
+    return pickle.loads(data)  # noqa: S301 - no one else has this socket # nosec B301

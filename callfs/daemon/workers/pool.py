@@ -16,14 +16,13 @@ from callfs.config.rules import worker_count
 from callfs.config.schema import AUTO, Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.workers.bucket import initial_bucket_events, publish_bucket_events
-from callfs.daemon.workers.channel import Channel, connect
+from callfs.daemon.workers.channel import Channel, connect, pack
 from callfs.daemon.workers.connections import HandoffConnection
 from callfs.daemon.workers.datagrams import DelegatedPort
 from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
 from callfs.daemon.workers.fork_server import ForkServer, extra_modules, reap
 from callfs.daemon.workers.main_process import MainProcessModel
 from callfs.daemon.workers.processes import ProcessModel, ServedNode
-from callfs.daemon.workers.reloading import pack
 from callfs.daemon.workers.staged_cleanup import collect_staged_blobs, schedule_cleanup
 from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, with_connections
 from callfs.errors import MetadataUnavailable, StartupError

@@ -243,7 +243,7 @@ class _RemoteBody(BodyStream):
             self.received(forwarded.body, last=True)
 
     async def write_next(self, path: str, offset: int, max_bytes: int) -> int | bytes:
-        """See :data:`callfs.backends.write_next.WriteNext`."""
+        """See :data:`callfs.backends.interfaces.WriteNext`."""
         if self._cancelled is not None:
             raise self._cancelled
         if not (self.complete or self._chunks or self._error):

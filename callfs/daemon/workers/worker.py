@@ -20,16 +20,16 @@ from callfs.config.schema import Config
 from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
 from callfs.daemon.process import prepare_reactor, raise_file_limit
+from callfs.daemon.reloading import apply_config
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
 from callfs.daemon.workers.bucket import apply_bucket_event
-from callfs.daemon.workers.channel import Channel, connect
+from callfs.daemon.workers.channel import Channel, connect, unpack
 from callfs.daemon.workers.cluster import replicated_store, shared_locks
 from callfs.daemon.workers.connections import ConnectionReceiver
 from callfs.daemon.workers.datagrams import serve_port
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
-from callfs.daemon.workers.reloading import apply_config, unpack
 from callfs.daemon.workers.requests import RequestForwarder
 from callfs.daemon.workers.semaphore import RemoteSemaphore
 from callfs.daemon.workers.stores import StoreShare, uses_database_server, with_connections

@@ -29,7 +29,7 @@ class WritingSource(Protocol):
     """A body held by another process of this node, which can write it directly to a file."""
 
     async def write_next(self, path: str, offset: int, max_bytes: int) -> int | bytes:
-        """See :data:`callfs.backends.write_next.WriteNext`."""
+        """See :data:`callfs.backends.interfaces.WriteNext`."""
 
 
 async def append_body(

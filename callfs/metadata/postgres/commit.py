@@ -25,7 +25,7 @@ import psycopg
 
 from callfs.errors import CallFSError
 from callfs.metadata.commands import Command
-from callfs.metadata.postgres.lookup import Connection
+from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.pool import Attempt
 from callfs.metadata.postgres.statements import Statement, execute_statements
 from callfs.metadata.postgres.transaction import Lock, NeedsTreeLock, decide, initial_lock

@@ -13,7 +13,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from callfs.metadata.decisions.effects import ChangeInode, DetachTree, Effect, SetForeignCount, TouchDirectory
-from callfs.metadata.postgres.lookup import IN_DIRECTORY, adapt_sql
+from callfs.metadata.postgres.connection import adapt_sql
+from callfs.metadata.postgres.lookup import IN_DIRECTORY
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import inode_values

@@ -33,8 +33,8 @@ from callfs.metadata.decisions.effects import (
     SetStoreId,
     UseLink,
 )
+from callfs.metadata.postgres.connection import adapt_sql
 from callfs.metadata.postgres.directories import CHANGE_INODE
-from callfs.metadata.postgres.lookup import adapt_sql
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (

@@ -11,7 +11,7 @@ from callfs import paths
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.export.format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
 from callfs.metadata.postgres import lookup, tree
-from callfs.metadata.postgres.lookup import Connection, adapt_sql
+from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.queries import snapshot
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.pages import PAGE_ROWS, queue_pages

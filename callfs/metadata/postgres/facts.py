@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from callfs.metadata.decisions.facts import InstanceUsage
 from callfs.metadata.postgres import lookup, queries
+from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.directories import ObservedInode
 from callfs.metadata.postgres.errors import ConcurrentUpdate
 from callfs.metadata.postgres.export import LOCKED_IMPORT
-from callfs.metadata.postgres.lookup import Connection, adapt_sql
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import LOCAL_KIND, instance_from_row, link_from_row, replication_from_row
 from callfs.model import Inode, Instance, Link, Replication

@@ -6,31 +6,17 @@ Each lookup is a single statement and therefore sees one consistent snapshot, ev
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Any
 
-import psycopg
-
 from callfs import paths
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.postgres.connection import Connection, Row
 from callfs.metadata.sql.rows import INLINE_KIND, inode_from_row
 from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID, Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ
 
 # ruff: noqa: S608 -- statements are built only from constants
-
-Connection = psycopg.Connection[tuple[Any, ...]]
-Row = Sequence[Any]
-
-_TABLES = re.compile(
-    r"\b(store|inodes|blobs|contents|links|garbage|condemned|instances|replications|applied_commands)\b(?!\.)"
-)
-
-
-def adapt_sql(text: str) -> str:
-    """Adapt a statement shared by the SQL stores to psycopg's placeholders and this store's table names."""
-    return _TABLES.sub(r"callfs_\1", text).replace("?", "%s")
 
 
 IN_DIRECTORY = "parent_id::text = %s::uuid::text"

@@ -10,7 +10,7 @@ import psycopg
 
 from callfs.ids import TokenBytes, new_store_id
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.postgres.lookup import Connection
+from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.queries import is_empty
 from callfs.metadata.upgrade_progress import UpgradeProgress
 

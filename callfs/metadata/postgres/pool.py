@@ -23,9 +23,9 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 from twisted.python.threadpool import ThreadPool
 
+from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString
 from callfs.metadata.postgres.errors import Cancelled, NotPrimary, is_read_only_server
-from callfs.metadata.postgres.lookup import Connection
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.threads import ThreadRunner
 

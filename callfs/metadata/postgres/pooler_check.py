@@ -10,8 +10,8 @@ import psycopg
 from twisted.logger import Logger
 
 from callfs.metadata.interfaces import StoreUnusable
+from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.errors import Cancelled
-from callfs.metadata.postgres.lookup import Connection
 from callfs.metadata.postgres.pool import Attempt
 
 NO_SESSIONS = (

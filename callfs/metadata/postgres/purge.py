@@ -13,9 +13,10 @@ from typing import Any
 
 from callfs.metadata.commands import ClearImport, Purged, TakeApart
 from callfs.metadata.decisions.effects import Retention
+from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.effects import DROP_CONTENTS, UNLINK, detach_blobs, queue_for_deletion
 from callfs.metadata.postgres.export import LOCKED_IMPORT
-from callfs.metadata.postgres.lookup import IN_DIRECTORY, Connection, adapt_sql
+from callfs.metadata.postgres.lookup import IN_DIRECTORY
 from callfs.metadata.postgres.statements import Statement, execute_statements
 from callfs.metadata.sql import statements as sql
 from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID

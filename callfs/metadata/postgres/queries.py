@@ -15,7 +15,7 @@ from typing import Any
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import ReplicationBacklog, StoreStatistics
 from callfs.metadata.postgres import lookup, tree
-from callfs.metadata.postgres.lookup import Connection, adapt_sql
+from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     ERASURE_KIND,

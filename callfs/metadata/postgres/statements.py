@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import psycopg
 
+from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.errors import ConcurrentUpdate
-from callfs.metadata.postgres.lookup import Connection
 
 # ruff: noqa: S608 -- statements are built only from constants
 

@@ -20,10 +20,10 @@ from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, Unfinished
 from callfs.metadata.postgres import queries
 from callfs.metadata.postgres.apply import CommandExecutor
 from callfs.metadata.postgres.commit import prune_applied
+from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString
 from callfs.metadata.postgres.errors import error_text, is_transient_connect_failure, lost_connection
 from callfs.metadata.postgres.export import Export
-from callfs.metadata.postgres.lookup import Connection
 from callfs.metadata.postgres.migrations import Opened, migrations, prepare
 from callfs.metadata.postgres.pool import Attempt, ConnectionPool
 from callfs.metadata.postgres.pooler_check import check_sessions

@@ -63,10 +63,10 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.postgres import lookup, queries
+from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.directories import DirectoryChanges, ObservedInode
 from callfs.metadata.postgres.effects import EFFECTS
 from callfs.metadata.postgres.facts import PostgresFacts
-from callfs.metadata.postgres.lookup import Connection, adapt_sql
 from callfs.metadata.postgres.purge import clear_import, purge_removed
 from callfs.metadata.postgres.statements import Statement, execute_statements
 from callfs.metadata.sql import statements as sql

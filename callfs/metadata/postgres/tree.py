@@ -12,7 +12,8 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from callfs import paths
-from callfs.metadata.postgres.lookup import BLOB, COLUMNS, DOWN, DOWN_FROM, Connection, path_segments
+from callfs.metadata.postgres.connection import Connection
+from callfs.metadata.postgres.lookup import BLOB, COLUMNS, DOWN, DOWN_FROM, path_segments
 from callfs.metadata.sql.rows import inode_from_row
 from callfs.metadata.sql.walk import Entry, pending_siblings, walk
 from callfs.model import ROOT_INODE_ID, Inode

@@ -22,8 +22,9 @@ from callfs.metadata.interfaces import IMetadataStore, StoredFile, StoreUnusable
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.activity import WriterActivity
-from callfs.metadata.sqlite.database_file import DatabaseFile, FileLock
+from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, has_free_pages
+from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal

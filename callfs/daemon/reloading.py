@@ -8,6 +8,7 @@ from typing import Any
 from callfs.config.schema import Config
 from callfs.daemon.node import Node, site_settings
 from callfs.daemon.settings import encode_secrets, load_keys
+from callfs.daemon.workers.channel import pack, unpack
 
 
 def apply_config(node: Node, config: Config) -> None:
@@ -25,11 +26,5 @@ def apply_config(node: Node, config: Config) -> None:
         site.settings = site_settings(config)
 
 
-def pack(*values: object) -> bytes:
-    """Serialize values, such as the configuration, for another process of this node."""
-    return pickle.dumps(values)
 
 
-def unpack(data: bytes) -> Any:
-    """Deserialize the values that another process of this node passed to :func:`pack`."""
-    return pickle.loads(data)  # noqa: S301 - no one else has this socket # nosec B301
