@@ -7,10 +7,9 @@ from typing import Any
 import click
 from twisted.python.threadpool import ThreadPool
 
-from callfs.cli.store_job import CommandFailed
-from callfs.cli.store_job import run_with_store
 from callfs.cli.options import config_option
 from callfs.cli.output import size_text, table
+from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.fs.placement.rules import backend_of
 from callfs.ids import is_blob_id
 from callfs.metadata.interfaces import IMetadataStore

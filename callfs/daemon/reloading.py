@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import pickle  # nosec B403
-from typing import Any
-
 from callfs.config.schema import Config
 from callfs.daemon.node import Node, site_settings
 from callfs.daemon.settings import encode_secrets, load_keys
-from callfs.daemon.workers.channel import pack, unpack
 
 
 def apply_config(node: Node, config: Config) -> None:
@@ -24,7 +20,3 @@ def apply_config(node: Node, config: Config) -> None:
     node.limits.auth_failures.replace(limits.auth_failures / 60, limits.auth_failures)
     for site in (node.site, node.metrics_site):
         site.settings = site_settings(config)
-
-
-
-

@@ -322,7 +322,9 @@ class Filesystem:
         await namespace.unlock_path(self._context, principal, path, token)
 
     async def locks(self) -> Sequence[WriteLock]:
-        """Return all locks. :func:`callfs.metadata.decisions.tree.write_locks.locks_on` selects those of one file."""
+        """
+        Return all locks. :func:`callfs.metadata.decisions.tree.write_locks.locks_on` selects those of one file.
+        """
         return await namespace.write_locks(self._context)
 
     async def issue_link(self, principal: Principal, path: str, expiry_seconds: int) -> IssuedLink:

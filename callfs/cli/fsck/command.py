@@ -129,7 +129,8 @@ async def check_disk(store: IMetadataStore, root: DataDirectory, config: Config,
     Verify that the data directory is the one registered in the store and that its disk is mounted.
 
     :raises RootUnusable: the directory is not the registered one, and adoption is impossible or was not requested.
-    :raises callfs.cli.fsck.adoption.NodeAlive: adoption was requested while the node is running with another directory.
+    :raises callfs.cli.fsck.adoption.NodeAlive: adoption was requested while the node is running with another
+        directory.
     """
     instance_id = config.instance_discovery.instance_id
     registered = {instance.id: instance.root_id for instance in await store.instances()}

@@ -23,8 +23,7 @@ from callfs.backends.localfs.labels import Label, read_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.stale_wal import move_stale_wal_aside
-from callfs.cli.store_job import CommandFailed
-from callfs.cli.store_job import run_with_store
+from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict, InvalidPath

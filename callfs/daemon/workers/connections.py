@@ -106,7 +106,9 @@ class HandoffConnection(Protocol):
             self._local_protocol.close_gracefully()
 
     def abort(self) -> None:
-        """See :class:`callfs.web.http.tls_negotiator.SiteConnection`. A worker enforces the same deadline itself."""
+        """
+        See :class:`callfs.web.http.tls_negotiator.SiteConnection`. A worker enforces the same deadline itself.
+        """
         if self._local_protocol is not None:
             self._local_protocol.abort()
 

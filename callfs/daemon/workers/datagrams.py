@@ -57,7 +57,10 @@ class DelegatedPort(DatagramProtocol):
 
 
 class _RemoteConnection:
-    """A placeholder :class:`callfs.web.http.tls_negotiator.SiteConnection` for a connection that a worker owns and closes."""
+    """
+    A placeholder :class:`callfs.web.http.tls_negotiator.SiteConnection` for a connection that a worker owns and
+    closes.
+    """
 
     def close_gracefully(self) -> None:
         """Do nothing: the worker is notified separately."""

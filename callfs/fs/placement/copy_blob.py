@@ -11,10 +11,10 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IBlobReader, IPartialUpload, IStagedBlob
 from callfs.errors import PeerUnavailable
-from callfs.fs.erasure.content import begin_coded, open_coded
-from callfs.fs.context import StorageContext
-from callfs.fs.erasure.interfaces import CodedBlob
 from callfs.fs.content.read import AllCopiesMissing, Unreadable, open_copy, readable_copies
+from callfs.fs.context import StorageContext
+from callfs.fs.erasure.content import begin_coded, open_coded
+from callfs.fs.erasure.interfaces import CodedBlob
 from callfs.ids import new_blob_id
 from callfs.model import BlobRef, ErasurePlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout

@@ -88,7 +88,8 @@ async def relocate_copies(
     :raises callfs.errors.PermissionDenied: the file now belongs to another user.
     :raises callfs.errors.Conflict: the content is replaced faster than it can be copied.
     :raises callfs.fs.content.read.Unreadable: no copy is readable.
-    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.placement.copy_blob.copy_blob` and the metadata store.
+    :raises callfs.errors.CallFSError: as for :func:`callfs.fs.placement.copy_blob.copy_blob` and the metadata
+        store.
     """
     found: Inode | None = inode
     for _ in range(MAX_RELOCATION_ATTEMPTS):

@@ -2,7 +2,8 @@
 Writes a command's changes to directories that other commands may be changing concurrently.
 
 The count of foreign entries in each directory shows whether a tree belongs to a single user (see
-:mod:`callfs.metadata.decisions.tree.foreign_entries`), and no lock covers a whole tree. Every row that a command's count
+:mod:`callfs.metadata.decisions.tree.foreign_entries`), and no lock covers a whole tree. Every row that a command's
+count
 depends on is therefore written, or at least locked, under a guard: its parent, its owner and whether its count is 0
 must match what the decision saw. Rows are processed in ID order to avoid deadlocks.
 """

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from callfs.metadata.decisions.facts import InstanceUsage
 from callfs.metadata.postgres import lookup, queries
-from callfs.metadata.postgres.connection import Connection, adapt_sql
+from callfs.metadata.postgres.connection import Connection, Row, adapt_sql
 from callfs.metadata.postgres.directories import ObservedInode
 from callfs.metadata.postgres.errors import ConcurrentUpdate
 from callfs.metadata.postgres.export import LOCKED_IMPORT
@@ -80,7 +80,7 @@ class PostgresFacts:
         for number, path in enumerate(both):
             self._cache_chain(path, [row for row in rows if row[-1] == number])
 
-    def _cache_chain(self, path: str, rows: Sequence[lookup.Row]) -> None:
+    def _cache_chain(self, path: str, rows: Sequence[Row]) -> None:
         self.seen |= {row[0]: ObservedInode(row[1], row[5], row[-2]) for row in rows}
         self._chains[path] = lookup.chain_from_rows(rows)
 

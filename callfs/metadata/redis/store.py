@@ -153,7 +153,8 @@ class RedisStore(StoreReads):
         """
         Apply a command. The change is stored when the Deferred fires.
 
-        Conflicting commands from this node are applied in submission order (see ``callfs.metadata.command_scheduler``).
+        Conflicting commands from this node are applied in submission order (see
+        ``callfs.metadata.command_scheduler``).
         A canceled command may still have been applied.
         """
         commands, pool = self._commands, self._pool
