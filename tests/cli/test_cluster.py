@@ -25,8 +25,9 @@ from tests.support.ports import free_port
 
 _PATIENT = """
 import sys
-from callfs.cli import cluster, main
-cluster.STATUS_SECONDS = 600.0
+from callfs.cli import main
+from callfs.cli.cluster import commands
+commands.STATUS_TIMEOUT_SECONDS = 600.0
 main(sys.argv[1:])
 """
 """The program, which waits for a silent daemon for ten minutes instead of some seconds."""
@@ -51,7 +52,7 @@ class TestJoin:
         with played(lambda _: {"status": "joined", "leader_id": "n1"}) as leader:
             status, out, err = run(as_node(tmp_path), "cluster", "join", "--leader", leader.url)
         assert (status, err) == (0, "")
-        assert out.startswith("Node n3 belongs to the cluster that node n1 leads. ")
+        assert out.startswith("Node n3 has joined the cluster led by node n1. ")
         joining = {"node_id": "n3", "raft_addr": "10.0.0.3:7000", "api_endpoint": "http://n3.example:8443"}
         assert leader.asked == [Asked("POST", JOIN, f"Bearer {SECRET}", joining)]
 
@@ -67,7 +68,7 @@ class TestJoin:
         with played(lambda _: {"status": "joined", "leader_id": None}) as leader:
             status, out, _ = run(as_node(tmp_path), "cluster", "join", "--leader", leader.url, *arguments)
         assert status == 0
-        assert out.startswith("Node n4 belongs to the cluster that a node that is just being elected leads.")
+        assert out.startswith("Node n4 has joined the cluster led by a node that is still being elected.")
         (asked,) = leader.asked
         assert asked.authorization == "Bearer another-internal-secret"
         assert list(asked.body.values()) == list(given.values())[:3]
@@ -83,7 +84,10 @@ class TestJoin:
                 refusal(409, "CONFLICT", "another node answers at this address", reason="node"),
                 "another node answers",
             ),
-            (refusal(401, "AUTHENTICATION_FAILED", "no"), "auth.internal_proxy_secret is the same on all nodes"),
+            (
+                refusal(401, "AUTHENTICATION_FAILED", "no"),
+                "auth.internal_proxy_secret must be the same on all nodes",
+            ),
             (refusal(503, "METADATA_UNAVAILABLE", "there is no leader"), "there is no leader"),
             (refusal(404, "NOT_FOUND", "its metadata_store.type isn't raft"), "isn't raft"),
         ],
@@ -105,7 +109,7 @@ class TestJoin:
         url = f"http://127.0.0.1:{free_port()}"
         status, _, err = run(as_node(tmp_path), "cluster", "join", "--leader", url)
         assert status == 1
-        assert f"the daemon at {url} can't be asked" in err
+        assert f"cannot reach the daemon at {url}" in err
         assert run(as_node(tmp_path), "cluster", "join", "--leader", "ftp://n1")[0] == 1
 
 
@@ -113,8 +117,8 @@ class TestChanges:
     @pytest.mark.parametrize(
         ("command", "said"),
         [
-            ("remove", "Node n2 doesn't belong to the cluster. Its members are: n1, n3.\n"),
-            ("transfer-leader", "Node n2 leads the cluster.\n"),
+            ("remove", "Node n2 is not a member of the cluster. Current members: n1, n3.\n"),
+            ("transfer-leader", "Node n2 is the leader.\n"),
         ],
     )
     def test_done(self, tmp_path: Path, command: str, said: str) -> None:
@@ -286,7 +290,7 @@ class TestStatus:
         assert out.splitlines()[4].split()[:-1] == (
             ["n3", "unreachable", "-", "2.5", "s", "100", "-", "-", "20", "10.0.0.3:7000"]
         )
-        assert "! node n3 doesn't answer: the daemon at http://" in out
+        assert "! node n3 is not responding: cannot reach the daemon at http://" in out
 
     def test_a_node_that_was_never_heard(self, trio: Trio, tmp_path: Path) -> None:
         """A leader that hasn't heard from it since its election knows nothing of its log."""
@@ -305,7 +309,7 @@ class TestStatus:
         assert out.startswith("Cluster c1, leader unknown, term 5\n")
         assert out.splitlines()[3].split()[:4] == ["n2", "pre_candidate", "5", "-"]
         assert "! no leader is known" in out
-        assert "! node n2 has no raft connection to n1: its certificate has expired" in out
+        assert "! node n2 has no Raft connection to n1: its certificate has expired" in out
 
     @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
     def test_interrupted(self, trio: Trio, tmp_path: Path, number: int) -> None:
@@ -344,10 +348,18 @@ class TestStatus:
     @pytest.mark.parametrize(
         ("changes", "role", "said"),
         [
-            ({"stopped_because": "its disk failed"}, "stopped", "node n2 takes no part any more: its disk failed"),
-            ({"removed": True}, "removed", "node n2 was told that it is removed"),
-            ({"disk_full": True}, "follower", "node n2 has no room left"),
-            ({"cluster_id": "c2", "term": 99}, "follower", "node n2 says that it belongs to another cluster (c2)"),
+            (
+                {"stopped_because": "its disk failed"},
+                "stopped",
+                "node n2 has stopped participating: its disk failed",
+            ),
+            ({"removed": True}, "removed", "node n2 reports that it has been removed"),
+            ({"disk_full": True}, "follower", "node n2 has no space left"),
+            (
+                {"cluster_id": "c2", "term": 99},
+                "follower",
+                "node n2 reports that it belongs to a different cluster (c2)",
+            ),
         ],
     )
     def test_findings(self, trio: Trio, tmp_path: Path, changes: dict[str, Any], role: str, said: str) -> None:
@@ -364,20 +376,23 @@ class TestStatus:
         trio.answers["n1"]["peers"][0]["other_disk"] = True
         status, out, _ = trio.status(tmp_path)
         assert status == 1
-        assert "! node n2 answers from another disk than it joined with" in out
+        assert "! node n2 does not count toward the quorum because its disk has changed since it joined" in out
 
     def test_another_node_answers(self, trio: Trio, tmp_path: Path) -> None:
         """A URL that belongs to another node isn't taken for the member's."""
         trio.answers["n2"]["node_id"] = "n3"
         status, out, _ = trio.status(tmp_path)
-        assert (status, "! node n2 doesn't answer: at http://" in out) == (1, True)
+        assert (status, "! node n2 is not responding: a different node, n3, responded at http://" in out) == (
+            1,
+            True,
+        )
 
     def test_a_node_that_was_never_joined(self, trio: Trio, tmp_path: Path) -> None:
         """It says what it waits for."""
         trio.answers["n1"].update(cluster_id="", members=[], peers=[], role="follower", leader_id=None)
         status, out, _ = trio.status(tmp_path)
         assert status == 1
-        assert "! node n1 belongs to no cluster yet" in out
+        assert "! node n1 has not joined a cluster yet" in out
 
     @pytest.mark.parametrize("answer", [{}, [], {"node_id": "n1"}, None])
     def test_an_answer_of_another_version(self, tmp_path: Path, answer: object) -> None:
@@ -385,7 +400,7 @@ class TestStatus:
         with played(lambda _: answer) as daemon:
             status, _, err = run(as_node(tmp_path), "cluster", "status", "--url", daemon.url)
         assert status == 1
-        assert f"what {daemon.url} answers can't be understood" in err
+        assert f"invalid response from {daemon.url}" in err
 
     def test_terminals_are_safe(self, trio: Trio, tmp_path: Path) -> None:
         """What a node says can't move the cursor."""

@@ -82,10 +82,10 @@ class TestRecover:
         assert status == 1
         assert "Nothing was changed" in err
         assert CONFIRMED in err
-        assert "Its log ends with entry 20 of term 2; up to entry 15 it knows that a majority agreed." in out
-        assert "the others were: n1 (10.0.0.1:7000), n2 (10.0.0.2:7000)." in out
+        assert "Its log ends with entry 20 of term 2; entries up to 15 are known to be committed." in out
+        assert "other members: n1 (10.0.0.1:7000), n2 (10.0.0.2:7000)." in out
         assert "are lost" in out
-        assert "must never run again with the raft.data_dir that they have" in out
+        assert "Never start the other nodes with their existing raft.data_dir" in out
         assert stored(folder) == before
 
     def test_confirmed(self, folder: Path, tmp_path: Path) -> None:
@@ -110,7 +110,7 @@ class TestRecover:
         after = stored(folder)
         status, _, err = run(config, "cluster", "recover", CONFIRMED)
         assert status == 1
-        assert "node n3 is the only voter of its cluster already" in err
+        assert "node n3 is already the only voter of its cluster" in err
         assert stored(folder) == after
 
     def test_while_the_daemon_runs(self, folder: Path, tmp_path: Path) -> None:
@@ -131,15 +131,15 @@ class TestRecover:
     def test_warnings(self, folder: Path, tmp_path: Path) -> None:
         """A node that didn't count in its cluster, or lost its log, says so."""
         config = as_node(tmp_path, data_dir=str(folder))
-        assert "This node is no voter of that cluster" in run(config, "cluster", "recover")[1]
+        assert "This node is not a voter of that cluster" in run(config, "cluster", "recover")[1]
         for path in folder.glob("log.sqlite3*"):
             path.unlink()
-        assert "The log of this node is gone" in run(config, "cluster", "recover")[1]
+        assert "This node's log is missing" in run(config, "cluster", "recover")[1]
         assert not list(folder.glob("log.sqlite3*"))
         log = LogFile(folder, "n3")
         log.open(secrets.token_bytes)
         log.close()
-        assert "doesn't fit its state" in run(config, "cluster", "recover")[1]
+        assert "does not match its state" in run(config, "cluster", "recover")[1]
 
     def test_nothing_there(self, tmp_path: Path) -> None:
         """A node that belongs to no cluster is refused, and no folder is made."""
@@ -198,7 +198,7 @@ class TestTheStore(SingleLogBinding, TestCase):
         status, out, err = run(as_node(folder, data_dir=str(folder)), "cluster", "recover", CONFIRMED)
         assert (status, err) == (0, "")
         assert "Its log ends with entry 2 of term 1" in out
-        assert "The log of this node is gone" in out
+        assert "This node's log is missing" in out
         found = stored(folder).saved
         assert found.point == SnapshotMeta(2, 1, OLD)
         assert [entry.index for entry in found.entries] == [3]

@@ -75,7 +75,7 @@ class TestShow:
         assert '  level: "debug"  # environment CALLFS_LOG__LEVEL' in out
         assert f'  format: "console"  # {terminal.folder}/config.json' in out
         assert "  max_connections: 10000  # default" in out
-        assert f'  workers: "auto"  # default; {min(usable_cores(), 8)} here' in out
+        assert f'  workers: "auto"  # default; {min(usable_cores(), 8)} on this machine' in out
         assert not any(secret in out for secret in AUTH.values())
 
     def test_invalid(self, terminal: Terminal) -> None:
@@ -132,7 +132,7 @@ class TestInit:
     def test_usable(self, terminal: Terminal) -> None:
         """What is written is valid as it is, has its data beside it, and is for its owner's eyes only."""
         status, out, _ = terminal.run("config", "init", "--directory", "a/b")
-        assert (status, out) == (0, "Wrote a/b/config.yaml, with a key for the user admin in it.\n")
+        assert (status, out) == (0, "Wrote a/b/config.yaml. It contains the API key for the user admin.\n")
         assert stat.S_IMODE(os.stat("a/b/config.yaml").st_mode) == 0o600
         result = CliRunner().invoke(main, ["config", "show", "-c", "a/b/config.yaml"])
         assert result.exit_code == 0, result.stderr
@@ -165,7 +165,7 @@ class TestInit:
         """A configuration that is there stays."""
         Path("config.yaml").write_text("mine")
         status, _, err = terminal.run("config", "init")
-        assert (status, err) == (1, "config.yaml is there already and stays as it is.\n")
+        assert (status, err) == (1, "config.yaml already exists and was left unchanged.\n")
         assert Path("config.yaml").read_text() == "mine"
 
     def test_impossible_place(self, terminal: Terminal) -> None:

@@ -103,7 +103,7 @@ def test_users_elsewhere(tmp_path: Path) -> None:
     path.write_text(text)
     in_file = callfs("user", "add", "bob", "-c", str(path))
     assert (in_file.returncode, in_file.stdout) == (1, "")
-    assert "is in the file users.json" in in_file.stderr
+    assert "is stored in the file users.json" in in_file.stderr
     assert path.read_text() == text
 
 
@@ -122,9 +122,9 @@ def test_where(daemon: Daemon) -> None:
     (blob,) = (daemon.root / "blobs").glob("*/*")
     for name in ("/d/f", blob.name):
         said = command(daemon, "where", name).stdout
-        assert said.startswith("/d/f: 7 B, of alice\n")
+        assert said.startswith("/d/f: 7 B, owned by alice\n")
         assert re.search(rf"^{blob.name} +localfs +node-1 +{daemon.origin}$", said, re.MULTILINE)
-    assert "there is no /x" in command(daemon, "where", "/x", status=1).stderr
+    assert "/x does not exist" in command(daemon, "where", "/x", status=1).stderr
     assert "directory" in command(daemon, "where", "/d", status=1).stderr
 
 
@@ -134,7 +134,7 @@ def test_doctor(daemon: Daemon) -> None:
     daemon.terminate()
     daemon.write_config({"server": {"min_free_bytes": "8192TiB"}})
     said = command(daemon, "doctor", status=1).stdout
-    assert "make room" in said
+    assert "free up space" in said
     assert "systemctl start callfs" in said
 
 
@@ -182,7 +182,7 @@ def test_serve_where_another_program_listens(tmp_path: Path, taken_port: int) ->
     """It says at once how to choose another address."""
     done = callfs("serve", "--listen", f"127.0.0.1:{taken_port}", str(tmp_path / "node"))
     assert done.returncode == 1
-    assert f"something listens on 127.0.0.1:{taken_port} already" in done.stderr
+    assert f"127.0.0.1:{taken_port} is already in use" in done.stderr
     assert "--listen" in done.stderr
 
 

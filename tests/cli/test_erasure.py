@@ -31,15 +31,21 @@ class TestErasure(CommandCase):
 
     async def test_whole(self) -> None:
         """Nothing is missing, and a repair orders nothing."""
-        assert (await self.run_command("erasure", "status"))[:2] == (0, "1 files in shards, 0 of them lack some.\n")
-        answer = "1 files in shards, 0 of them lack some, 0 repairs ordered now.\n"
+        assert (await self.run_command("erasure", "status"))[:2] == (
+            0,
+            "1 erasure-coded files, 0 with missing shards.\n",
+        )
+        answer = "1 erasure-coded files, 0 with missing shards, 0 repairs queued.\n"
         assert (await self.run_command("erasure", "repair"))[:2] == (0, answer)
 
     async def test_shards_are_missing(self) -> None:
         """The status counts the file; the repair orders just these shards."""
         lost = await self.lose(2)
-        assert (await self.run_command("erasure", "status"))[:2] == (1, "1 files in shards, 1 of them lack some.\n")
-        answer = "1 files in shards, 1 of them lack some, 1 repairs ordered now.\n"
+        assert (await self.run_command("erasure", "status"))[:2] == (
+            1,
+            "1 erasure-coded files, 1 with missing shards.\n",
+        )
+        answer = "1 erasure-coded files, 1 with missing shards, 1 repairs queued.\n"
         assert (await self.run_command("erasure", "repair"))[:2] == (0, answer)
         (entry,) = await self.store.replications(2**62, NODE)
         assert entry.order.target == DamagedShards(tuple(shard.id for shard in lost))
@@ -50,7 +56,10 @@ class TestErasure(CommandCase):
         status, out, _ = await self.run_command("erasure", "status")
         assert (status, out.splitlines()) == (
             1,
-            ["1 files in shards, 0 of them lack some.", "1 others have shards on nodes that don't answer."],
+            [
+                "1 erasure-coded files, 0 with missing shards.",
+                "1 other files have shards on nodes that are not responding.",
+            ],
         )
 
     async def test_lost(self) -> None:
@@ -58,5 +67,5 @@ class TestErasure(CommandCase):
         await self.lose(3)
         for command in ("status", "repair"):
             status, out, _ = await self.run_command("erasure", command)
-            assert (status, out.splitlines()[1:]) == (1, ["lost: /coded: restore it from a backup, or remove it"])
+            assert (status, out.splitlines()[1:]) == (1, ["lost: /coded: restore it from a backup or remove it"])
         assert await self.store.replications(2**62, NODE) == []

@@ -113,7 +113,7 @@ class TestAdoption:
         (stopped.root / "identity.json").write_text(json.dumps(mark))
         assert stopped.refuses_to_start()[0] == 1
         done = stopped.fsck("--adopt-root")
-        assert "is this node's now" in done.stdout
+        assert "This node now uses the data directory" in done.stdout
         stopped.start()
 
 

@@ -78,7 +78,7 @@ class TestBucket:
         with closing(Daemon(tmp_path, bucket.settings()).start()) as node:
             for name in ("kept", "lost", "changed", "longer"):
                 node.client().stored(f"/{name}", name.encode())
-            assert node.fsck("--deep").stdout == "Clean: nothing was found.\n"
+            assert node.fsck("--deep").stdout == "Clean: no problems found.\n"
             bucket.server.client().delete_object(Bucket=bucket.server.bucket, Key=bucket.blob(b"lost"))
             bucket.put(bucket.blob(b"changed"), b"CHANGED")
             bucket.put(bucket.blob(b"longer"), b"longer than it was")

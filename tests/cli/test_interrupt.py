@@ -16,11 +16,11 @@ from tests.support.waiting import eventually
 BUSY = """
 import sqlite3, sys, threading, time
 from pathlib import Path
-from callfs.cli.interrupt import cleaned_up, end_on_signals
+from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
 
-end_on_signals("test")
+exit_on_signals("test")
 threading.Thread(target=time.sleep, args=(600,)).start()  # as a pool's thread that has work
-with cleaned_up(Path(sys.argv[1]).unlink):
+with cleanup_on_signal(Path(sys.argv[1]).unlink):
     print("busy", flush=True)
     sqlite3.connect(":memory:").execute(
         "WITH RECURSIVE n (x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n"
@@ -47,7 +47,7 @@ def test_busy_in_every_thread(tmp_path: Path, number: signal.Signals) -> None:
 
 LEAVING = """
 import os, signal, threading
-from callfs.cli.interrupt import cleaned_up, end_on_signals
+from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
 
 cleaning, left = threading.Event(), threading.Event()
 
@@ -55,8 +55,8 @@ def clean_up():
     cleaning.set()
     left.wait(0.5)
 
-end_on_signals("test")
-with cleaned_up(clean_up):
+exit_on_signals("test")
+with cleanup_on_signal(clean_up):
     os.kill(os.getpid(), signal.SIGTERM)
     cleaning.wait()
 print("done", flush=True)

@@ -212,9 +212,9 @@ class TestRefused:
     @pytest.mark.parametrize(
         ("name", "reason"),
         [
-            ("cut", "cut off"),
-            ("cut in a line", "line 4: it is cut off"),
-            ("damaged", "line 3: it is damaged"),
+            ("cut", "it is truncated"),
+            ("cut in a line", "line 4: the line is truncated"),
+            ("damaged", "line 3: the record is damaged"),
             ("changed", "checksum"),
             ("newer", "version 9"),
             ("foreign", "isn't an export"),
@@ -269,7 +269,7 @@ class TestRefused:
         shell.run(config, "import", shell.written("good.jsonl", lines(RECORDS)))
         target = shell.folder / "precious"
         target.write_text("mine")
-        assert "is there already" in shell.run(config, "export", str(target), status=1).stderr
+        assert "already exists" in shell.run(config, "export", str(target), status=1).stderr
         assert target.read_text() == "mine"
 
     def test_a_full_disk(self, shell: Shell) -> None:
@@ -372,7 +372,7 @@ class TestDaemons:
         stopped.database.rename(stopped.folder / "old.sqlite3")
         done = TestPipes.piped(stopped.config_path, lines(records, header)[:-1])
         assert done.returncode == 1
-        assert "cut off" in done.stderr
+        assert "it is truncated" in done.stderr
         assert "--again" in done.stderr
         assert "not finished" in stopped.fsck().stderr
         status, said = stopped.refuses_to_start()
@@ -405,7 +405,7 @@ def test_find(tmp_path: Path) -> None:
         found = callfs("metadata", "find", blob.name, "-c", str(daemon.config_path))
         assert (found.returncode, found.stdout) == (0, "/docs/a file\n")
         unknown = callfs("metadata", "find", "0" * 26, "-c", str(daemon.config_path))
-        assert (unknown.returncode, "no file has the blob" in unknown.stderr) == (1, True)
+        assert (unknown.returncode, "no file references the blob" in unknown.stderr) == (1, True)
         assert callfs("metadata", "find", "mistyped", "-c", str(daemon.config_path)).returncode == 2
     finally:
         daemon.close()

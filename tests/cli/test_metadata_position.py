@@ -29,7 +29,7 @@ def test_it_says_how_far_the_copy_goes(tmp_path: Path) -> None:
     export = tmp_path / "all.jsonl"
     done = exported(tmp_path, tmp_path / "raft", str(export))
     assert done.returncode == 0
-    assert "node n3's own copy, up to entry 12 of the metadata cluster's log" in done.stderr
+    assert "node n3's local copy of the metadata, up to entry 12 of the cluster's log" in done.stderr
     assert "Exported 1 files and directories" in done.stderr
     assert export.exists()
 
@@ -57,7 +57,7 @@ def test_a_node_that_was_never_in_a_cluster_is_refused(tmp_path: Path) -> None:
     export = tmp_path / "all.jsonl"
     done = exported(tmp_path, tmp_path / "raft", str(export))
     assert (done.returncode, done.stdout) == (1, "")
-    assert "node n3 has nothing of a metadata cluster" in done.stderr
+    assert "node n3 has no cluster metadata" in done.stderr
     assert not export.exists()
 
 

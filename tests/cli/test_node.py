@@ -83,7 +83,7 @@ class TestDrain(CommandCase):
         status, out, err = await self.run_command("node", "drain", SECOND, "--to", "s3")
         assert (status, err) == (0, "")
         assert out.splitlines() == [
-            f"Relocated {FILES} copies, 40.0 KiB of it copied.",
+            f"Relocated {FILES} copies; 40.0 KiB copied.",
             f"Nothing is left on {SECOND}.",
         ]
         assert await self.store.list_blobs("", 1000, SECOND) == []
@@ -112,13 +112,13 @@ class TestDrain(CommandCase):
         await self.run_command("node", "drain", SECOND, "--to", THIRD)
         assert await self.places_of("/d/7") == [self.on(THIRD)]
         status, out, _ = await self.run_command("node", "drain", SECOND, "--to", THIRD)
-        assert (status, out.splitlines()[0]) == (0, "Relocated 0 copies, 0 B of it copied.")
+        assert (status, out.splitlines()[0]) == (0, "Relocated 0 copies; 0 B copied.")
 
     async def test_forget(self) -> None:
         """Drained, and then not known any more."""
         status, out, _ = await self.run_command("node", "drain", SECOND, "--forget")
         assert status == 0
-        assert f"{SECOND} is forgotten. Blobs that were still to be deleted on its disk: {FILES}." in out
+        assert f"Forgot node {SECOND}. Blobs that were still queued for deletion on its disk: {FILES}." in out
         assert [instance.id for instance in await self.store.instances()] == [NODE, THIRD]
 
     async def test_something_stays(self) -> None:
@@ -138,10 +138,10 @@ class TestDrain(CommandCase):
         """An unknown node or target changes nothing and says what is known."""
         status, _, err = await self.run_command("node", "drain", "node-9")
         assert status == 1
-        assert "there is no node 'node-9'; known are node-1, node-2, node-3" in err
+        assert "unknown node 'node-9'; known nodes: node-1, node-2, node-3" in err
         status, _, err = await self.run_command("node", "drain", SECOND, "--to", "S3")
         assert status == 1
-        assert "'S3' isn't another known instance" in err
+        assert "'S3' must be another known instance" in err
         assert len(await self.store.list_blobs("", 1000, SECOND)) == FILES
 
     async def test_forget_a_node_that_runs(self) -> None:
@@ -150,7 +150,7 @@ class TestDrain(CommandCase):
         await self.register(SECOND, "1" * 32, silent_seconds=3.0)
         for command in (("drain", SECOND, "--forget"), ("forget", SECOND)):
             status, _, err = await self.run_command("node", *command)
-            assert (status, "gave a sign of life 3 s ago" in err) == (1, True)
+            assert (status, "sent a heartbeat 3 s ago" in err) == (1, True)
         assert SECOND in [instance.id for instance in await self.store.instances()]
         assert (await self.run_command("node", "forget", SECOND, "--force"))[0] == 0
         assert SECOND not in [instance.id for instance in await self.store.instances()]
@@ -169,7 +169,7 @@ class TestReplication(CommandCase):
     async def test_nothing_waits(self) -> None:
         """Said so."""
         status, out, _ = await self.run_command("replication", "status")
-        assert (status, out) == (0, "Second copies go to s3.\nNothing waits.\n")
+        assert (status, out) == (0, "Replicas are stored in s3.\nThe queue is empty.\n")
 
     async def test_waiting(self) -> None:
         """A table, or JSON; status 1 as soon as a copy couldn't be made."""
@@ -200,7 +200,7 @@ class TestReplication(CommandCase):
         status, out, _ = await self.run_command("replication", "status")
         assert status == 1
         here, there = out.splitlines()[-2:]
-        assert here.startswith("/here: S3 doesn't answer; tried 1 times, again at ")
+        assert here.startswith("/here: S3 doesn't answer; tried 1 times, next attempt at ")
         assert there.startswith("/there: see the log of node-2 (event replica_failed); tried 1 times")
 
     async def test_queue_missing(self) -> None:
@@ -209,10 +209,10 @@ class TestReplication(CommandCase):
         for number in range(3):
             await self.put_at(NODE, f"/d/{number}")
         status, out, _ = await self.run_command("replication", "queue-missing", "--dry-run")
-        assert (status, out) == (1, "3 files, 3 without their second copy, 0 of these queued now.\n")
+        assert (status, out) == (1, "3 files, 3 without a replica, 0 newly queued.\n")
         assert list(await self.store.replication_backlog()) == []
         status, out, _ = await self.run_command("replication", "queue-missing")
-        assert (status, out) == (0, "3 files, 3 without their second copy, 3 of these queued now.\n")
+        assert (status, out) == (0, "3 files, 3 without a replica, 3 newly queued.\n")
         (backlog,) = await self.store.replication_backlog()
         assert backlog.waiting == 3
 
@@ -240,7 +240,7 @@ class TestTheCommandsOwnPart:
         )
         assert status == 0
         assert [post.body["after"] for post in posts] == ["", "b", "d", "", ""]
-        assert out.startswith("Relocated 9 copies, 90 B of it copied.\n")
+        assert out.startswith("Relocated 9 copies; 90 B copied.\n")
 
     def test_failures_are_tried_again_as_long_as_something_moves(self, tmp_path: Path) -> None:
         """What fails is tried in the next pass, and the last pass's failures count."""
@@ -249,7 +249,7 @@ class TestTheCommandsOwnPart:
             tmp_path, lambda asked: next(answers) if asked.method == "POST" else {"copies": 5, "bytes": 0}
         )
         assert (status, len(posts)) == (1, 3)
-        assert out.splitlines() == ["Relocated 4 copies, 40 B of it copied.", "/0: no room"]
+        assert out.splitlines() == ["Relocated 4 copies; 40 B copied.", "/0: no room"]
         assert "still on n2: 1 copy." in err
 
     def test_an_interruption(self, tmp_path: Path) -> None:
@@ -265,7 +265,7 @@ class TestTheCommandsOwnPart:
 
         status, out, err, _ = self.drained(tmp_path, behaviour)
         assert (status, out) == (1, "")
-        assert "the metadata store doesn't answer. Relocated 4 copies; drain again to go on" in err
+        assert "the metadata store doesn't answer. Relocated 4 copies; run the drain again to resume" in err
 
     def test_a_node_that_fills_again(self, tmp_path: Path) -> None:
         """A node that gets new files all the time isn't drained for ever."""
@@ -273,7 +273,7 @@ class TestTheCommandsOwnPart:
             tmp_path, lambda asked: batch(1) if asked.method == "POST" else {"copies": 1, "bytes": 0}
         )
         assert (status, len(posts)) == (1, MAX_PASSES)
-        assert "n2 still gets new files" in err
+        assert "n2 is still receiving new files" in err
 
     @pytest.mark.parametrize(
         "arguments",
@@ -298,7 +298,7 @@ class TestTheCommandsOwnPart:
             status, _, err = run(config, *arguments)
             assert status == 1
             assert err.startswith(
-                f"callfs {' '.join(arguments[:2])}: the daemon at http://127.0.0.1:1 can't be asked"
+                f"callfs {' '.join(arguments[:2])}: cannot reach the daemon at http://127.0.0.1:1:"
             )
 
 

@@ -257,13 +257,13 @@ def test_each_code_has_a_class(code: str) -> None:
 @pytest.mark.parametrize("url", ["files.example", "ftp://files.example", "http://", "http://me:key@files.example"])
 def test_wrong_address(url: str) -> None:
     """What is no address of a server is refused at once."""
-    with pytest.raises(ValueError, match="address of"):
+    with pytest.raises(ValueError, match="server URL"):
         Client(url, "key")
 
 
 def test_scheme_and_trust(daemon: Daemon) -> None:
     """HTTPS where there is none, and a certificate that isn't trusted, are told with what to do."""
-    reason = "isn't trusted" if daemon.secure else "begin the URL with http://"
+    reason = "is not trusted" if daemon.secure else "start the URL with http://"
     url = f"https://{daemon.origin.partition('://')[2]}"
     with Client(url, daemon.keys["alice"]) as client, pytest.raises(package.ConnectionFailed, match=reason):
         client.read("/x")

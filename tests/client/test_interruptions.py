@@ -250,7 +250,10 @@ def test_answer_that_got_lost(files: Client, home: str, tmp_path: Path, monkeypa
 def test_server_that_never_answered(line: TcpSwitch) -> None:
     """A wrong address is told at once."""
     line.down()
-    with Client(f"http://127.0.0.1:{line.port}", "key") as client, pytest.raises(ConnectionFailed, match="reached"):
+    with (
+        Client(f"http://127.0.0.1:{line.port}", "key") as client,
+        pytest.raises(ConnectionFailed, match="cannot connect"),
+    ):
         client.stat("/")
 
 

@@ -148,7 +148,7 @@ def test_newest_is_unreadable(node: Node) -> None:
     """An older backup is restored only when it is named: with it the files of the days between would be lost."""
     older, newest = node.backup()[1], node.backup()[1]
     (newest / MANIFEST).write_text("{")
-    with pytest.raises(NoBackup, match=f"{newest.name} is no backup.*name its folder"):
+    with pytest.raises(NoBackup, match=f"{newest.name} is not a backup.*specify its directory"):
         select_backup(node.backups, node.name)
     assert select_backup(older, node.name) == older
 

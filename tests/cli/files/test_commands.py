@@ -115,7 +115,7 @@ def test_same_names(run: Run, folder: Path, home: str) -> None:
         (folder / name).write_text(name)
     run("put", "a", "b", f"{home}/")
     run("mkdir", f"{home}/all")
-    assert "several are called f" in run("put", "a/f", "b/f", f"{home}/all", status=2).stderr
+    assert "multiple sources are named f" in run("put", "a/f", "b/f", f"{home}/all", status=2).stderr
     run("mv", "--force", f"{home}/?/f", f"{home}/all", status=2)
     run("cp", "--force", f"{home}/a/f", f"{home}/b/f", f"{home}/all", status=2)
     run("get", f"{home}/?/f", "a", status=2)
@@ -144,7 +144,7 @@ def test_sources_behind_a_link(run: Run, folder: Path, home: str) -> None:
     (folder / "link").symlink_to("far/inner")
     for name in ("f", "far/f"):
         (folder / name).write_text(name)
-    assert "several are called f" in run("put", "f", "link/../f", f"{home}/", status=2).stderr
+    assert "multiple sources are named f" in run("put", "f", "link/../f", f"{home}/", status=2).stderr
     run("put", "link", "link/..", f"{home}/")
     assert run("ls", home).stdout == "far/\nlink/\n"
 
@@ -266,7 +266,7 @@ def test_files_of_editors(daemon: Daemon, tmp_path: Path) -> None:
     store.write_text(json.dumps({"default": {"url": daemon.origin, "key": daemon.keys["alice"]}}), "utf-8-sig")
     assert callfs("ls", environment=environment).returncode == 0
     store.write_text("{")
-    assert "remove it and log in anew" in callfs("ls", environment=environment).stderr
+    assert "remove it and log in again" in callfs("ls", environment=environment).stderr
 
 
 def test_examples(daemon: Daemon, tmp_path: Path) -> None:

@@ -22,4 +22,4 @@ def test_a_fault_counts(capsys: pytest.CaptureFixture[str]) -> None:
         crew.submit("b", 0, lambda _: done.append("b"))
     assert done == ["b"]
     assert failures.status == 1
-    assert "callfs sync: a: unforeseen KeyError('lost')" in capsys.readouterr().err
+    assert "callfs sync: a: unexpected error: KeyError('lost')" in capsys.readouterr().err

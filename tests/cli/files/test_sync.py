@@ -35,7 +35,7 @@ def test_both_ways(run: Run, folder: Path, tree: Path, home: str) -> None:
     run("sync", "--delete", f":{home}/t", "back")
     assert contents(folder / "back") == contents(tree)
     assert run("sync", "--delete", "tree", f":{home}/t").stdout.startswith(
-        "0 files copied (0 B), 0 deleted, 5 the same"
+        "0 files copied (0 B), 0 deleted, 5 unchanged"
     )
 
 
@@ -66,7 +66,7 @@ def test_nothing_is_deleted_after_an_error(run: Run, tree: Path, home: str) -> N
     (tree / "a0").unlink()
     (tree / "a-b").unlink()
     (tree / "a-b").symlink_to("nowhere")
-    assert "nothing is deleted" in run("sync", "--delete", "tree", f":{home}/t", status=1).stderr
+    assert "nothing was deleted" in run("sync", "--delete", "tree", f":{home}/t", status=1).stderr
     assert run("cat", f"{home}/t/a0").stdout == "a0"
     shutil.rmtree(tree / "a")
     (tree / "a").write_text("file")
@@ -90,7 +90,7 @@ def test_what_is_left_out_is_not_deleted(run: Run, folder: Path, tree: Path, hom
     (tree / "a").symlink_to(folder / "elsewhere")
     ran = run("sync", "--delete", "tree", f":{home}/t")
     assert " 0 deleted" in ran.stdout
-    assert ran.stderr.startswith("callfs sync: a is left out: links to folders")
+    assert ran.stderr.startswith("callfs sync: skipped a: symlinks to directories")
     assert run("cat", f"{home}/t/a/x").stdout == "a/x"
 
 
@@ -120,7 +120,7 @@ def test_closed_directory(run: Run, folder: Path, tree: Path, home: str, daemon:
         alice.change(f"{home}/t/a", mode=0o700)
     bob = {"CALLFS_CLIENT_URL": daemon.origin, "CALLFS_CLIENT_KEY": daemon.keys["bob"]}
     ran = callfs("sync", "--delete", f":{home}/t", "tree", environment=bob, folder=folder)
-    assert (ran.returncode, "nothing is deleted" in ran.stderr) == (1, True), ran.stderr
+    assert (ran.returncode, "nothing was deleted" in ran.stderr) == (1, True), ran.stderr
     assert (tree / "a" / "x").read_text() == "a/x"
 
 
@@ -139,7 +139,7 @@ def test_kinds_that_changed(run: Run, folder: Path, tree: Path, home: str, upwar
         (folder / "other").rename(tree)
     else:
         run("sync", "--delete", "other", f":{home}/t")
-    assert "in the way" in run("sync", source, target, status=5).stderr
+    assert "use --delete to replace it" in run("sync", source, target, status=5).stderr
     run("sync", "--delete", source, target)
     run("get", f"{home}/t", "now")
     assert contents(folder / "now") == contents(tree)
