@@ -3,7 +3,7 @@ Logging, metrics and request tracing.
 
 - ``log``: formats log events as text
 - ``log_stream``: writes log lines without blocking on the reader
-- ``shared_output``: keeps lines intact when several processes write to one output
+- ``log_relay``: forwards the log lines of workers to the main process's output
 - ``journal``: sends log events and their fields to the systemd journal
 - ``audit``: records who changed which file in a separate log
 - ``redaction``: masks secrets

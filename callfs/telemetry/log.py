@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -58,11 +58,12 @@ class LogObserver:
     :param write_fields: replaces ``write`` for structured outputs. It receives the fields as well as the line.
     :param hold: buffers the line of an access event, to be written together with the one that follows immediately.
     :ivar descriptor: the file descriptor of the output.
-    :ivar share: see :meth:`callfs.telemetry.log_stream.LogStream.share`.
+    :ivar offer: writes the lines of workers. It is ``None`` if they can write to the output directly, because the
+        kernel keeps concurrent writes to a regular file or the journal apart.
     """
 
     descriptor = 1
-    share: Callable[[Sequence[int]], object]
+    offer: Callable[[bytes], bool] | None = None
 
     def __init__(
         self,

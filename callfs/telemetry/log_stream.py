@@ -16,7 +16,7 @@ from threading import RLock
 
 from callfs.telemetry.journal import Journal, is_journal_stream
 from callfs.telemetry.log import LogObserver, timestamp
-from callfs.telemetry.shared_output import SharedOutput
+from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES
 
 _STDOUT = 1
 _MAX_BATCH_BYTES = select.PIPE_BUF - 256
@@ -44,23 +44,15 @@ class LogStream:
         self._remainder = b""
         self._lost = 0
         self._reported = 0
-        self._atomic_bytes = _atomic_write_size(fd)
-        self._shared: SharedOutput | None = None
 
     def lost_events(self) -> int:
         """Return the number of events dropped so far."""
         return self._lost
 
-    def share(self, files: Sequence[int]) -> None:
-        """
-        Coordinate with other processes that write to the same output, so that lines stay intact.
-
-        :param files: the result of :func:`callfs.telemetry.shared_output.shared_files`, the same in every process.
-        """
+    def offer(self, data: bytes) -> bool:
+        """Write the lines of another process. Return false, and count no loss, if the output is full."""
         with self._lock:
-            self._shared = SharedOutput(files, self._send, self._atomic_bytes)
-            if self._remainder:
-                self._shared.write(self._remainder)
+            return self._write_or_buffer(data)
 
     def hold(self, text: str) -> None:
         """Buffer the lines of an event, to be written together with the event that follows immediately."""
@@ -87,12 +79,12 @@ class LogStream:
     def _write(self, events: Sequence[bytes]) -> None:
         unreported = self._lost - self._reported
         data = b"".join((_lost_events_notice(unreported), *events) if unreported else events)
-        if self._write_unshared(data) if self._shared is None else self._shared.write(data):
+        if self._write_or_buffer(data):
             self._reported += unreported
         else:
             self._lost += len(events)
 
-    def _write_unshared(self, data: bytes) -> bool:
+    def _write_or_buffer(self, data: bytes) -> bool:
         """Write ``data``, buffering any remainder. Return false if an earlier remainder still cannot be written."""
         if self._remainder and not self._flush_remainder():
             return False
@@ -123,9 +115,7 @@ def standard_output() -> LogObserver:
     if is_journal_stream(_STDOUT, os.environ):
         stream = LogStream(_STDOUT)
         write_fields = Journal(stream.write).write
-        observer = LogObserver(stream.write, lost_events=stream.lost_events, write_fields=write_fields)
-        observer.share = stream.share
-        return observer
+        return LogObserver(stream.write, lost_events=stream.lost_events, write_fields=write_fields)
     return observer_on(_STDOUT)
 
 
@@ -134,7 +124,8 @@ def observer_on(fd: int) -> LogObserver:
     stream = LogStream(fd)
     observer = LogObserver(stream.write, lost_events=stream.lost_events, hold=stream.hold)
     observer.descriptor = fd
-    observer.share = stream.share
+    if not stat.S_ISREG(os.fstat(fd).st_mode):
+        observer.offer = stream.offer
     return observer
 
 
@@ -162,7 +153,7 @@ def _nonblocking_writer(fd: int) -> Callable[[bytes], int]:
         mode = os.fstat(fd).st_mode
         if stat.S_ISSOCK(mode):
             connection = socket.socket(fileno=os.dup(fd))
-            return lambda data: connection.send(data, socket.MSG_DONTWAIT)
+            return lambda data: connection.send(data[:MAX_MESSAGE_BYTES], socket.MSG_DONTWAIT)
         if stat.S_ISFIFO(mode) or stat.S_ISCHR(mode):
             flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
             return partial(os.write, os.open(f"/proc/self/fd/{fd}", flags))
@@ -170,14 +161,6 @@ def _nonblocking_writer(fd: int) -> Callable[[bytes], int]:
         # The pipe belongs to another user, as in a container that runs as a different user.
         return partial(_write_if_writable, fd)
     return partial(os.write, fd)
-
-
-def _atomic_write_size(fd: int) -> int:
-    """Return the number of bytes that the kernel writes atomically to ``fd``."""
-    try:
-        return select.PIPE_BUF if stat.S_ISFIFO(os.fstat(fd).st_mode) else 0
-    except OSError:
-        return 0
 
 
 def _write_if_writable(fd: int, data: bytes) -> int:

@@ -15,7 +15,6 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``requests``: forwards requests that only the main process can handle
 - ``bucket``: shares the state of the S3 bucket among the processes
 - ``body_writer``: lets a worker write the body of a forwarded request directly to disk
-- ``reloading``: applies a new configuration in each process
 - ``semaphore``: a semaphore that is shared by all processes
 - ``rate_limits``: rate limits that are shared by all processes
 - ``staged_cleanup``: removes the staged blobs of a worker that was killed

@@ -29,12 +29,14 @@ from callfs.errors import MetadataUnavailable, StartupError
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.telemetry.log import LogObserver
-from callfs.telemetry.shared_output import shared_files
+from callfs.telemetry.log_relay import LogRelay
 
 _REPLACEMENT_DELAY_SECONDS = 1.0
 """Delay before replacing a worker that never served. A worker that did serve is replaced immediately."""
 _EXIT_GRACE_SECONDS = 3.0
 """Extra time that workers get to exit after their grace period."""
+_LOG_FLUSH_SECONDS = 0.5
+"""How long a shutdown waits for a full output to accept the workers' last log lines."""
 
 _log = Logger()
 
@@ -74,10 +76,8 @@ class WorkerPool(MainProcessModel):
         self._store_connections = ConnectionBudget(
             config.metadata_store.pool_size, config.child_process_count(size)
         )
-        log_files = shared_files()
-        observer.share(log_files)
-        self._output = observer.descriptor
-        self._shared = (*self.memory, *log_files)
+        self._observer = observer
+        self._log_relay: LogRelay | None = None
         self._fork_server = fork_server
         self._distribution = ConnectionBalancer(reactor)
         self._port: DelegatedPort | None = None
@@ -105,6 +105,9 @@ class WorkerPool(MainProcessModel):
     async def start_workers(self, node: ServedNode, config: Config) -> None:
         """See :class:`ProcessModel`."""
         self._node, self._config = node, config
+        # Not in the constructor: twistd forks after that, and the relay's thread would not survive.
+        if self._observer.offer is not None:
+            self._log_relay = LogRelay(self._observer.offer)
         if node.disk is not None:
             node.disk.raw_backend.staged_elsewhere = self._staged
         if node.bucket is not None:
@@ -139,7 +142,8 @@ class WorkerPool(MainProcessModel):
     async def _start_worker(self, port: DelegatedPort | None = None) -> None:
         worker = _Worker(port)
         clients = worker.connections.source if port is None else port.socket
-        channel = self._fork_server.fork_worker(clients, self._output, self._shared)
+        log = self._observer.descriptor if self._log_relay is None else self._log_relay.sink.fileno()
+        channel = self._fork_server.fork_worker(clients, log, self.memory)
         lost = partial(self._worker_exited, worker)
         worker.channel = self.channel_to_worker(self._node, worker.connections.handlers, lost)
         worker.store = self._store_connections.allocate(self._node.raw_store)
@@ -220,6 +224,8 @@ class WorkerPool(MainProcessModel):
                 limit_seconds = grace_seconds + _EXIT_GRACE_SECONDS
                 await with_timeout(self._all_exited.wait(), limit_seconds, self._reactor, TimeoutError)
         self._fork_server.kill()
+        if self._log_relay is not None:
+            self._log_relay.close(_LOG_FLUSH_SECONDS)
 
 
 def build_process_model(

@@ -205,10 +205,9 @@ class Worker:
     @returns_deferred
     async def _start(self, startup_args: bytes) -> bytes:
         workers, config, bucket_events, store = unpack(startup_args)
-        limits, activity, *output = self._shared
+        limits, activity = self._shared
         self._config = config
         self._observer = standard_output()
-        self._observer.share(output)
         self._apply_log_settings(config)
         globalLogBeginner.beginLoggingTo([self._observer], redirectStandardIO=False)
         raise_file_limit()
@@ -300,8 +299,8 @@ def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequenc
     """
     Run a worker until the main process stops it or exits.
 
-    :param shared: the descriptors that all processes of the node share: the rate limit tables, the metadata
-        writer's activity counter, and the files from :func:`callfs.telemetry.shared_output.shared_files`.
+    :param shared: the descriptors that all processes of the node share: the rate limit tables and the metadata
+        writer's activity counter.
     """
     from twisted.internet import reactor
 

@@ -1,0 +1,55 @@
+"""
+Forwards the log lines of workers to the main process's output.
+
+A pipe, socket or terminal accepts only part of a line when it is nearly full, so the lines of several writers would
+interleave. Workers therefore send their lines as messages to the main process, which is the only writer.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Callable
+
+MAX_MESSAGE_BYTES = 128 * 1024
+"""The maximum size of one write to a socket. The default send buffer of Linux holds a message of this size."""
+
+_BUFFER_BYTES = 1024 * 1024
+"""The requested capacity for lines that wait for a slow output. The kernel caps it at ``net.core.wmem_max``."""
+
+_RETRY_SECONDS = 0.005
+
+
+class LogRelay:
+    """
+    A socket for workers to log to, and a thread that copies its messages to the output.
+
+    While the output is full, the thread stops reading. The socket then fills up, and the workers drop and count
+    their events instead of blocking.
+
+    :ivar sink: the socket that workers use as their standard output.
+    :param offer: see :meth:`callfs.telemetry.log_stream.LogStream.offer`.
+    """
+
+    def __init__(self, offer: Callable[[bytes], bool]) -> None:
+        self._offer = offer
+        self._source, self.sink = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.sink.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
+        self._closing = False
+        self._thread = threading.Thread(target=self._forward, name="callfs-log-relay", daemon=True)
+        self._thread.start()
+
+    def close(self, timeout_seconds: float) -> None:
+        """Stop accepting lines, and block until the pending ones are written or the timeout expires."""
+        self._closing = True
+        self.sink.shutdown(socket.SHUT_WR)
+        self._thread.join(timeout_seconds)
+
+    def _forward(self) -> None:
+        # An empty message looks like the end of the stream.
+        while (lines := self._source.recv(MAX_MESSAGE_BYTES)) or not self._closing:
+            # The empty write completes a partial one.
+            for data in (lines, b""):
+                while not self._offer(data):
+                    time.sleep(_RETRY_SECONDS)
