@@ -15,7 +15,6 @@ from types import FrameType
 from typing import Any
 
 from twisted.internet.interfaces import IReactorFromThreads
-from twisted.python import log
 
 from callfs.ids import TokenBytes
 
@@ -77,25 +76,8 @@ def prepare_reactor(reactor: Any) -> None:
     The reactor is switched to the monotonic clock. Twisted uses the wall clock by default: setting it back an hour
     would delay every timeout by an hour, and setting it forward would fire all timeouts and abort the work in
     flight.
-
-    The reactor also stops setting the legacy log context for each event that it dispatches. Our log never shows
-    that context, and setting it costs 5% of the time of a small request.
     """
     reactor.seconds = time.monotonic
-    log.callWithLogger = _call_without_log_context  # type: ignore[assignment]
-
-
-def _call_without_log_context(
-    _logger: object, function: Callable[..., object], *args: object, **kwargs: object
-) -> object:
-    """Call ``function`` and log any exception that it raises."""
-    try:
-        return function(*args, **kwargs)
-    except KeyboardInterrupt:
-        raise
-    except BaseException:
-        log.err()
-        return None
 
 
 def on_hangup(reactor: IReactorFromThreads, call: Callable[[], None]) -> None:

@@ -8,10 +8,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
-
-import pytest
-from twisted.python import log
 
 from callfs.daemon.process import prepare_reactor, random_source, remove_stale_socket
 
@@ -61,17 +57,11 @@ def test_another_file(tmp_path: Path) -> None:
     assert path.read_text() == "mine"
 
 
-def test_the_reactor(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its clock is never set. What it calls gets its arguments, and a fault in it is logged and goes no further."""
-    faults: list[Any] = []
-    monkeypatch.setattr(log, "callWithLogger", None)
-    monkeypatch.setattr(log, "err", lambda: faults.append("logged"))
+def test_the_reactor_uses_the_monotonic_clock() -> None:
+    """Setting the wall clock does not affect timeouts."""
     reactor = SimpleNamespace()
     prepare_reactor(reactor)
     assert reactor.seconds is time.monotonic
-    assert log.callWithLogger(object(), divmod, 7, 2) == (3, 1)
-    assert log.callWithLogger(object(), divmod, 7, 0) is None
-    assert faults == ["logged"]
 
 
 def test_random_bytes_drawn_ahead() -> None:
