@@ -4,27 +4,14 @@ The ``callfs`` command line.
 Each command has its own module, which is imported on first use so that ``callfs --version`` does not wait for the
 daemon's imports.
 
-======================  =================================================================
-``server.py``           ``callfs server``
-``config.py``           ``callfs config``
-``metadata.py``         ``callfs metadata``
-``metadata_file.py``    Reads and writes metadata export files
-``cluster.py``          ``callfs cluster``
-``cluster_status.py``   Merges the views of all nodes for ``callfs cluster status``
-``cluster_recover.py``  ``callfs cluster recover``
-``node.py``             ``callfs node``
-``replication.py``      ``callfs replication``
-``erasure.py``          ``callfs erasure``
-``backups/``            ``callfs backup`` and ``callfs restore``
-``fsck.py``             ``callfs fsck``
-``files/``              ``callfs ls``, ``get``, ``put``, ``sync`` ...: files on any server
-``everyday/``           ``callfs serve``, ``user``, ``where``, ``doctor``, ``completion``
-``tls.py``              ``callfs tls``
-``api_client.py``       The client for the running daemon's internal API
-``options.py``          The ``-c/--config`` option and configuration loading
-``output.py``           Formatting of tables, sizes and progress
-``interrupt.py``        Stops a command on SIGINT or SIGTERM
-======================  =================================================================
+- ``server``, ``serve``, ``config``, ``user``, ``tls``: set up and run a node
+- ``node``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
+- ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
+- ``doctor``, ``where``: diagnose problems
+- ``files/``: ``callfs ls``, ``get``, ``put``, ``sync`` and the other file commands, for any server
+- ``completion``: shell completion
+- ``connect``, ``running_daemon``, ``store_job``: reach the daemon or the metadata store of a configuration
+- ``options``, ``output``, ``interrupt``: configuration loading, formatting and signals
 """
 
 from __future__ import annotations

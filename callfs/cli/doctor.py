@@ -20,11 +20,12 @@ from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent, global
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from callfs.cli.api_client import DaemonClient, DaemonFailure
+from callfs.cli.connect import connect
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.store_job import CommandFailed, run_with_store
+from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
@@ -173,9 +174,7 @@ def check_nodes(config: Config, nodes: list[Instance]) -> Iterator[Finding]:
             continue
         try:
             # Other nodes must be able to verify the certificate. A single node may trust its own.
-            client = DaemonClient(
-                config, node.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=len(nodes) == 1
-            )
+            client = connect(config, node.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=len(nodes) == 1)
             client.get("/v1/internal/nodes")
         except DaemonFailure as failure:
             yield Finding(subject, str(failure))

@@ -7,9 +7,10 @@ import time
 
 import click
 
-from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, run_or_exit, url_option
+from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress
+from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
 
 PAGE_SIZE = 200
@@ -34,7 +35,7 @@ def status_command(url: str | None) -> None:
     respond, 2 on a usage or configuration error.
     """
     config: Config = load_configuration(config_path()).config
-    run_or_exit("erasure status", lambda: _scan(DaemonClient(config, url), queue=False))
+    run_or_exit("erasure status", lambda: _scan(connect(config, url), queue=False))
 
 
 @erasure.command("repair")
@@ -51,7 +52,7 @@ def repair_command(url: str | None) -> None:
     configuration error.
     """
     config: Config = load_configuration(config_path()).config
-    run_or_exit("erasure repair", lambda: _scan(DaemonClient(config, url), queue=True))
+    run_or_exit("erasure repair", lambda: _scan(connect(config, url), queue=True))
 
 
 def _scan(client: DaemonClient, queue: bool) -> None:

@@ -10,9 +10,10 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from callfs.cli.api_client import DaemonClient, DaemonFailure, run_or_exit, url_option
+from callfs.cli.connect import connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress, size_text, table
+from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 
 BATCH_SIZE = 16
@@ -68,7 +69,7 @@ def list_command(url: str | None, usage: bool, as_json: bool) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        client = DaemonClient(config, url)
+        client = connect(config, url)
         nodes = client.get("/v1/internal/nodes")["nodes"]
         if usage:
             for each in nodes:
@@ -117,7 +118,7 @@ def drain_command(url: str | None, instance: str, target: str | None, forget: bo
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        client = DaemonClient(config, url, BATCH_TIMEOUT_SECONDS)
+        client = connect(config, url, BATCH_TIMEOUT_SECONDS)
         totals = DrainTotals()
         try:
             _drain(client, instance, _destination(target), totals)
@@ -157,7 +158,7 @@ def undrain_command(url: str | None, instance: str) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        response = DaemonClient(config, url).post("/v1/internal/nodes/undrain", {"instance_id": instance})
+        response = connect(config, url).post("/v1/internal/nodes/undrain", {"instance_id": instance})
         click.echo(
             f"{instance} accepts new files{' again' if response['was_draining'] else '; it was not draining'}."
         )
@@ -183,7 +184,7 @@ def forget_command(url: str | None, instance: str, force: bool) -> None:
     error.
     """
     config: Config = load_configuration(config_path()).config
-    run_or_exit("node forget", lambda: _forget(DaemonClient(config, url), instance, force))
+    run_or_exit("node forget", lambda: _forget(connect(config, url), instance, force))
 
 
 def _copies(count: int) -> str:

@@ -9,9 +9,10 @@ from typing import Any
 import click
 import msgspec
 
-from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, run_or_exit, url_option
+from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import show_progress, table
+from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
 
 PAGE_SIZE = 1000
@@ -37,7 +38,7 @@ def status_command(url: str | None, as_json: bool) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        status = DaemonClient(config, url).get("/v1/internal/replication")
+        status = connect(config, url).get("/v1/internal/replication")
         text = (
             msgspec.json.format(msgspec.json.encode(status)).decode()
             if as_json
@@ -68,7 +69,7 @@ def queue_command(url: str | None, dry_run: bool) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        client = DaemonClient(config, url)
+        client = connect(config, url)
         files, missing, queued = _scan(client, queue=not dry_run)
         click.echo(f"{files} files, {missing} without a replica, {queued} newly queued.")
         if dry_run and missing:

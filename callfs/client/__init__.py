@@ -20,6 +20,7 @@ The package depends only on the standard library and imports no server code.
 ``bodies.py``            Request bodies, read in chunks
 ``connections.py``       The pool of keep-alive HTTP connections
 ``retries.py``           The retry policy
+``daemon.py``            The client for a node's internal API, used by the node commands
 =======================  ==================================================================
 """
 

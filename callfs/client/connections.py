@@ -131,11 +131,17 @@ class ConnectionPool:
     :param headers: headers to send with every request.
     :param timeout_seconds: the socket timeout. It does not apply while waiting for the response to a change.
     :param tls: the trusted certificates, or ``None`` for the system's trust store.
+    :param mutation_timeout_seconds: how long to wait for the response to a change.
     :raises ValueError: ``url`` is invalid.
     """
 
     def __init__(
-        self, url: str, headers: Mapping[str, str], timeout_seconds: float, tls: ssl.SSLContext | None = None
+        self,
+        url: str,
+        headers: Mapping[str, str],
+        timeout_seconds: float,
+        tls: ssl.SSLContext | None = None,
+        mutation_timeout_seconds: float = MUTATION_TIMEOUT_SECONDS,
     ) -> None:
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment:
@@ -148,6 +154,7 @@ class ConnectionPool:
         self._tls = (tls or ssl.create_default_context()) if parts.scheme == "https" else None
         self._headers = dict(headers)
         self._timeout_seconds = timeout_seconds
+        self._mutation_timeout_seconds = mutation_timeout_seconds
         self._idle: list[tuple[float, http.client.HTTPConnection]] = []
         self.has_responded = False
         """Whether the server has responded at least once."""
@@ -251,7 +258,7 @@ class ConnectionPool:
         sock = connection.sock
         try:
             sock.settimeout(
-                self._timeout_seconds if request.method in ("GET", "HEAD") else MUTATION_TIMEOUT_SECONDS
+                self._timeout_seconds if request.method in ("GET", "HEAD") else self._mutation_timeout_seconds
             )
             response = connection.getresponse()
             sock.settimeout(self._timeout_seconds)

@@ -3,7 +3,6 @@
 
 - ``backup``: creates a backup while the daemon is running
 - ``restore``: restores a backup
-- ``rebuild``: rebuilds the metadata when there is no backup
 - ``generation``: the on-disk layout of one backup
 - ``stale_wal``: moves aside the write-ahead log of a lost SQLite database
 - ``blob_tree``: a directory of hard-linked or copied blobs

@@ -10,10 +10,11 @@ from threading import Thread
 import click
 import msgspec
 
-from callfs.cli.api_client import FAILURE_STATUS, DaemonClient, DaemonFailure, run_or_exit, url_option
 from callfs.cli.cluster.recover import recover
 from callfs.cli.cluster.status import MemberView, NodeView, gather_view, parse_node_view, render_view
+from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
+from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import Config
 
 CHANGE_TIMEOUT_SECONDS = 60.0
@@ -71,9 +72,7 @@ def join_command(
     }
 
     def job() -> None:
-        response = DaemonClient(config, leader, CHANGE_TIMEOUT_SECONDS, internal_secret).post(
-            f"{_ROUTES}/join", payload
-        )
+        response = connect(config, leader, CHANGE_TIMEOUT_SECONDS, internal_secret).post(f"{_ROUTES}/join", payload)
         click.echo(
             f"Node {payload['node_id']} has joined the cluster led by {_leader(response)}. It becomes a voter once "
             "it has caught up with the log; 'callfs cluster status' shows its progress."
@@ -98,7 +97,7 @@ def remove_command(url: str | None, node: str) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        response = DaemonClient(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/remove", {"node_id": node})
+        response = connect(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/remove", {"node_id": node})
         # List the members, so that a user who mistyped the ID sees that the intended node is still one.
         click.echo(f"Node {node} is not a member of the cluster. Current members: {_members(response)}.")
 
@@ -119,7 +118,7 @@ def transfer_command(url: str | None, node: str) -> None:
     config: Config = load_configuration(config_path()).config
 
     def job() -> None:
-        DaemonClient(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/transfer-leader", {"node_id": node})
+        connect(config, url, CHANGE_TIMEOUT_SECONDS).post(f"{_ROUTES}/transfer-leader", {"node_id": node})
         click.echo(f"Node {node} is the leader.")
 
     run_or_exit("cluster transfer-leader", job)
@@ -146,7 +145,7 @@ def status_command(url: str | None, as_json: bool) -> None:
 
 
 def _show(config: Config, url: str | None, as_json: bool) -> None:
-    first = _fetch_status(DaemonClient(config, url, STATUS_TIMEOUT_SECONDS))
+    first = _fetch_status(connect(config, url, STATUS_TIMEOUT_SECONDS))
     view = gather_view(first, partial(_query_members, config))
     click.echo(msgspec.json.format(msgspec.json.encode(view)) if as_json else render_view(view))
     if view.findings:
@@ -172,7 +171,7 @@ def _query_member(config: Config, member: MemberView) -> NodeView | str:
     if not member.api_endpoint:
         return "its API URL is unknown"
     try:
-        view = _fetch_status(DaemonClient(config, member.api_endpoint, STATUS_TIMEOUT_SECONDS))
+        view = _fetch_status(connect(config, member.api_endpoint, STATUS_TIMEOUT_SECONDS))
     except DaemonFailure as failure:
         return str(failure)
     return (

@@ -6,7 +6,8 @@ import click
 
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.api_client import DaemonClient, DaemonFailure
+from callfs.cli.connect import connect
+from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.errors import StartupError
 from callfs.metadata.commands import RegisterInstance
@@ -62,7 +63,7 @@ def _is_alive(instance: Instance, config: Config, now: int) -> bool:
     if now - instance.last_seen_at > _HEARTBEAT_TIMEOUT_MICROSECONDS:
         return False
     try:
-        DaemonClient(config, instance.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=True).get(
+        connect(config, instance.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=True).get(
             "/v1/internal/nodes"
         )
     except DaemonFailure as failure:

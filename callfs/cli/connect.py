@@ -1,0 +1,106 @@
+"""Connects a node command to a running daemon, using the URL, secret and certificates of the configuration."""
+
+from __future__ import annotations
+
+import ssl
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.addresses import base_url, default_base_url
+from callfs.config.schema import Config
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+FAILURE_STATUS = 1
+TIMEOUT_SECONDS = 600.0
+"""The default timeout. It allows for moving a batch of files between nodes but still detects a dead daemon."""
+
+
+def url_option(function: F) -> F:
+    """Add the ``--url`` option, which selects the daemon that a command connects to."""
+    return click.option(
+        "--url",
+        metavar="URL",
+        default=None,
+        help="Base URL of the daemon. Defaults to the local daemon of this configuration.",
+    )(function)
+
+
+def connect(
+    config: Config,
+    url: str | None = None,
+    timeout_seconds: float = TIMEOUT_SECONDS,
+    secret: str | None = None,
+    own_certificate: bool = False,
+) -> DaemonClient:
+    """
+    Return a client for a daemon.
+
+    :param url: the base URL of another daemon, or ``None`` for the daemon of this configuration.
+    :param secret: an internal secret to use instead of the configured one.
+    :param own_certificate: whether to also trust this configuration's certificate at ``url``, regardless of its
+        issuer.
+    :raises DaemonFailure: ``url`` is invalid, or the secret cannot be sent in a header.
+    """
+    scheme = "https" if config.tls else "http"
+    base = default_base_url(config.server.listen_addr, scheme) if url is None else base_url(url, scheme)
+    if base is None:
+        raise DaemonFailure(f"{url} is not a valid base URL; use the form https://node-1.example:8443")
+    if secret is None:
+        secret = config.auth.internal_proxy_secret[0].reveal()
+    return DaemonClient(base, secret, timeout_seconds, _tls_context(config, url is None, own_certificate))
+
+
+def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:
+    """Return the TLS context that verifies the daemon's certificate."""
+    if is_local and config.server.cert_file is not None:
+        return _pinned_context(config.server.cert_file)
+    backend = config.backend
+    context = ssl.create_default_context(
+        cafile=None if backend.internal_proxy_ca_file is None else str(backend.internal_proxy_ca_file)
+    )
+    if backend.internal_proxy_skip_tls_verify:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    if own_certificate and config.server.cert_file is not None:
+        _add_certificate(context, config.server.cert_file)
+    return context
+
+
+def _pinned_context(cert_file: Path) -> ssl.SSLContext:
+    """
+    Return a TLS context that trusts the configured certificate directly.
+
+    The certificate is issued for the name that clients use, not for ``localhost``, and this machine may not trust
+    its CA.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    _add_certificate(context, cert_file)
+    return context
+
+
+def _add_certificate(context: ssl.SSLContext, cert_file: Path) -> None:
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    try:
+        context.load_verify_locations(cafile=str(cert_file))
+    except OSError as error:
+        raise DaemonFailure(f"cannot use the certificate in server.cert_file: {cert_file}: {error}") from error
+
+
+def run_or_exit(command: str, job: Callable[[], None]) -> None:
+    """
+    Run a command's job. If the daemon is unreachable or rejects a request, print the error and exit with status 1.
+
+    :param command: the command as the user types it, without ``callfs``.
+    """
+    try:
+        job()
+    except DaemonFailure as failure:
+        click.echo(f"callfs {command}: {failure}", err=True)
+        sys.exit(FAILURE_STATUS)

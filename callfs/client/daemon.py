@@ -1,0 +1,99 @@
+"""The client for a node's internal API, which the node commands use. It is not part of the public interface."""
+
+from __future__ import annotations
+
+import json
+import re
+import ssl
+from collections.abc import Mapping
+from typing import Any
+
+from callfs.client.bodies import body_of
+from callfs.client.connections import ConnectionPool, Request
+from callfs.client.errors import AuthenticationFailed, CallFSError, ConnectionFailed, parse_error_response
+
+_BEARER = re.compile(r"[\x21-\x7e]+")
+
+
+class DaemonFailure(CallFSError):
+    """
+    The daemon is unreachable or rejected a request. The message tells the operator what to do.
+
+    :ivar code: the API error code, or an empty string if no daemon responded.
+    """
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class DaemonClient:
+    """
+    A client for the ``/v1/internal/`` routes of one daemon. It never retries a request or follows a redirect.
+
+    :ivar date: the ``Date`` header of the last response, which reflects the daemon's clock.
+    :param url: the daemon's base URL.
+    :param secret: the internal secret.
+    :param timeout_seconds: the socket timeout.
+    :param tls: the trusted certificates.
+    :raises DaemonFailure: the secret cannot be sent in a header.
+    """
+
+    def __init__(self, url: str, secret: str, timeout_seconds: float, tls: ssl.SSLContext) -> None:
+        # Validate here, because the error that http.client raises for an invalid header would reveal the secret.
+        if _BEARER.fullmatch(secret) is None:
+            raise DaemonFailure("the internal secret must consist of visible ASCII characters without spaces")
+        self.url = url
+        self.date: str | None = None
+        headers = {"Authorization": f"Bearer {secret}", "Connection": "close"}
+        self._pool = ConnectionPool(url, headers, timeout_seconds, tls, mutation_timeout_seconds=timeout_seconds)
+
+    def get(self, path: str) -> Any:
+        """
+        Return the JSON response to a GET request.
+
+        :raises DaemonFailure: the daemon did not respond, or it rejected the request.
+        """
+        return self._send(Request(method="GET", target=path))
+
+    def post(self, path: str, body: Mapping[str, Any]) -> Any:
+        """
+        Post JSON and return the JSON response.
+
+        :raises DaemonFailure: the daemon did not respond, or it rejected the request.
+        """
+        headers = {"Content-Type": "application/json"}
+        return self._send(
+            Request(method="POST", target=path, headers=headers, body=body_of(json.dumps(body).encode()))
+        )
+
+    def _send(self, request: Request) -> Any:
+        try:
+            response = self._pool.send(request)
+            body = response.read()
+        except ConnectionFailed as error:
+            raise DaemonFailure(
+                f"cannot reach the daemon at {self.url}: {error.__cause__ or error}. Check that it is running and "
+                "that the URL is correct."
+            ) from error
+        finally:
+            self._pool.close()
+        if response.status >= 300:
+            raise self._rejection(response.status, response.reason, body)
+        self.date = response.headers.get("Date")
+        try:
+            return json.loads(body)
+        except ValueError:
+            raise DaemonFailure(f"the server at {self.url} is not a CallFS daemon") from None
+
+    def _rejection(self, status: int, reason: str, body: bytes) -> DaemonFailure:
+        error = parse_error_response(status, reason, {}, body)
+        if not error.code:
+            return DaemonFailure(f"{self.url} responded with {status} {reason}; check that it is a CallFS daemon")
+        if isinstance(error, AuthenticationFailed):
+            return DaemonFailure(
+                f"the daemon at {self.url} uses a different internal secret; auth.internal_proxy_secret must be "
+                "the same on all nodes",
+                error.code,
+            )
+        return DaemonFailure(error.message, error.code)
