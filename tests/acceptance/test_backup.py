@@ -45,7 +45,6 @@ def command(daemon: Daemon, *arguments: str) -> subprocess.CompletedProcess[str]
 def guide(heading: str) -> list[str]:
     """The blocks of commands in a section of the guide."""
     section = re.split(rf"^{heading}\n=+\n", GUIDE.read_text(), flags=re.MULTILINE)[1]
-    section = re.split(r"^.+\n-{4,}\n", section, flags=re.MULTILINE)[0]
     return re.findall(r"::\n\n((?: {4}.*\n|\n)+)", section)
 
 
@@ -182,13 +181,13 @@ def test_refused(tmp_path: Path) -> None:
         other.terminate()
         mounted = other.root.rename(tmp_path / "mounted")
         other.root.mkdir()
-        assert "is its disk mounted?" in command(other, "backup", backups).stderr
+        assert "check that its disk is mounted" in command(other, "backup", backups).stderr
         other.root.rmdir()
         mounted.rename(other.root)
         assert "other files" in command(other, "restore", backups).stderr
         other.write_config({"instance_discovery": {"instance_id": "node-2"}})
-        assert "backup of the node node-1" in command(other, "restore", backups).stderr
-        assert "no finished backup" in command(other, "restore", str(tmp_path)).stderr
+        assert "backup of node node-1" in command(other, "restore", backups).stderr
+        assert "no completed backup" in command(other, "restore", str(tmp_path)).stderr
         other.write_config({"instance_discovery": {"instance_id": "node-1"}})
         assert other.start().client().content("/f") == b"other"
     finally:
@@ -232,7 +231,7 @@ def test_killed(tmp_path: Path) -> None:
         with ThreadPoolExecutor(8) as threads:
             list(threads.map(upload, range(8)))
         _killed(daemon, "backup", backups, backups / "unfinished")
-        assert "no finished backup" in command(daemon, "restore", str(backups)).stderr
+        assert "no completed backup" in command(daemon, "restore", str(backups)).stderr
         done = command(daemon, "backup", str(backups))
         assert done.returncode == 0, done.stderr
         daemon.kill()
@@ -253,7 +252,7 @@ def test_killed(tmp_path: Path) -> None:
         daemon.terminate()
         daemon.database.unlink()
         done = daemon.fsck("--rebuild-metadata")
-        assert (done.returncode, done.stdout) == (0, f"{len(names)} files have names again.\n")
+        assert (done.returncode, done.stdout) == (0, f"Rebuilt the metadata of {len(names)} files.\n")
         assert daemon.start().client().content("/d9/9999") == b"9999"
     finally:
         daemon.close()
@@ -298,7 +297,7 @@ def test_no_backup(start_daemon: StartDaemon) -> None:
     client.stored("/unlabelled", b"bare")
     os.removexattr(daemon.blob_of(b"bare"), "user.callfs")
     identity = json.loads((daemon.root / "identity.json").read_bytes())
-    assert "isn't empty" in _rebuilt_in_vain(daemon)
+    assert "is not empty" in _rebuilt_in_vain(daemon)
     assert json.loads((daemon.root / "identity.json").read_bytes()) == identity
     daemon.database.unlink()
     done = daemon.fsck("--rebuild-metadata")
@@ -349,7 +348,7 @@ def test_no_backup_and_an_unreadable_blob(start_daemon: StartDaemon) -> None:
     blob.unlink()
     blob.mkdir()
     daemon.database.unlink()
-    assert f"{blob.name} can't be read" in daemon.fsck("--rebuild-metadata").stderr
+    assert f"Cannot read the blob {blob.name}" in daemon.fsck("--rebuild-metadata").stderr
     assert daemon.start().client().content("/kept") == b"kept"
 
 
@@ -408,5 +407,5 @@ def test_files_in_shards(start_daemon: StartDaemon, tmp_path: Path) -> None:
     daemon.terminate()
     daemon.database.unlink()
     done = daemon.fsck("--rebuild-metadata")
-    assert "Files in shards don't come back whole" in done.stdout
+    assert "Erasure-coded files are not reassembled" in done.stdout
     assert daemon.start().client().names("/") == ["recovered"]

@@ -113,7 +113,7 @@ class TestStart:
         assert ready.status == 200
         parts = ready.json()["parts"]
         assert parts["backends"]["degraded"] == ["s3"]
-        assert "S3 hasn't answered" in parts["backends"]["s3"]["message"]
+        assert "S3 has not responded" in parts["backends"]["s3"]["message"]
         assert parts["metadata"]["ok"] is parts["backends"]["localfs"]["ok"] is True
         bucket.up()
         eventually(lambda: s3_state(daemon)["ok"], within_seconds=30, what="a node that has S3")
@@ -191,7 +191,7 @@ class TestStop:
             eventually(lambda: '"stopping"' in daemon.log_text(), what="the end's beginning")
             for again in (signal.SIGTERM, signal.SIGINT):
                 daemon.signal(again)
-                eventually(lambda: "a further signal" in daemon.log_text(), what="a word about it")
+                eventually(lambda: "ignoring the repeated signal" in daemon.log_text(), what="a word about it")
             wire.send(b"56789")
             assert wire.read_answer().status == 201
         assert daemon.wait_ended() == 0

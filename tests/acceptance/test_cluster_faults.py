@@ -657,7 +657,7 @@ class TestDrain:
             assert trio[0].content(path) == content
         forget = ("node", "forget", instance_of(node), "-c", str(cluster.nodes[0].config_path))
         done = callfs(*forget)
-        assert (done.returncode, "gave a sign of life" in done.stderr) == (1, True), done.stdout + done.stderr
+        assert (done.returncode, "sent a heartbeat" in done.stderr) == (1, True), done.stdout + done.stderr
         done = callfs(*forget, "--force")
         assert done.returncode == 0, done.stdout + done.stderr
         assert trio[1].content(f"{home}/00") == contents[f"{home}/00"]

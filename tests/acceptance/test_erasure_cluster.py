@@ -102,7 +102,7 @@ def test_every_pair_of_shards(files: CodedFiles) -> None:
     assert ordered.returncode == 0, ordered.stdout + ordered.stderr
     files.check(TOLERANCE)
     status = callfs("erasure", "status", "-c", str(nodes[2].config_path))
-    assert (status.returncode, status.stdout) == (0, f"{len(PAIRS)} files in shards, 0 of them lack some.\n")
+    assert (status.returncode, status.stdout) == (0, f"{len(PAIRS)} erasure-coded files, 0 with missing shards.\n")
 
 
 def test_two_nodes_are_killed(files: CodedFiles) -> None:
@@ -214,5 +214,5 @@ def test_a_drained_node_stays_empty(files: CodedFiles) -> None:
     listed = json.loads(callfs("node", "list", "--usage", "--json", *options).stdout)
     assert [each["copies"] for each in listed if each["draining"]] == [0]
     opened = callfs("node", "undrain", name, *options)
-    assert (opened.returncode, opened.stdout) == (0, f"{name} gets new files again.\n"), opened.stderr
+    assert (opened.returncode, opened.stdout) == (0, f"{name} accepts new files again.\n"), opened.stderr
     files.check(TOLERANCE, unnamed=2 * len(PAIRS))

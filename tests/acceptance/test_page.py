@@ -103,7 +103,7 @@ def test_sign_in(blank: Page, daemon: Daemon) -> None:
     blank.goto(daemon.origin)
     blank.fill("#key", "wrong")
     blank.keyboard.press("Enter")
-    blank.wait_for_selector("text=The server doesn't know this key.")
+    blank.wait_for_selector("text=Invalid API key.")
     blank.fill("#key", daemon.keys["alice"])
     blank.keyboard.press("Enter")
     blank.wait_for_selector("#list")
@@ -118,7 +118,7 @@ def test_sign_in(blank: Page, daemon: Daemon) -> None:
 def test_uploads(page: Page, alice: Client, home: str, folder: Path) -> None:
     """Files and whole folders arrive with their times; what is there is replaced only when that is asked for."""
     page.set_input_files("#pick-folder", str(folder))
-    page.wait_for_selector("text=Uploads are done")
+    page.wait_for_selector("text=Uploads finished")
     page.wait_for_selector(row("holiday"))
     assert alice.content(f"{home}/holiday/day 1/ä b.txt") == b"first day"
     known = alice.head(f"{home}/holiday/picture.png")
@@ -127,10 +127,10 @@ def test_uploads(page: Page, alice: Client, home: str, folder: Path) -> None:
     page.click("#uploads-close")
     (folder / "picture.png").write_bytes(b"new")
     page.set_input_files("#pick-folder", str(folder))
-    page.wait_for_selector("text=2 files are there already.")
+    page.wait_for_selector("text=2 files already exist.")
     assert alice.content(f"{home}/holiday/picture.png") == a_picture()
     page.click("text=Replace")
-    page.wait_for_selector("text=Uploads are done")
+    page.wait_for_selector("text=Uploads finished")
     assert alice.content(f"{home}/holiday/picture.png") == b"new"
 
 
@@ -143,7 +143,7 @@ def test_dropped_folder(page: Page, alice: Client, home: str, folder: Path) -> N
     browser = page.context.new_cdp_session(page)
     for step in ("dragEnter", "dragOver", "drop"):
         browser.send("Input.dispatchDragEvent", {"type": step, "x": 400, "y": 400, "data": data})
-    page.wait_for_selector("text=Uploads are done")
+    page.wait_for_selector("text=Uploads finished")
     assert page.inner_text("#uploads-detail").startswith("123 of 123")
     assert alice.exists(f"{home}/holiday/empty")
 
@@ -159,7 +159,7 @@ def test_upload_outlives_the_line(blank: Page, daemon: Daemon, alice: Client, ho
         line.down()
         blank.wait_for_selector("text=Waiting for the connection")
         threading.Timer(0.5, line.up).start()
-        blank.wait_for_selector("text=Uploads are done")
+        blank.wait_for_selector("text=Uploads finished")
         assert alice.content(f"{home}/film") == content
     finally:
         line.down()
@@ -188,12 +188,12 @@ def test_there_and_back(
             wait_for(blank, lambda count=count: len(cuts) == count)
             blank.wait_for_selector("text=Waiting for the connection")
             line.up()
-        blank.wait_for_selector("text=Uploads are done")
+        blank.wait_for_selector("text=Uploads finished")
         blank.click(row("holiday"))
         blank.click(f"{row('film.mp4')} .tick")
         blank.click("[data-do=share]")
-        blank.click("text=Make a link")
-        blank.wait_for_selector("text=Here is the link")
+        blank.click("text=Create link")
+        blank.wait_for_selector("text=Link created")
         link = urlsplit(blank.input_value("#ask input")).path
     finally:
         line.down()
@@ -218,7 +218,7 @@ def test_lost_answer(page: Page, alice: Client, home: str, folder: Path) -> None
 
     page.route("**/v1/files/**", lose_the_first)
     page.set_input_files("#pick-folder", str(folder))
-    page.wait_for_selector("text=ä b.txt is there already.")
+    page.wait_for_selector("text=ä b.txt already exists.")
     assert len(lost) == 2
     known = alice.head(f"{home}/holiday/picture.png")
     assert abs(float(known["X-CallFS-MTime"][17:-1]) - (folder / "picture.png").stat().st_mtime % 60) < 0.01
@@ -247,15 +247,15 @@ def test_paused_and_reloaded(page: Page, alice: Client, home: str, tmp_path: Pat
     wait_for(page, lambda: len(offsets) == 2)
     page.click("#uploads-pause")
     page.wait_for_selector("#uploads-state:text-is('Paused')")
-    page.click("#uploads-pause:text-is('Go on')")
+    page.click("#uploads-pause:text-is('Resume')")
     wait_for(page, lambda: len(offsets) == 3)
     page.on("dialog", lambda dialog: dialog.accept())
     page.reload()
-    page.wait_for_selector("text=film was left off half-way")
+    page.wait_for_selector("text=film was interrupted")
     page.unroute("**/v1/uploads/*")
     page.on("request", lambda request: offsets.append(request.headers.get("upload-offset", "")))
     page.set_input_files("#pick-again", str(film))
-    page.wait_for_selector("text=Uploads are done")
+    page.wait_for_selector("text=Uploads finished")
     assert [offset for offset in offsets if offset] == ["0", *["33554432"] * 3]
     assert alice.content(f"{home}/film") == film.read_bytes()
     assert page.evaluate("localStorage.length") == 0
@@ -267,12 +267,12 @@ def test_finished_and_removed(page: Page, alice: Client, home: str, tmp_path: Pa
     film.write_bytes(b"film" * 3_000_000)
     page.evaluate("Storage.prototype.removeItem = () => {}")
     page.set_input_files("#pick-files", str(film))
-    page.wait_for_selector("text=Uploads are done")
+    page.wait_for_selector("text=Uploads finished")
     assert alice.request("DELETE", f"/v1/files{home}/film").status == 204
     page.reload()
-    page.wait_for_selector("text=film was left off half-way")
+    page.wait_for_selector("text=film was interrupted")
     page.set_input_files("#pick-again", str(film))
-    page.wait_for_selector("text=Uploads are done")
+    page.wait_for_selector("text=Uploads finished")
     assert alice.content(f"{home}/film") == film.read_bytes()
     assert page.evaluate("localStorage.length") == 0
 
@@ -282,7 +282,7 @@ def test_large_file_for_a_node_without_a_disk(page: Page, alice: Client, home: s
     (tmp_path / "film").write_bytes(b"film" * 3_000_000)
     page.route("**/v1/uploads", lambda route: route.fulfill(status=404, body="{}"))
     page.set_input_files("#pick-files", str(tmp_path / "film"))
-    page.wait_for_selector("text=Uploads are done")
+    page.wait_for_selector("text=Uploads finished")
     assert alice.content(f"{home}/film") == b"film" * 3_000_000
 
 
@@ -481,8 +481,8 @@ def test_share_and_download(page: Page, alice: Client, nobody: Client, home: str
     page.reload()
     page.click(f"{row('a.txt')} .tick")
     page.click("[data-do=share]")
-    page.click("text=Make a link")
-    page.wait_for_selector("text=Here is the link")
+    page.click("text=Create link")
+    page.wait_for_selector("text=Link created")
     link = urlsplit(page.input_value("#ask input"))
     assert nobody.request("GET", link.path).body == b"text"
     page.keyboard.press("Escape")
@@ -559,14 +559,14 @@ def test_links_for_folders(page: Page, alice: Client, nobody: Client, home: str)
     with ZipFile(download.value.path()) as archive:
         assert archive.read("box/a.txt") == b"text"
     page.click("[data-do=share]")
-    page.select_option("#ask label:has-text('Works') select", "5")
-    page.click("text=Make a link")
-    page.wait_for_selector("text=Here is the link")
+    page.select_option("#ask label:has-text('Can be used') select", "5")
+    page.click("text=Create link")
+    page.wait_for_selector("text=Link created")
     target = urlsplit(page.input_value("#ask input")).path
     page.click("#ask >> text=Cancel")
     assert nobody.request("HEAD", target)["Content-Type"] == "application/zip"
     page.click("#links")
-    page.click(f"li:has-text('{home}/box') >> text=Take back")
+    page.click(f"li:has-text('{home}/box') >> text=Revoke")
     page.wait_for_selector(f"li:has-text('{home}/box')", state="detached")
     assert nobody.request("HEAD", target).status == 404
 
@@ -580,7 +580,7 @@ def test_who_comes_with_a_link(blank: Page, daemon: Daemon, alice: Client, home:
     for password in ("wrong", "ü"):
         blank.fill("#password", password)
         blank.keyboard.press("Enter")
-        blank.wait_for_selector("text=That isn't the password." if password == "wrong" else "text=4 bytes")
+        blank.wait_for_selector("text=Incorrect password." if password == "wrong" else "text=4 bytes")
     assert blank.inner_text("h1") == "<i>.txt"
     with blank.expect_download() as download:
         blank.click("text=Download")
@@ -596,7 +596,7 @@ def test_files_from_others(blank: Page, daemon: Daemon, alice: Client, home: str
     token = alice.request("POST", "/v1/links/generate", order).json()["token"]
     blank.goto(f"{daemon.origin}/download/{token}")
     blank.set_input_files("#files", [{"name": "a.txt", "mimeType": "text/plain", "buffer": b"theirs"}])
-    blank.wait_for_selector("text=1 file is there.")
+    blank.wait_for_selector("text=1 file sent.")
     assert (alice.content(f"{home}/a.txt"), alice.content(f"{home}/a (2).txt")) == (b"mine", b"theirs")
 
 

@@ -131,7 +131,7 @@ def test_in_front(
 
 @pytest.mark.parametrize(
     ("page", "containing", "around"),
-    [("nodes.rst", "upstream", "{}"), ("uploads.rst", "@later", "server {{ listen 443; {} }}")],
+    [("nodes.rst", "upstream", "{}"), ("tls.rst", "@later", "{}")],
 )
 def test_other_files_for_nginx(tmp_path: Path, page: str, containing: str, around: str) -> None:
     """nginx takes what other pages have for it."""

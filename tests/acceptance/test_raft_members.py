@@ -162,7 +162,7 @@ def test_new_node(cluster: RaftCluster, request: pytest.FixtureRequest) -> None:
     shown_on_failure(request, new)
     new.launch()
     said = joined(cluster, new, cluster.others(leader)[0])
-    assert f"Node {instance_of(new)} belongs to the cluster" in said
+    assert f"Node {instance_of(new)} has joined the cluster" in said
     assert new.wait_ready()
     assert joined(cluster, new, leader)
     cluster.whole()

@@ -146,4 +146,4 @@ def test_no_way_back(cluster: RaftCluster) -> None:
     assert put_small(second, "/small") == "inline"
     third.launch(launcher=OLDER)
     assert third.wait_ended() > 0
-    assert "install the newer version" in third.log_text()
+    assert "reinstall the newer version" in third.log_text()

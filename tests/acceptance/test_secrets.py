@@ -114,4 +114,4 @@ def test_no_command_needs_a_secret_as_an_argument() -> None:
     ]
     (_, option), *_ = found
     assert not option.required
-    assert "no list of processes shows" in str(getattr(option, "help", ""))
+    assert "keeps it out of the process list" in str(getattr(option, "help", ""))

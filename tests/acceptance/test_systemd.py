@@ -80,7 +80,7 @@ def test_told(start_daemon: StartDaemon, manager: Manager) -> None:
     daemon.signal(signal.SIGHUP)
     eventually(lambda: manager.hears("READY=1"), what="the end of the reload")
     assert "RELOADING=1" in manager.heard
-    assert any("isn't valid" in line for line in manager.heard)
+    assert any("the new one is invalid" in line for line in manager.heard)
     daemon.terminate()
     assert manager.hears("STOPPING=1")
 

@@ -56,7 +56,7 @@ def carry_out(lines: list[str], daemon: Daemon) -> None:
 
 def test_there_and_back(start_daemon: StartDaemon) -> None:
     """All files are there after the upgrade; the way back has the names from before, and no later one."""
-    there, back = re.split(r"^The way back\n-+\n", PAGE.read_text(), flags=re.MULTILINE)
+    there, back = re.split(r"^Rollback\n-+\n", PAGE.read_text(), flags=re.MULTILINE)
     daemon = start_daemon(start=False)
     with tarfile.open(RELEASED / "sqlite.tar.xz") as archive:
         archive.extractall(daemon.folder, filter="data")

@@ -83,7 +83,7 @@ class TestPython:
         client = TusClient(f"{daemon.origin}/v1/uploads", headers=alice.authorization())
         with pytest.raises(TusCommunicationError) as caught:
             client.uploader(str(film)).upload()
-        assert b"path, the whole path in base64" in caught.value.response_content
+        assert b"in base64: either path (the full path)" in caught.value.response_content
 
 
 @pytest.fixture(scope="module")
