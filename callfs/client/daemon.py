@@ -96,4 +96,4 @@ class DaemonClient:
                 "the same on all nodes",
                 error.code,
             )
-        return DaemonFailure(error.message, error.code)
+        return DaemonFailure(str(error), error.code)
