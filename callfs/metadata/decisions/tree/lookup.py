@@ -65,7 +65,7 @@ def existing_inode(
     """
     lookup = resolve_path(facts, path, principal)
     if lookup.inode is None:
-        raise FileNotFound(f"{path} doesn't exist")
+        raise FileNotFound(f"{path} does not exist")
     if directory_expected and not lookup.inode.is_directory:
         raise NotADirectory(f"{path} is a file; request it without the trailing slash")
     return lookup.inode, lookup.ancestors

@@ -103,7 +103,7 @@ def _resolve_destination(command: Move, inode: Inode, facts: Facts) -> PathLooku
     lookup = resolve_path(facts, command.destination, command.principal)
     check_parents(lookup)
     if lookup.missing and not command.create_parents:
-        raise BadRequest(f"{lookup.missing[-1]} doesn't exist; set create_parents to create it")
+        raise BadRequest(f"{lookup.missing[-1]} does not exist; set create_parents to create it")
     if facts.enforces_mode and not access.may_add_child(command.principal, lookup.nearest_ancestor):
         raise PermissionDenied(f"no permission to create entries in {lookup.nearest_ancestor.path}")
     if lookup.inode is not None:

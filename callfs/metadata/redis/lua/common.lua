@@ -70,7 +70,7 @@ end
 -- holds another store, and it is absent during an upgrade.
 local function gate(store_id)
   if redis.call('HGET', STORE, 'store_id') ~= store_id then
-    return {err = 'FOREIGN this is another store, or none'}
+    return {err = 'FOREIGN the store ID is missing or does not match'}
   end
   return nil
 end

@@ -16,7 +16,7 @@ local identity = ARGV[1]
 local found = redis.call('HMGET', STORE, 'upgrading', 'store_id', 'identity', 'id')
 local is_converting = found[1] == identity
 if (found[1] or found[2] or found[3] or found[4]) ~= identity then
-  return {err = 'FOREIGN this is another store, or none'}
+  return {err = 'FOREIGN the store ID is missing or does not match'}
 end
 local steps = {}
 
@@ -80,7 +80,7 @@ end
 -- Delete a page of old keys. ARGV: the page size. Reply: whether more may remain.
 function steps.clean()
   if not found[2] then
-    return {err = 'FOREIGN the store has to be upgraded first'}
+    return {err = 'FOREIGN the store must be upgraded first'}
   end
   -- The paths are deleted last, because their presence marks the cleanup as unfinished.
   redis.call('UNLINK', unpack(OLD_BLOBS))

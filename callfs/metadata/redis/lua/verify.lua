@@ -38,19 +38,19 @@ local function check_file(path, id, inode)
   for _, copy in ipairs(copies) do
     local is_known = copy.place == ERASURE or redis.call('SISMEMBER', PLACES, copy.place) == 1
     if not is_known or not is_member(BLOBS .. copy.place, copy.id .. '\0' .. id) then
-      found("the blob %s of %s isn't in the list of blobs at %s", copy.id, path, copy.place)
+      found('the blob %s of %s is missing from the blob index of %s', copy.id, path, copy.place)
     end
     if copy.place == INLINE and not has_content(copy.id, size) then
-      found("the metadata store hasn't the bytes of the small file %s", string.upper(hex(id)))
+      found('the inline content of the file %s is missing from the metadata store', string.upper(hex(id)))
     end
     if copy.place == ERASURE and redis.call('EXISTS', CONTENT .. copy.id) == 0 then
-      found("the metadata store hasn't the checksums of the shards of %s", string.upper(hex(id)))
+      found('the shard checksums of the file %s are missing from the metadata store', string.upper(hex(id)))
     end
     if redis.call('HEXISTS', GARBAGE_BLOBS, copy.id) == 1 then
-      found('the blob %s is named and queued as garbage', copy.id)
+      found('the blob %s is referenced and queued as garbage', copy.id)
     end
     if redis.call('ZSCORE', CONDEMNED, copy.id) then
-      found('the blob %s is named and condemned', copy.id)
+      found('the blob %s is referenced and condemned', copy.id)
     end
   end
 end
@@ -121,7 +121,7 @@ local function check_entries(id, owner, members, foreign)
   for i, record in ipairs(records(ids)) do
     local entry = record and parse(record)
     if not entry or entry.parent ~= id or entry.name ~= split(members[i]) then
-      found("the directory %s lists %s, which isn't there", hex(id), (split(members[i])))
+      found('the directory %s has a dangling entry %s', hex(id), (split(members[i])))
     else
       local counted = counted_as(ids[i], entry)
       if counted ~= owner then
@@ -168,7 +168,7 @@ local function scan(state)
   for _, key in ipairs(scanned[2]) do
     local blob_id = string.sub(key, 1, #CONTENT) == CONTENT and string.sub(key, #CONTENT + 1)
     if blob_id and not second_part(BLOBS .. INLINE, blob_id) and not second_part(BLOBS .. ERASURE, blob_id) then
-      found('the metadata store has the bytes %s, which belong to no file', blob_id)
+      found('the inline data %s in the metadata store belongs to no file', blob_id)
     end
     local id = #key == #INODE + #ROOT and string.sub(key, 1, #INODE) == INODE and string.sub(key, #INODE + 1)
     local record = id and redis.call('GET', key)
@@ -206,7 +206,7 @@ function lists.blobs(member)
       return
     end
   end
-  found('the blob %s is listed at %s, where no file has it', blob_id, ARGV[5])
+  found('the blob %s is in the blob index of %s, but no file references it there', blob_id, ARGV[5])
 end
 
 function lists.replications(age)
@@ -217,13 +217,13 @@ function lists.replications(age)
   local inode = entry and redis.call('GET', INODE .. from_hex(entry.inode))
   local first = inode and copies_of(parse(inode).blob)[1]
   if not first or first.id ~= blob_id then
-    found("a copy of %s is queued to be made, but it is no file's first copy", blob_id)
+    found("the blob %s is queued for replication, but isn't the primary copy of any file", blob_id)
     return
   end
   local failing = is_member(REPLICATION_FAILING, entry.by .. '\0' .. blob_id)
   if age ~= age_of(blob_id, entry) or not is_member(REPLICATIONS_OF .. entry.by, blob_id)
     or not is_member(REPLICATION_TARGETS, entry.place .. '\0' .. blob_id) or failing ~= (entry.attempts > 0) then
-    found('the lists of the replication queue are wrong about %s', blob_id)
+    found('the replication queue indexes are inconsistent for the blob %s', blob_id)
   end
 end
 
@@ -259,11 +259,11 @@ if what == 'tree' and from == '' and ARGV[5] == '' then
     found('the root is missing')
   end
 elseif what == 'links' and from == '' and redis.call('HLEN', LINKS) ~= redis.call('ZCARD', LINK_EXPIRY) then
-  found('the list of links by their expiry is incomplete')
+  found('the link expiry index is incomplete')
 elseif what == 'replications' and from == '' then
   local count = redis.call('HLEN', REPLICATIONS)
   if redis.call('ZCARD', REPLICATION_AGES) ~= count or redis.call('ZCARD', REPLICATION_TARGETS) ~= count then
-    found('the lists of the replication queue are incomplete')
+    found('the replication queue indexes are incomplete')
   end
 end
 local go_on, parts
