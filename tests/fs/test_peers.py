@@ -420,7 +420,7 @@ class TestWriting(NodesCase):
         await self.put_at(SECOND, "/f")
         self.moved_at_each_attempt(1000)
         refusal = await self.refused(Conflict, self.filesystem.put_file(ALICE, "/f", upload(b"new")))
-        assert "faster than new content can follow" in refusal.message
+        assert "relocated too frequently to be written" in refusal.message
         self.at_point = lambda _: None
         assert await self.read_at(NODE, "/f") == b"content"
         await self.all_named()

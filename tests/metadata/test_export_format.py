@@ -237,7 +237,7 @@ class TestForms:
         ("saved", "cause"),
         [
             (lambda whole: whole.decode().encode("utf-16"), "UTF-16"),
-            (lambda whole: whole.replace(b"\n", b"\r"), "CR alone"),
+            (lambda whole: whole.replace(b"\n", b"\r"), "CR line endings"),
             (gzip.compress, "gunzip"),
             (lzma.compress, "unxz"),
         ],
@@ -276,12 +276,12 @@ class TestDamage:
         """A line that isn't JSON, or no record, is named by its number."""
         whole = lines(RECORDS)
         for line in (b"{\n", b"\n", b"\xff\n", b'{"record":"dream"}\n', b'{"record":"inode"}\n'):
-            assert refusal([*whole[:2], line, *whole[3:]]).startswith("line 3: it is damaged")
+            assert refusal([*whole[:2], line, *whole[3:]]).startswith("line 3: the record is damaged")
 
     def test_something_after_the_end(self) -> None:
         """Two exports in one file are none."""
         whole = lines(RECORDS)
-        assert "follows the end" in refusal([*whole, *whole])
+        assert "data after the end" in refusal([*whole, *whole])
 
     def test_a_line_too_long(self) -> None:
         """A line without end isn't taken into memory."""
@@ -316,7 +316,7 @@ class TestForeign:
 
     def test_a_bad_identity(self) -> None:
         """The store's identity has its form."""
-        assert "no header" in refusal(lines(RECORDS, Header(store_id="x", at=1)))
+        assert "invalid header" in refusal(lines(RECORDS, Header(store_id="x", at=1)))
 
     def test_two_headers(self) -> None:
         """A header is the first line and no other."""
@@ -352,46 +352,58 @@ def twin(placement: Placement) -> BlobRef:
 
 INSIDE = InodeRecord(inode=DIRECTORY)
 WRONG: dict[str, tuple[list[Record], str]] = {
-    "no root": ([inode(DIRECTORY)], "directory that it is in"),
+    "no root": ([inode(DIRECTORY)], "parent directory is missing"),
     "nothing": ([], "root"),
     "a second root": ([ROOT, inode(DIRECTORY, id=ROOT_INODE.id)], "root"),
     "a root with a parent": ([inode(ROOT_INODE, parent_id="1" * 32)], "root"),
     "no order of paths": ([ROOT, inode(DIRECTORY), inode(DIRECTORY, path="/c")], "out of order"),
     "a path twice": ([ROOT, inode(DIRECTORY), inode(DIRECTORY, id="3" * 32)], "out of order"),
     "no order of groups": ([ROOT, RECORDS[5], LinkRecord(link=LINK)], "out of order"),
-    "no parent": ([ROOT, inode(FILE)], "directory that it is in"),
+    "no parent": ([ROOT, inode(FILE)], "parent directory is missing"),
     "a file as parent": ([ROOT, inode(FILE, path="/d", parent_id=ROOT_INODE.id), inode(FILE)], "directory"),
-    "another parent": ([ROOT, inode(DIRECTORY, id="7" * 32), inode(FILE)], "directory that it is in"),
-    "a path that climbs": ([ROOT, inode(DIRECTORY, path="/../d")], "canonical|climbs"),
+    "another parent": ([ROOT, inode(DIRECTORY, id="7" * 32), inode(FILE)], "parent directory is missing"),
+    "a path that climbs": ([ROOT, inode(DIRECTORY, path="/../d")], "canonical|escapes"),
     "a relative path": ([ROOT, inode(DIRECTORY, path="d")], "canonical"),
-    "a forbidden path": ([ROOT, inode(DIRECTORY, path="/a\nb")], "isn't allowed"),
+    "a forbidden path": ([ROOT, inode(DIRECTORY, path="/a\nb")], "forbidden character"),
     "a long name": ([ROOT, inode(DIRECTORY, path="/" + "x" * 256)], "longer than 255 bytes"),
     "an id": ([ROOT, inode(DIRECTORY, id="x")], "32 hex digits"),
     "the id of removed trees": ([ROOT, inode(DIRECTORY, id="f" * 32)], "removed trees"),
-    "a file without content": ([ROOT, inode(DIRECTORY), inode(FILE, blob=None)], "a file has content"),
-    "a directory with content": ([ROOT, inode(DIRECTORY, blob=BLOB)], "a directory none"),
+    "a file without content": ([ROOT, inode(DIRECTORY), inode(FILE, blob=None)], "a file must have content"),
+    "a directory with content": ([ROOT, inode(DIRECTORY, blob=BLOB)], "a directory must not"),
     "a NUL": ([ROOT, inode(DIRECTORY, owner="a\0")], "NUL"),
     "a large number": ([ROOT, inode(DIRECTORY, mtime=1 << 63)], "64 bits"),
-    "a blob id": ([ROOT, inode(DIRECTORY), inode(FILE, blob=blob(id="u"))], "wrong id"),
+    "a blob id": ([ROOT, inode(DIRECTORY), inode(FILE, blob=blob(id="u"))], "invalid ID"),
     "a blob's digest": ([ROOT, inode(DIRECTORY), inode(FILE, blob=blob(sha256=b"1"))], "digest"),
     "a blob's size": ([ROOT, inode(DIRECTORY), inode(FILE, blob=blob(size=-1))], "size"),
     "a replica": ([ROOT, inode(DIRECTORY), inode(FILE, blob=blob(replicas=(blob(size=4),)))], "replica"),
-    "bytes of a directory": ([ROOT, InodeRecord(inode=DIRECTORY, content=b"x")], "no bytes"),
-    "bytes of a large file": ([ROOT, INSIDE, InodeRecord(inode=FILE, content=b"abc")], "belong elsewhere"),
-    "a small file without bytes": ([ROOT, INSIDE, InodeRecord(inode=SMALL_FILE)], "aren't what they were"),
-    "other bytes": ([ROOT, INSIDE, InodeRecord(inode=SMALL_FILE, content=b"\0SMALL")], "aren't what they were"),
-    "a small file's replica": ([ROOT, INSIDE, small(replicas=(twin(S3Placement()),))], "no small file"),
+    "bytes of a directory": (
+        [ROOT, InodeRecord(inode=DIRECTORY, content=b"x")],
+        "a directory can't have inline content",
+    ),
+    "bytes of a large file": (
+        [ROOT, INSIDE, InodeRecord(inode=FILE, content=b"abc")],
+        "on a backend can't have inline content",
+    ),
+    "a small file without bytes": (
+        [ROOT, INSIDE, InodeRecord(inode=SMALL_FILE)],
+        "doesn't match its size or checksum",
+    ),
+    "other bytes": (
+        [ROOT, INSIDE, InodeRecord(inode=SMALL_FILE, content=b"\0SMALL")],
+        "doesn't match its size or checksum",
+    ),
+    "a small file's replica": ([ROOT, INSIDE, small(replicas=(twin(S3Placement()),))], "too large or has replicas"),
     "bytes as garbage": ([ROOT, GarbageRecord(blob=SMALL, not_before_at=1)], "garbage"),
     "a replication into the store": ([ROOT, queued(order=ReplicationTask(INLINE, "a"))], "inline"),
-    "a link": ([ROOT, LinkRecord(link=msgspec.structs.replace(LINK, token_hash=b"1"))], "no link"),
+    "a link": ([ROOT, LinkRecord(link=msgspec.structs.replace(LINK, token_hash=b"1"))], "invalid link"),
     "a link's time": ([ROOT, LinkRecord(link=msgspec.structs.replace(LINK, used_at=1 << 63))], "64 bits"),
     "garbage": ([ROOT, GarbageRecord(blob=blob(replicas=(BLOB,)), not_before_at=1)], "garbage"),
     "a condemned blob": ([ROOT, CondemnedRecord(blob_id="x", condemned_at=1)], "condemned"),
     "a replication": ([ROOT, queued(blob_id="x")], "replication queue"),
     "a replication of nothing": ([ROOT, queued(inode_id="x")], "replication queue"),
-    "a replication by nobody": ([ROOT, queued(order=ReplicationTask(S3Placement(), ""))], "nodes"),
-    "a replication to nowhere": ([ROOT, queued(order=ReplicationTask(LocalPlacement(""), "a"))], "nodes"),
-    "a replication's node": ([ROOT, queued(order=ReplicationTask(LocalPlacement("b\0"), "a"))], "nodes"),
+    "a replication by nobody": ([ROOT, queued(order=ReplicationTask(S3Placement(), ""))], "invalid node ID"),
+    "a replication to nowhere": ([ROOT, queued(order=ReplicationTask(LocalPlacement(""), "a"))], "invalid node ID"),
+    "a replication's node": ([ROOT, queued(order=ReplicationTask(LocalPlacement("b\0"), "a"))], "invalid node ID"),
     "a replication's time": ([ROOT, queued(due_at=1 << 63)], "number"),
     "a replication's attempts": ([ROOT, queued(attempts=-1)], "replication queue"),
     "too many attempts": ([ROOT, queued(attempts=1 << 31)], "number"),

@@ -11,7 +11,7 @@ from tests.metadata.redis.binding import RedisBinding
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.commands import TO_S3, Commands
 
-NO_FIRST_COPY = "a copy of {} is queued to be made, but it is no file's first copy"
+NO_FIRST_COPY = "the blob {} is queued for replication, but isn't the primary copy of any file"
 CHANGE_A_FIRST_COPY = "UPDATE blobs SET blob_id = 'another' WHERE role = 0"
 MAKE_IT_A_REPLICA = "UPDATE blobs SET role = 1"
 INODE = "(inode)"
@@ -69,7 +69,7 @@ class RedisFindings(RedisBinding, TestCase):
         """A list that names an entry which isn't there."""
         blob_id, _, found = await self.found_after("HDEL", "{key}replications", "{blob}")
         assert NO_FIRST_COPY.format(blob_id) in found
-        assert "the lists of the replication queue are incomplete" in found
+        assert "the replication queue indexes are incomplete" in found
 
     async def test_an_entry_that_a_list_lacks(self) -> None:
         """An entry that isn't in the queue of its node, or isn't counted where it leads to, or as failing."""
@@ -79,7 +79,7 @@ class RedisFindings(RedisBinding, TestCase):
             ("ZADD", "{key}replications:failing", "0", "node-1\0{blob}"),
         ):
             blob_id, _, found = await self.found_after(*words)
-            assert f"the lists of the replication queue are wrong about {blob_id}" in found
+            assert f"the replication queue indexes are inconsistent for the blob {blob_id}" in found
 
     async def test_an_entry_of_no_first_copy(self) -> None:
         """An entry whose file is gone."""
@@ -89,19 +89,19 @@ class RedisFindings(RedisBinding, TestCase):
     async def test_a_blob_that_its_node_lacks(self) -> None:
         """A file's copy that isn't in the list of its place, and one in the list that no file has."""
         blob_id, _, found = await self.found_after("DEL", "{key}b:localfs:node-1")
-        assert found == [f"the blob {blob_id} of /f isn't in the list of blobs at localfs:node-1"]
+        assert found == [f"the blob {blob_id} of /f is missing from the blob index of localfs:node-1"]
         blob_id, _, found = await self.found_after("ZADD", "{key}b:localfs:node-1", "0", "another\0{inode}")
-        assert found == ["the blob another is listed at localfs:node-1, where no file has it"]
+        assert found == ["the blob another is in the blob index of localfs:node-1, but no file references it there"]
 
     async def test_names_that_are_wrong(self) -> None:
         """A name that leads nowhere, an inode without a name, and one whose record is gone."""
         root = "{key}c:" + "\0" * 16
         _, _, found = await self.found_after("ZADD", root, "0", "ghost\0" + "5" * 16)
-        assert found == [f"the directory {'0' * 32} lists ghost, which isn't there"]
+        assert found == [f"the directory {'0' * 32} has a dangling entry ghost"]
         _, inode_id, found = await self.found_after("ZREM", root, "f\0{inode}")
         assert f"the inode {inode_id} can't be reached from the root" in found
         _, _, found = await self.found_after("DEL", "{key}i:{inode}")
-        assert f"the directory {'0' * 32} lists f, which isn't there" in found
+        assert f"the directory {'0' * 32} has a dangling entry f" in found
 
     async def test_counts_that_are_wrong(self) -> None:
         """Of files, and of what is foreign in a directory."""

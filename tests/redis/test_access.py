@@ -84,7 +84,7 @@ class AccessTests(OwnServerBinding, TestCase):
         self.started()
         with capturedLogs() as logged:
             await failure(self.redis_store("test:", tls=True, op_timeout_seconds=0.5).open(), MetadataUnavailable)
-        assert any("Does it speak TLS" in event.get("sentence", "") for event in logged)
+        assert any("Does the server use TLS" in event.get("sentence", "") for event in logged)
 
     async def test_no_certificates(self) -> None:
         """A file that has none is refused, by its name."""

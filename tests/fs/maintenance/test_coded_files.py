@@ -72,7 +72,7 @@ class TestCodedFiles(NodesCase):
             name = SECOND if number == 2 else NODE
             (finding,) = await self.findings(name)
             assert (finding.kind, finding.path) == (FindingKind.MISSING_BLOB, "/d/1")
-            assert ("to be repaired" in finding.detail) is (number < 2)
+            assert ("can be rebuilt" in finding.detail) is (number < 2)
             removed = await self.repair(name).remove_file(finding)
             assert removed is (Removed.SHARD if number < 2 else Removed.FILE)
             if number < 2:

@@ -145,7 +145,7 @@ class TestFaults(DrainCase):
         done = await self.drain(S3)
         self.flushLoggedErrors(OSError)
         assert done.moved == self.files - 2
-        assert {reason for _, reason in done.failed} == {"the bucket is full", "an internal error: OSError"}
+        assert {reason for _, reason in done.failed} == {"the bucket is full", "internal error: OSError"}
         for path, _ in done.failed:
             assert await self.places_of(path) == [self.on(SECOND)]
         assert (await self.drain(S3)).moved == 2
@@ -328,7 +328,7 @@ class TestForget(DrainCase):
             )
         await self.advance(7)
         refusal = await self.refused(Conflict, self.filesystem.forget_instance(SECOND))
-        assert "node-2 gave a sign of life 7 s ago" in refusal.message
+        assert "node-2 sent a heartbeat 7 s ago" in refusal.message
         await self.refused(Conflict, self.filesystem.forget_instance(THIRD))
         assert {each.id for each in await self.store.instances()} == set(NODES)
         await self.advance(ALIVE_SECONDS - 7)

@@ -105,7 +105,7 @@ class TestPresence(EngineCase):
             await self.idle()
         while not self.displaced:
             await self.idle()
-        assert "another root folder" in self.displaced[0]
+        assert "a different data directory" in self.displaced[0]
 
     async def test_another_refusal(self) -> None:
         """A refusal for another reason (an import that isn't finished) costs a sign of life and nothing else."""

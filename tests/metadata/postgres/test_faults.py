@@ -254,7 +254,7 @@ class LostAnswerTests(Harried, TestCase):
         seconds = await timed(self.far.apply(self.make.create("/f")), OutcomeUnknown)
         assert seconds < 2 * TIMEOUT + SLACK
         assert "OUTCOME_UNKNOWN" in self.observer.errors
-        assert self.said("it isn't known whether the metadata command CreateFile was applied")
+        assert self.said("could not determine whether the metadata command CreateFile was applied")
         self.proxy.close()
         assert await self.store.get("/f") is None
 
@@ -263,7 +263,7 @@ class LostAnswerTests(Harried, TestCase):
         self.proxy.fall_silent()
         assert await timed(self.far.get("/"), MetadataUnavailable) < TIMEOUT + SLACK
         assert len(self.said("the metadata database can't be reached")) == 1
-        assert self.said("doesn't answer in time") == []
+        assert self.said("is not responding in time") == []
 
     async def test_what_a_command_met_is_said(self) -> None:
         """The same of a command, of which it is certain that nothing was changed."""
@@ -307,7 +307,7 @@ class KilledTests(Harried, TestCase):
         await self.store.check()
         assert (await self.store.apply(self.make.create("/f"))).created
         assert len(self.said("the metadata database can't be reached")) == 1
-        assert len(self.said("the metadata database answers again")) == 1
+        assert len(self.said("the metadata database is available again")) == 1
 
 
 class PausedTests(Harried, TestCase):
@@ -407,7 +407,7 @@ class RefusingTests(Harried, TestCase):
         try:
             await failure(self.store.get("/"), MetadataUnavailable)
             await failure(self.store.apply(self.make.create("/f")), MetadataUnavailable)
-            assert self.said("the metadata database is READ-ONLY, a standby perhaps")
+            assert self.said("the metadata database is READ-ONLY, possibly a standby")
         finally:
             signal_file.unlink()
             await deferToThread(self.server().restart)

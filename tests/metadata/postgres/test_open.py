@@ -85,7 +85,7 @@ class OpenTests(PostgresBinding, TestCase):
         with self.server().connect(self.dsn) as connection:
             connection.execute("INSERT INTO callfs_migrations (number) VALUES (99)")
         refusal = await failure(self.postgres_store(str(self.dsn)).open(), StoreUnusable)
-        assert "has schema 99, made by a newer CallFS" in str(refusal)
+        assert "has schema 99, created by a newer CallFS" in str(refusal)
 
     async def test_an_older_store_is_used(self) -> None:
         """The tables of each released version, with a file in them, become those of this one, and go on."""
@@ -132,7 +132,7 @@ class OpenTests(PostgresBinding, TestCase):
         with self.server().connect(self.dsn) as connection:
             connection.execute("CREATE TABLE links (url text)")
         refusal = await failure(self.postgres_store(str(self.dsn)).open(), StoreUnusable)
-        assert "'links' of another program" in str(refusal)
+        assert "'links' that belongs to another program" in str(refusal)
 
     async def test_what_the_operator_has_to_mend(self) -> None:
         """No such database, no such schema, no right to make tables, an encoding without Unicode."""
@@ -144,7 +144,7 @@ class OpenTests(PostgresBinding, TestCase):
         for dsn, reason in (
             (server.dsn(dbname="missing"), 'database "missing" does not exist'),
             (server.dsn(options="-csearch_path=missing"), "the schema in the search_path"),
-            (server.dsn(user="guest", password="guest-password"), "may not create tables there"),
+            (server.dsn(user="guest", password="guest-password"), "may not create tables in the database"),
             (server.dsn(dbname="narrow"), "the encoding LATIN1"),
             (server.dsn(sslmode="require"), "server does not support SSL"),
         ):

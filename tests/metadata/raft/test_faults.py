@@ -229,7 +229,7 @@ _COMING_IN = """
         try:
             await state.install(incoming, SnapshotMeta(3, 1, MEMBERS))
         except StateUnusable as error:
-            assert "no room" in str(error), error
+            assert "isn't enough disk space" in str(error), error
         else:
             raise AssertionError("there was room")
         ballast.unlink()
@@ -316,9 +316,9 @@ class TestReplacement(StateCase):
         pointer = self.place / "state" / "current"
         pointer.unlink()
         pointer.mkdir()  # a file can't take the place of a folder
-        with pytest.raises(StateUnusable, match="another state was put in place"):
+        with pytest.raises(StateUnusable, match="while a snapshot was being installed"):
             await self.current.install(received, meta)
-        with pytest.raises(StateUnusable, match="another state was put in place"):
+        with pytest.raises(StateUnusable, match="while a snapshot was being installed"):
             await self.current.apply([create(3)])
         with pytest.raises(MetadataUnavailable):
             await self.current.wait_for_readers()

@@ -57,13 +57,13 @@ async def main(reactor):
             election_timeout_seconds=0.3, heartbeat_interval_seconds=0.03,
         ),
         reactor=reactor, pool=pool, state=state,
-        log=DiskLog(folder, "n1", reactor=reactor, token_bytes=secrets.token_bytes, seconds=time.monotonic),
+        log=DiskLog(folder, "n1", reactor=reactor, token_bytes=secrets.token_bytes, monotonic=time.monotonic),
         transport=PeerTransport(
             address, reactor=reactor, secrets=lambda: [b"secret"], token_bytes=secrets.token_bytes,
             random=random.random, observer=Recording(),
         ),
-        instant=lambda: time.time_ns() // 1000, random=random.SystemRandom(), token_bytes=secrets.token_bytes,
-        observer=Recording(), failed=lambda reason: print("failed", reason, flush=True),
+        wall_clock=lambda: time.time_ns() // 1000, random=random.SystemRandom(), token_bytes=secrets.token_bytes,
+        observer=Recording(), on_failed=lambda reason: print("failed", reason, flush=True),
     )
     await node.start()
     store = ReplicatedStore(node, state)

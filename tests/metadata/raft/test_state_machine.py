@@ -223,11 +223,11 @@ class TestHalting(StateCase):
 
     async def test_newer_version(self) -> None:
         """So does one that says that it is too new."""
-        await self.halts(step(4, 2, self.make.create("/g"), version=99), "of version 99")
+        await self.halts(step(4, 2, self.make.create("/g"), version=99), "has version 99")
 
     async def test_gap(self) -> None:
         """An entry that isn't the next one is a fault of the log."""
-        await self.halts(step(5, 2, self.make.create("/g")), "came after 3")
+        await self.halts(step(5, 2, self.make.create("/g")), "arrived out of order, after entry 3")
 
     async def test_missing_state(self) -> None:
         """A state that was lost isn't taken for an empty one."""
@@ -302,10 +302,10 @@ class TestSnapshots(StateCase):
         await self.current.apply([step(3, 1, self.make.create("/f"))])
         junk = self.folder() / "junk"
         junk.write_bytes(b"no database" * 1000)
-        with pytest.raises(StateUnusable, match="isn't a state"):
+        with pytest.raises(StateUnusable, match="isn't a valid CallFS state"):
             await self.current.install(junk, SnapshotMeta(9, 1, MEMBERS))
         received, meta = await self.copy_of(self.current)
-        with pytest.raises(StateUnusable, match="up to 3 where 9"):
+        with pytest.raises(StateUnusable, match="up to index 3, but announced index 9"):
             await self.current.install(received, SnapshotMeta(9, 1, meta.membership))
         assert await self.paths() == ["/f"]
         await self.current.apply([step(4, 2, self.make.create("/g"))])

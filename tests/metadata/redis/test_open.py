@@ -72,7 +72,7 @@ class OpenTests(OwnServerBinding, TestCase):
         with capturedLogs() as logged:
             await failure(store.open(), MetadataUnavailable)
         (event,) = [event for event in logged if event.get("event") == "redis_unavailable"]
-        assert event["sentence"] == f"no connection to the Redis server at {address} can be made; trying again"
+        assert event["sentence"] == f"cannot connect to the Redis server at {address}; retrying"
 
     async def test_opened_at_the_second_attempt(self) -> None:
         """A store whose server wasn't there can be opened once it is."""
@@ -127,7 +127,7 @@ class OpenTests(OwnServerBinding, TestCase):
         assert [event["advice"] for event in logged if "advice" in event] == [LOST_DATA_ADVICE]
         refusal = str(await failure(self.redis_store("test:").open(expected_id=store.store_id), WrongStore))
         assert server.all_keys() == set()
-        assert "copy dump.rdb, write 'appendonly no' into redis.conf again, redis-cli SHUTDOWN NOSAVE" in refusal
+        assert "copy dump.rdb, set 'appendonly no' in redis.conf again, run redis-cli SHUTDOWN NOSAVE" in refusal
         server.configuration.write_text(written)
         server.shut_down("NOSAVE")
         server.start()

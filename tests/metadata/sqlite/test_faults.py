@@ -227,7 +227,7 @@ class RestoreTests(SqliteBinding, TestCase):
         for changes_after in (1, 1500):
             path = await self.killed(vacuumed, changes_after)
             shutil.copy(path.with_name("backup"), path)
-            with pytest.raises(StoreUnusable, match="was a backup put in its place") as caught:
+            with pytest.raises(StoreUnusable, match="a backup is copied over the database") as caught:
                 await self.opened(path)
             follow(str(caught.value))
             store = await self.opened(path)
@@ -238,7 +238,7 @@ class RestoreTests(SqliteBinding, TestCase):
         """An older copy of the file itself is told apart by the number of commits."""
         path = await self.killed(copied, 1500)
         shutil.copy(path.with_name("backup"), path)
-        with pytest.raises(StoreUnusable, match="was a backup put in its place"):
+        with pytest.raises(StoreUnusable, match="a backup is copied over the database"):
             await self.opened(path)
 
 

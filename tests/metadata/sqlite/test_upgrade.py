@@ -39,7 +39,7 @@ def packed(text):
         os.kill(os.getpid(), signal.SIGKILL)
     return real(text)
 
-real, upgrade.packed = upgrade.packed, packed
+real, upgrade.pack_id = upgrade.pack_id, packed
 DatabaseFile(Path(sys.argv[1]), False, 1.0).prepare(os.urandom)
 """
 
