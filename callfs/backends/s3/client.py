@@ -103,7 +103,7 @@ class S3Client:
 
         :param parse: converts the response to the result. If it raises :exc:`S3Unreachable`, the request is
             retried.
-        :raises S3Error: the request was rejected, or all retries failed.
+        :raises S3Fault: the request was rejected, or all retries failed.
         """
 
         async def attempt(inactivity_seconds: float) -> T:
@@ -121,7 +121,7 @@ class S3Client:
         Send a request and leave the response body to the caller, who must read it completely or abort it.
 
         :param parse: as in :meth:`request`, but called as soon as the headers have arrived.
-        :raises S3Error: the request was rejected, or all retries failed.
+        :raises S3Fault: the request was rejected, or all retries failed.
         """
 
         async def attempt(inactivity_seconds: float) -> T:

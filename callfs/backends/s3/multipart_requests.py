@@ -256,7 +256,7 @@ class S3Copier:
         """
         Copy an object, and return the server's metadata for the copy.
 
-        :raises callfs.backends.s3.errors.S3Error: the copy failed, for example because the source does not exist.
+        :raises callfs.backends.s3.errors.S3Fault: the copy failed, for example because the source does not exist.
         """
         size = (await self._objects.head(source)).size
         if size > self._limits.max_bytes:

@@ -107,7 +107,7 @@ class S3Objects:
         :param end: the offset just past the last requested byte. The object may end earlier.
         :param etag: the ETag that the object must have, or an empty string to accept any.
         :param policy: the retry policy. Defaults to the read policy.
-        :raises S3ServiceError: for example ``InvalidRange``, if ``start`` is at or beyond the end of the object.
+        :raises S3Refusal: for example ``InvalidRange``, if ``start`` is at or beyond the end of the object.
         """
         headers = {"range": f"bytes={start}-{end - 1}"}
         if etag:
@@ -119,7 +119,7 @@ class S3Objects:
         """
         Return the size and modification time of an object.
 
-        :raises S3ServiceError: for example ``NoSuchKey``, if a listing confirms that the object is missing.
+        :raises S3Refusal: for example ``NoSuchKey``, if a listing confirms that the object is missing.
         """
         request = S3Request(operation="HeadObject", method="HEAD", key=key)
         try:
@@ -219,14 +219,14 @@ def check_empty(response: S3Response) -> None:
     """
     Verify that a success response is from S3, which sends no body here, and is not a page from a proxy.
 
-    :raises NonS3Response: the response is not from S3.
+    :raises ForeignReply: the response is not from S3.
     """
     if response.body and not has_s3_headers(response.headers):
         raise ForeignReply(response.operation, response.status, page_text(response.body))
 
 
 def body_parser(parse: Callable[[bytes], T]) -> Callable[[S3Response], T]:
-    """Turn a body parser into a response parser, which raises ``NonS3Response`` if the body cannot be parsed."""
+    """Turn a body parser into a response parser, which raises ``ForeignReply`` if the body cannot be parsed."""
 
     def parse_response(response: S3Response) -> T:
         try:

@@ -64,7 +64,7 @@ class SequentialRead:
         """
         Read the next ``length`` bytes, which must lie within the blob.
 
-        :raises S3Error: the read failed. All later reads fail too.
+        :raises S3Fault: the read failed. All later reads fail too.
         """
         start = self.next_offset
         self.next_offset += length
