@@ -240,7 +240,7 @@ class TestSpeculation(ApplierCase):
         self.machine.go()
         self.applier.add([command(1)])
         self.machine.go([b"something else"])
-        assert "something else than was foreseen" in self.reports[-1]
+        assert "differs from its speculative result" in self.reports[-1]
         self.applier.add([command(2)])
         assert self.machine.asked == []
 
@@ -250,7 +250,7 @@ class TestSpeculation(ApplierCase):
         self.machine.go()
         self.applier.add([command(1)])
         self.machine.go(StateUnusable("an I/O error"))
-        assert self.reports == ["the state of the raft node can't be changed: an I/O error"]
+        assert self.reports == ["cannot update the raft state machine: an I/O error"]
 
     def test_a_stop(self) -> None:
         """An end comes through while the state is being asked, and nothing is told or applied after it."""

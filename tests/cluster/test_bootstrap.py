@@ -100,7 +100,7 @@ class AskingTests(ClusterCase):
         error = await failure(cluster["n1"].node.join("n2", cluster["n2"].address))
         assert isinstance(error, ChangeRefused)
         assert error.reason == "no_cluster"
-        assert "node n1 belongs to no cluster itself" in error.message
+        assert "node n1 doesn't belong to a cluster" in error.message
         assert "raft.bootstrap" in error.message
         assert not cluster["n2"].node.status().cluster_id
 
@@ -112,7 +112,7 @@ class AskingTests(ClusterCase):
         await until(lambda: hasattr(founder, "transport") and founder.transport.is_running, "a founder that looks")
         error = await failure(founder.node.join("n9", "n9:1"))
         assert isinstance(error, ChangeRefused)
-        assert "waits for all nodes of its raft.peers" in error.message
+        assert "is waiting for all nodes in its raft.peers" in error.message
         await founder.node.stop()
         await starting
 

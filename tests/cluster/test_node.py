@@ -329,7 +329,7 @@ class BothWays(ClusterCase):
         second.options = {"bootstrap": True, "peers": {name: each.address for name, each in cluster.places.items()}}
         error = await failure(second.start())
         assert isinstance(error, BootstrapFailed)
-        assert "belongs to a cluster already" in str(error)
+        assert "already belongs to a cluster" in str(error)
 
     async def test_a_log_that_contradicts_itself_is_refused(self) -> None:
         """A node that knew more committed than its log has lost entries: it says what to do."""
@@ -342,7 +342,7 @@ class BothWays(ClusterCase):
         file.close()
         error = await failure(follower.start())
         assert isinstance(error, LogUnusable)
-        assert "99 was committed" in str(error)
+        assert "the commit index is 99" in str(error)
         assert "cluster join" in str(error)
 
     async def test_a_wiped_voter_does_not_count(self) -> None:
@@ -491,7 +491,7 @@ class BothWays(ClusterCase):
         began = reactor.seconds()
         error = await failure(follower.node.read_barrier())
         assert isinstance(error, MetadataUnavailable)
-        assert "the disk of this node's metadata is full" in error.message
+        assert "the metadata disk of this node is full" in error.message
         assert reactor.seconds() - began < STALLED_TIMEOUT_SECONDS + 1
         assert await leader.node.read_barrier() >= applied.index
         follower.state.failure = None

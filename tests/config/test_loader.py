@@ -162,14 +162,14 @@ class TestEnvironment:
     def test_broken_json(self, folder: Folder) -> None:
         """JSON that isn't any is refused without repeating the secrets in it."""
         problem = folder.problem(CALLFS_AUTH__API_KEY_USERS='{"bob": "my-precious-secret"')
-        assert problem.startswith("auth.api_key_users: text that is no JSON (")
+        assert problem.startswith("auth.api_key_users: invalid JSON (")
         assert "precious" not in problem
 
     def test_unknown_variable_is_a_warning(self, folder: Folder) -> None:
         """An unknown variable is named with the nearest known one, and everything else goes on."""
         assert folder.load(CALLFS_LOG__LEVL="x").warnings == (
             "the environment variable CALLFS_LOG__LEVL is unknown and has no effect; "
-            "the nearest known one is CALLFS_LOG__LEVEL",
+            "the closest known variable is CALLFS_LOG__LEVEL",
         )
 
     def test_test_variables_are_not_ours(self, folder: Folder) -> None:

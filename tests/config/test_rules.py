@@ -40,7 +40,7 @@ class TestAuth:
     def test_no_key(self) -> None:
         """At least one key is needed."""
         assert problems(auth={"api_key_users": {}}) == [
-            "auth.api_key_users: no API key: nobody could come in; at least one is needed, user id: key"
+            "auth.api_key_users: no API key: nobody could authenticate; add at least one entry, user id: key"
         ]
 
     def test_legacy_keys_count(self) -> None:
@@ -57,7 +57,7 @@ class TestAuth:
     def test_reserved_admin(self) -> None:
         """``root`` needn't be named an administrator, and can't have a key."""
         assert problems(auth={"admins": ("alice", "root")}) == [
-            "auth.admins[1]: root may do everything as it is: remove it"
+            "auth.admins[1]: root already has all permissions: remove it"
         ]
 
     @pytest.mark.parametrize("key", ["x" * 15, ""])
@@ -79,7 +79,7 @@ class TestAuth:
     def test_known_values(self, key: str, value: Any, name: str) -> None:
         """Values that stand in documentation are refused."""
         (problem,) = problems(auth={key: value})
-        assert problem.startswith(f"{name}: a value from the documentation")
+        assert problem.startswith(f"{name}: a publicly known example value from the documentation")
 
     @pytest.mark.parametrize("key", ["internal_proxy_secret", "single_use_link_secret"])
     def test_secrets(self, key: str) -> None:
@@ -95,15 +95,15 @@ class TestAuth:
         assert problems(
             auth={"api_key_users": {"bob": (same, Secret("z" * 16)), "carol": (same,)}, "api_keys": (same,)}
         ) == [
-            "auth.api_key_users.carol: the same key as auth.api_key_users.bob[0]: every key may be there once",
-            "auth.api_keys[0]: the same key as auth.api_key_users.bob[0]: every key may be there once",
+            "auth.api_key_users.carol: the same key as auth.api_key_users.bob[0]: every key must be unique",
+            "auth.api_keys[0]: the same key as auth.api_key_users.bob[0]: every key must be unique",
         ]
 
     def test_internal_secret_as_key(self) -> None:
         """The internal secret is no API key."""
         same = (Secret("same-key-0123456789"),)
         assert problems(auth={"api_key_users": {"bob": same}, "internal_proxy_secret": same}) == [
-            "auth.internal_proxy_secret: also an API key (auth.api_key_users.bob): it must be another secret"
+            "auth.internal_proxy_secret: also an API key (auth.api_key_users.bob): it must be a different secret"
         ]
 
 

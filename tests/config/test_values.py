@@ -152,7 +152,7 @@ class TestListening:
 
     def test_not_an_address(self) -> None:
         """An unchecked address raises instead of listening somewhere."""
-        with pytest.raises(ValueError, match="not an address"):
+        with pytest.raises(ValueError, match="not a valid listen address"):
             endpoint_description("nonsense", True)
 
 

@@ -15,36 +15,42 @@ class TestYaml:
         [
             (
                 "log:\n  level: info\n  level: debug\n",
-                "not usable as YAML: 'level' is there twice, first in line 2 (L3)",
+                "invalid YAML: duplicate key 'level', first defined on line 2 (L3)",
             ),
-            ("log: {}\nserver: {}\nlog: {}\n", "not usable as YAML: 'log' is there twice, first in line 1 (L3)"),
-            ("log: {level: info, level: warn}", "not usable as YAML: 'level' is there twice, first in line 1 (L1)"),
+            ("log: {}\nserver: {}\nlog: {}\n", "invalid YAML: duplicate key 'log', first defined on line 1 (L3)"),
+            (
+                "log: {level: info, level: warn}",
+                "invalid YAML: duplicate key 'level', first defined on line 1 (L1)",
+            ),
             (
                 "log:\n\tlevel: info\n",
-                "not usable as YAML: a tab where only blanks are allowed: indent with blanks (L2)",
+                "invalid YAML: a tab where only spaces are allowed: indent with spaces (L2)",
             ),
-            ("log: [\n", "not usable as YAML: expected the node content, but found '<stream end>' (L2)"),
+            ("log: [\n", "invalid YAML: expected the node content, but found '<stream end>' (L2)"),
             ("- log\n", "a list given, allowed: a map of sections such as server: and auth:"),
             ("just text\n", "text given, allowed: a map of sections such as server: and auth:"),
-            ("log: {}\n---\nlog: {}\n", "not usable as YAML: but found another document (L2)"),
-            ("log: !!python/object:os.system {}\n", "not usable as YAML: tags such as !name aren't allowed (L1)"),
-            ("log: {? [a] : b}\n", "not usable as YAML: a name must be plain text (L1)"),
-            ("log: *nowhere\n", "not usable as YAML: found undefined alias 'nowhere' (L1)"),
-            ("log:\n  level: a\x07b\n", "not usable as YAML: the character U+0007 isn't allowed (L2)"),
+            ("log: {}\n---\nlog: {}\n", "invalid YAML: but found another document (L2)"),
+            ("log: !!python/object:os.system {}\n", "invalid YAML: tags such as !name aren't allowed (L1)"),
+            ("log: {? [a] : b}\n", "invalid YAML: a key must be plain text (L1)"),
+            ("log: *nowhere\n", "invalid YAML: found undefined alias 'nowhere' (L1)"),
+            ("log:\n  level: a\x07b\n", "invalid YAML: the character U+0007 isn't allowed (L2)"),
             (
                 "limits: {max_connections: " + "9" * 5000 + "}",
-                "not usable as YAML: a number or date that can't be read",
+                "invalid YAML: invalid number or date",
             ),
             (
                 "log: {level: 2024-99-99}",
-                "not usable as YAML: a number or date that can't be read; put text in quotes",
+                "invalid YAML: invalid number or date; if it is meant as text, put it in quotes",
             ),
             (
                 "log: {level: !!bool maybe}",
-                "not usable as YAML: a number or date that can't be read; put text in quotes",
+                "invalid YAML: invalid number or date; if it is meant as text, put it in quotes",
             ),
-            ("log: {level: !!int }", "not usable as YAML: a number or date that can't be read; put text in quotes"),
-            ("log: " + "[" * 5000, "not usable as YAML: nested too deeply"),
+            (
+                "log: {level: !!int }",
+                "invalid YAML: invalid number or date; if it is meant as text, put it in quotes",
+            ),
+            ("log: " + "[" * 5000, "invalid YAML: nested too deeply"),
         ],
     )
     def test_unusable(self, folder: Folder, yaml: str, message: str) -> None:
@@ -113,7 +119,7 @@ class TestMeantAsText:
             ("log: info", "log: text given, allowed: a map of keys"),
             (
                 "log: {level: off}",
-                "log.level: a boolean false given, allowed: debug, info, warn, error; YAML takes",
+                "log.level: a boolean false given, allowed: debug, info, warn, error; YAML reads",
             ),
         ],
     )
@@ -125,8 +131,8 @@ class TestMeantAsText:
         """A key of digits alone has to be in quotes, and its value isn't shown."""
         problem = folder.problem("auth:\n  api_key_users:\n    bob: 12345678901234567890\n")
         assert problem == (
-            "auth.api_key_users.bob: a number given, allowed: visible ASCII characters without blanks; "
-            "text of digits must be in quotes (/config.yaml, line 3)"
+            "auth.api_key_users.bob: a number given, allowed: visible ASCII characters without spaces; "
+            "numeric text must be in quotes (/config.yaml, line 3)"
         )
         assert folder.load('auth: {api_key_users: {bob: "12345678901234567890"}}')
 
@@ -148,9 +154,9 @@ class TestJson:
     @pytest.mark.parametrize(
         ("text", "reason"),
         [
-            ('{"log": {"level": "info", "level": "warn"}}', 'the name "level" is there twice'),
+            ('{"log": {"level": "info", "level": "warn"}}', 'duplicate key "level"'),
             ('{"log": ', "Expecting value at line 1, column 9"),
-            ('{"limits": {"download_rate": NaN}}', "NaN is no JSON number"),
+            ('{"limits": {"download_rate": NaN}}', "NaN is not a valid JSON number"),
             ('{"limits": {"max_connections": ' + "9" * 5000 + "}}", "a number with too many digits"),
             ("[" * 200000, "nested too deeply"),
         ],
@@ -158,7 +164,7 @@ class TestJson:
     def test_unusable(self, folder: Folder, text: str, reason: str) -> None:
         """JSON is read strictly, too."""
         folder.write("config.json", text)
-        assert folder.problem() == f"not usable as JSON: {reason} (/config.json)"
+        assert folder.problem() == f"invalid JSON: {reason} (/config.json)"
 
     def test_list(self, folder: Folder) -> None:
         """A JSON text that is no object is refused."""
@@ -175,17 +181,17 @@ class TestUnknown:
     @pytest.mark.parametrize(
         ("yaml", "problem"),
         [
-            ("server: {listen_adr: x}", "server.listen_adr: unknown; the nearest known one is server.listen_addr"),
-            ("servr: {}", "servr: unknown; the nearest known one is server"),
+            ("server: {listen_adr: x}", "server.listen_adr: unknown; the closest known key is server.listen_addr"),
+            ("servr: {}", "servr: unknown; the closest known key is server"),
             (
                 "backend: {sqlite_path: x}",
-                "backend.sqlite_path: unknown; the nearest known one is metadata_store.sqlite_path",
+                "backend.sqlite_path: unknown; the closest known key is metadata_store.sqlite_path",
             ),
             (
                 "server: {tls_cert_file: x}",
-                "server.tls_cert_file: unknown; the nearest known one is server.cert_file",
+                "server.tls_cert_file: unknown; the closest known key is server.cert_file",
             ),
-            ("backend: {root: x}", "backend.root: unknown; the nearest known one is backend.localfs_root_path"),
+            ("backend: {root: x}", "backend.root: unknown; the closest known key is backend.localfs_root_path"),
             ("zzzzqqq: {}", "zzzzqqq: unknown"),
         ],
     )

@@ -29,14 +29,14 @@ class RefusingReactor:
 @pytest.mark.parametrize(
     ("number", "advice"),
     [
-        (errno.EADDRINUSE, "Stop what listens there, or choose another address in server.listen_addr"),
+        (errno.EADDRINUSE, "Stop the process that is using it, or choose another address in server.listen_addr"),
         (
             errno.EACCES,
-            "A port below 1024 takes root, or systemd's callfs.socket: choose another one in server.listen_addr",
+            "Ports below 1024 require root or systemd's callfs.socket: choose another port in server.listen_addr",
         ),
         (
             errno.EADDRNOTAVAIL,
-            "This machine doesn't have the address: choose one that it has in server.listen_addr",
+            "The address is not assigned to this machine: choose a local address in server.listen_addr",
         ),
     ],
 )
@@ -44,4 +44,4 @@ def test_advice(number: int, advice: str) -> None:
     """The message names the cause, what helps, and the setting."""
     begun = Deferred.fromCoroutine(listen(RefusingReactor(number), Factory(), "127.0.0.1:80", "server.listen_addr"))
     error = SynchronousTestCase().failureResultOf(begun, StartupError).value
-    assert str(error) == f"nothing can listen on 127.0.0.1:80: {OSError(number, os.strerror(number))}. {advice}"
+    assert str(error) == f"cannot listen on 127.0.0.1:80: {OSError(number, os.strerror(number))}. {advice}"

@@ -114,7 +114,7 @@ class TestBucket(SynchronousTestCase):
         """A bucket that hasn't been recognised isn't asked at all: it is said that it is awaited."""
         self.gate.is_open = False
         assert self.state()["ok"] is False
-        assert "hasn't answered since this node started" in self.state()["message"]
+        assert "has not responded since this node started" in self.state()["message"]
         assert self.asked == 0
         self.gate.is_open = True
         assert self.state() == {"ok": True}

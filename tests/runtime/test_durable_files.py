@@ -36,7 +36,7 @@ def test_replace_durably(tmp_path: Path) -> None:
 
 def test_a_file_system_without_fsync_of_folders() -> None:
     """What can't make names durable is named: the operator has to choose another file system."""
-    with pytest.raises(OSError, match=r"the file system, proc, can't make names durable.*'/proc'"):
+    with pytest.raises(OSError, match=r"the file system \(proc\) does not support fsync on directories.*'/proc'"):
         sync_directory("/proc")
 
 

@@ -84,7 +84,7 @@ def test_hints() -> None:
     with pytest.raises(MethodNotAllowed, match="POST /v1/files/<path>/") as caught:
         Application([DirectoryResource(None, "")]).match("POST", "/v1/directories/x")  # type: ignore[arg-type]
     assert caught.value.allowed == ("GET", "HEAD")
-    with pytest.raises(NotFound, match=r"nothing here but /metrics.*another port"):
+    with pytest.raises(NotFound, match=r"this port serves only /metrics.*the port set by server\.listen_addr"):
         Application([PublicMetricsResource(lambda: ("", b""))]).match("GET", "/v1/files/x")
 
 

@@ -17,8 +17,8 @@ STORE = "5" * 32
 HOLDER = """
 import sys
 from pathlib import Path
-from callfs.backends.localfs.root import RootFolder
-folder = RootFolder(Path(sys.argv[1]), bytes)
+from callfs.backends.localfs.root import DataDirectory
+folder = DataDirectory(Path(sys.argv[1]), bytes)
 folder.lock()
 print("locked", flush=True)
 sys.stdin.read()
@@ -134,7 +134,7 @@ def test_a_file(tmp_path: Path) -> None:
     """A root that is a file, or below one, is refused."""
     (tmp_path / "file").touch()
     for path in (tmp_path / "file", tmp_path / "file" / "root"):
-        with pytest.raises(RootUnusable, match="is no folder"):
+        with pytest.raises(RootUnusable, match="is not a directory"):
             root_folder(path).lock()
 
 
@@ -183,12 +183,12 @@ def test_full(tmp_path: Path) -> None:
 LOCK_AS_NOBODY = """
 import os, sys
 from pathlib import Path
-from callfs.backends.localfs.root import RootFolder, RootUnusable
+from callfs.backends.localfs.root import DataDirectory, RootUnusable
 if os.geteuid() == 0:
     os.setgid(65534)
     os.setuid(65534)
 try:
-    RootFolder(Path(sys.argv[1]), bytes).lock()
+    DataDirectory(Path(sys.argv[1]), bytes).lock()
 except RootUnusable as error:
     print(error)
 """
@@ -200,4 +200,4 @@ def test_no_permission(tmp_path: Path) -> None:
     result = subprocess.run(
         [sys.executable, "-c", LOCK_AS_NOBODY, str(tmp_path / "root")], capture_output=True, text=True, check=True
     )
-    assert "No permission to use the root folder" in result.stdout
+    assert "No permission to use the data directory" in result.stdout

@@ -131,19 +131,17 @@ class PeerTlsTests(TestCase):
     async def test_wrong_authority(self) -> None:
         """One that somebody else signed isn't."""
         policy = VerifiedPeers([Authority("another").certificate])
-        await self.assert_refused(
-            await self.blobs(policy, "127.0.0.1"), "isn't signed by an authority that is trusted here"
-        )
+        await self.assert_refused(await self.blobs(policy, "127.0.0.1"), "isn't signed by a trusted CA")
 
     async def test_the_systems_authorities(self) -> None:
         """Without a configured authority the system's count, which don't know ours."""
-        await self.assert_refused(await self.blobs(VerifiedPeers(), "127.0.0.1"), "isn't signed by an authority")
+        await self.assert_refused(await self.blobs(VerifiedPeers(), "127.0.0.1"), "isn't signed by a trusted CA")
 
     async def test_wrong_name(self) -> None:
         """A certificate for another name is refused, whoever signed it."""
         policy = VerifiedPeers([self.authority.certificate])
         blobs = await self.blobs(policy, "elsewhere.example", "127.0.0.2")
-        await self.assert_refused(blobs, "is for another name")
+        await self.assert_refused(blobs, "does not match the host name")
 
     async def test_unverified(self) -> None:
         """Without verification anything goes, by address and by name."""

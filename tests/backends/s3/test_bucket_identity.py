@@ -206,8 +206,8 @@ class RecognitionTests(FaultyServer, TestCase):
         self.faulty.on(".", reply(503, "SlowDown"), times=ALWAYS)
         silent = await self.assertFailure(backend.check(), PeerUnavailable)  # type: ignore[func-returns-value]
         # Anybody may read it: no bucket, no endpoint, no word of S3's own.
-        assert str(refused) == "S3 refuses what it is asked; the log says more"
-        assert str(silent) == "S3 doesn't answer; the log says more"
+        assert str(refused) == "S3 rejects requests; see the log for details"
+        assert str(silent) == "S3 is not responding; see the log for details"
 
 
 REFUSALS = [
@@ -217,9 +217,9 @@ REFUSALS = [
     (403, "SignatureDoesNotMatch", "", {}, "Correct backend.s3_secret_key"),
     (400, "ExpiredToken", "", {}, "Renew them"),
     (403, "RequestTimeTooSkewed", "", {"Date": "Sat, 01 Jan 2022 00:00:00 GMT"}, r"too far apart \(\+\d+ s\)"),
-    (403, "AccessDenied", "", {}, "may not do this .*s3:PutObject"),
-    (403, "QuotaExceeded", "", {}, "Make room, or raise the quota"),
-    (507, "XMinioStorageFull", "", {}, "Make room, or raise the quota"),
+    (403, "AccessDenied", "", {}, "are not authorized for this operation .*s3:PutObject"),
+    (403, "QuotaExceeded", "", {}, "Free up space, or raise the quota"),
+    (507, "XMinioStorageFull", "", {}, "Free up space, or raise the quota"),
     (301, "PermanentRedirect", "", {"x_amz_bucket_region": "eu-west-3"}, "another region: eu-west-3"),
     (400, "AuthorizationHeaderMalformed", "<Region>eu-west-3</Region>", {}, "Set backend.s3_region"),
     (400, "AccessControlListNotSupported", "", {}, "Set backend.s3_acl to"),
@@ -227,7 +227,7 @@ REFUSALS = [
     (400, "KMS.DisabledException", "", {}, "Check backend.s3_kms_key_id"),
     (400, "kms:KeyNotFound", "", {}, "Check backend.s3_kms_key_id"),
     (501, "NotImplemented", "", {}, "set backend.s3_server_side_encryption"),
-    (400, "SomethingNew", "", {}, "It refused .*SomethingNew: scripted"),
+    (400, "SomethingNew", "", {}, "It rejected the request .*SomethingNew: scripted"),
 ]
 
 

@@ -38,7 +38,7 @@ class ProxyTests(FaultyServer, TestCase):
             self.faulty.on(".", act, times=ALWAYS)
             for ask in (backend.open, backend.stat):
                 error = await self.assertFailure(ask(blob_id), PeerUnavailable)  # type: ignore[func-returns-value]
-                assert "can't be read just now" in str(error), name
+                assert "is temporarily unreadable" in str(error), name
             self.faulty.forget_rules()
             assert await get(backend, blob_id) == b"data"
 
@@ -106,7 +106,7 @@ class ProxyTests(FaultyServer, TestCase):
             error = await self.assertFailure(
                 backend.verify_or_claim("a" * 32, True, names_nothing), PeerUnavailable
             )  # type: ignore[func-returns-value]
-            assert "Something other than S3 answers there" in str(error)
+            assert "Something other than S3 is responding at this endpoint" in str(error)
             assert request != "." or "We'll be back soon." in str(error)
             self.faulty.forget_rules()
 

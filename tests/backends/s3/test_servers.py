@@ -69,7 +69,7 @@ class SeaweedfsTests(_Contract, TestCase):
         self.make_backend()
         backend = self.backend_on({"clock": HastyClock()}, server_side_encryption="AES256")
         error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
-        assert "it has no key for that" in str(error)
+        assert "it has no encryption key" in str(error)
         assert 'set backend.s3_server_side_encryption to ""' in str(error)
 
 
@@ -81,7 +81,7 @@ class GarageTests(_Contract, TestCase):
         self.make_backend()
         backend = self.backend_on({}, server_side_encryption="AES256")
         error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
-        assert "The server doesn't encrypt" in str(error)
+        assert "The server did not apply the requested encryption" in str(error)
         assert 'Set backend.s3_server_side_encryption to ""' in str(error)
         await self.backend_on({}, server_side_encryption="").verify_or_claim("a" * 32, True, names_nothing)
 

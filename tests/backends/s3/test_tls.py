@@ -48,6 +48,6 @@ class TlsTests(FaultyServer, TestCase):
             await self.begin(authority.server(name))
             backend = self.backend({"random": lambda: 0.0})
             error = await self.assertFailure(backend.verify_or_claim("a" * 32, True, names_nothing), S3Unusable)  # type: ignore[func-returns-value]
-            assert "Its TLS certificate isn't good. Correct backend.s3_endpoint" in str(error)
+            assert "Its TLS certificate could not be verified. Correct backend.s3_endpoint" in str(error)
             await self.assertFailure(backend.open(new_id()), PeerUnavailable)
             assert self.faulty.seen == []

@@ -74,7 +74,7 @@ def test_a_bad_frame_with_commits_behind_it_is_refused(tmp_path: Path, within: i
     spoil(left, frame(middle) + within)
     before = (left / WAL_NAME).read_bytes()
     for _ in range(2):
-        with pytest.raises(LogUnusable, match=f"frame {middle} of its write-ahead log is bad.*cluster join"):
+        with pytest.raises(LogUnusable, match=f"frame {middle} of its write-ahead log is corrupt.*cluster join"):
             started(left)
     assert (left / WAL_NAME).read_bytes() == before
 

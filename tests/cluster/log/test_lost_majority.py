@@ -241,7 +241,7 @@ class RecoveredLogTests(LogCase):
         """A second time there is nothing to do, and nothing is done."""
         self.write(bootstrap_write(self.membership))
         after = self.recovered()
-        with pytest.raises(NothingToRecover, match="only voter of its cluster already"):
+        with pytest.raises(NothingToRecover, match="already the only voter of its cluster"):
             self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="", version=1)
         assert self.stored() == after
 
@@ -266,7 +266,7 @@ class RefusedTests(LogCase):
     def test_another_node(self) -> None:
         """The log says whose it is."""
         self.write(bootstrap_write(self.membership))
-        with pytest.raises(LogUnusable, match=r"raft\.node_id right"):
+        with pytest.raises(LogUnusable, match=r"check raft\.data_dir and raft\.node_id"):
             Recovery(self.folder, "n7", NOTHING, secrets.token_bytes).examine()
 
     def test_a_membership_that_cannot_be_read(self) -> None:
@@ -275,7 +275,7 @@ class RefusedTests(LogCase):
             bootstrap_write(self.membership),
             Write(number=1, entries=(Entry(2, 1, EntryKind.MEMBERSHIP, encode_membership(self.membership)[:-4]),)),
         )
-        with pytest.raises(NothingToRecover, match="entry 2 of the log holds no membership"):
+        with pytest.raises(NothingToRecover, match="entry 2 of the log contains a malformed membership"):
             self.recovery().examine()
 
     def test_a_node_that_was_removed_says_so(self) -> None:

@@ -296,7 +296,7 @@ class RefusingTests(TestCase):
     def test_entries_that_are_not_what_their_row_says_are_found(self) -> None:
         """However right the checksum is."""
         self.replace_run(5, 5, msgspec.msgpack.encode(entries(6, 6)))
-        self.damaged("entries 5 to 5 aren't in their row")
+        self.damaged("the row for entries 5 to 5 contains other entries")
 
     def test_missing_entries_are_found(self) -> None:
         """A log has no gaps."""

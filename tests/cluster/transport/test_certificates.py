@@ -104,7 +104,7 @@ def test_a_refusal_is_told_once(authority: Authority) -> None:
         for number in range(3 * MAX_LOGGED_PEERS):
             verifier.verify_peer(names, f"stranger-{number}", "10.0.0.1:7000")
     assert lines[:2] == [
-        f"refused a raft connection with n1: its certificate is for {found}, and has to be for "
+        f"refused a raft connection with n1: its certificate is for {found}, but must be for "
         "DNS:n1 or URI:callfs:n1 or IP:10.0.0.1"
         for found in ("DNS:x", "DNS:z")
     ]
@@ -176,7 +176,7 @@ class BoundTests(PeerCase):
                 error = await self.refused(a, b)
             assert not error.by_peer
             assert lines == [
-                f"refused a raft connection with b: its certificate is for {', '.join(names)}, and has to be for "
+                f"refused a raft connection with b: its certificate is for {', '.join(names)}, but must be for "
                 "DNS:b or URI:callfs:b or IP:127.0.0.1"
             ]
             assert a.judged == []
@@ -189,7 +189,7 @@ class BoundTests(PeerCase):
         assert error.by_peer
         assert str(error) == "the other side refused the raft handshake: certificate"
         assert lines == [
-            "refused a raft connection with a: its certificate is for DNS:c, IP:127.0.0.9, and has to be for "
+            "refused a raft connection with a: its certificate is for DNS:c, IP:127.0.0.9, but must be for "
             "DNS:a or URI:callfs:a or IP:127.0.0.1"
         ]
         await until(lambda: b.observer.refused == ["certificate"], "the count")
@@ -211,7 +211,7 @@ class BoundTests(PeerCase):
         with logged("raft_certificate_refused") as lines:
             a.transport.set_peers({"b": b.address}, {"b": ["127.0.0.2:7000"]})
             await until(lambda: a.observer.refused, "a refusal")
-        assert lines[0].endswith("has to be for DNS:b or URI:callfs:b or IP:127.0.0.2")
+        assert lines[0].endswith("must be for DNS:b or URI:callfs:b or IP:127.0.0.2")
         assert a.transport.connected() == ()
 
     async def test_an_address_is_confirmed_only_by_a_certificate_for_it(self) -> None:
@@ -289,7 +289,7 @@ class ClusterTests(ClusterCase):
             await self.move(second, "DNS:localhost")
             await until(lambda: lines, "a refusal")
         assert lines[0] == (
-            "refused a raft connection with n2: its certificate is for DNS:localhost, and has to be for "
+            "refused a raft connection with n2: its certificate is for DNS:localhost, but must be for "
             "DNS:n2 or URI:callfs:n2 or IP:127.0.0.1"
         )
         await first.node.stop()
@@ -305,9 +305,7 @@ class ClusterTests(ClusterCase):
         third.tls = self.authority.tls("n3", "DNS:n9", node_id="n9")
         await third.start()
         leader = await cluster.leader()
-        with pytest.raises(
-            ChangeRefused, match=r"its certificate .* is neither for its id nor for the host"
-        ) as said:
+        with pytest.raises(ChangeRefused, match=r"its certificate .* matches neither its ID nor the host") as said:
             await leader.node.join("n3", third.address)
         assert said.value.reason == "certificate"
         assert len(leader.node.membership().members) == 2

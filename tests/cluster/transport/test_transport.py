@@ -501,7 +501,7 @@ class TLSTests(PeerCase):
         good = await self.peer("a", tls=authority.tls("a"))
         authority.valid_days = -1
         expired = await self.peer("b", tls=authority.tls("b"))
-        why = "its certificate has expired, or isn't from an authority of this node's raft.tls_ca_file"
+        why = "its certificate has expired, or wasn't issued by a CA in this node's raft.tls_ca_file"
         own = "it refuses this node's certificate (raft.tls_cert_file), which has expired"
         with logged("raft_certificate_refused") as lines:
             good.transport.set_peers({"b": expired.address})

@@ -38,7 +38,7 @@ def encrypted(key: str) -> str:
     [
         (0, lambda _: "", "no usable certificate"),
         (0, lambda pem: pem.replace("M", "N", 9), "no usable certificate"),
-        (0, lambda _: self_signed_pair(["localhost"], 30)[0], "isn't the one of the certificate"),
+        (0, lambda _: self_signed_pair(["localhost"], 30)[0], "does not match the certificate"),
         (1, lambda _: "", "no usable private key"),
         (1, encrypted, "passphrase"),
     ],

@@ -316,4 +316,4 @@ class TestWithoutRaft(ClusterRoutesCase):
         for method, target in ROUTES:
             answer = await self.ask_route(method, target, JOINING if method == "POST" else None)
             answer.refused(404, "NOT_FOUND")
-            assert "metadata_store.type isn't raft" in answer.json()["message"]
+            assert "metadata_store.type is not raft" in answer.json()["message"]

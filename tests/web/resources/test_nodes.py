@@ -92,7 +92,7 @@ class TestDrain(NodeSiteCase):
         ):
             answer = await self.ask(method, target, body)
             answer.refused(404, "NOT_FOUND")
-            assert f"known are {', '.join(NODES)}" in answer.json()["message"]
+            assert f"known nodes: {', '.join(NODES)}" in answer.json()["message"]
         refused: tuple[Any, ...] = (
             b"",
             {},
@@ -122,7 +122,7 @@ class TestForget(NodeSiteCase):
         await self.register(SECOND, "1" * 32, silent_seconds=20.0)
         answer = await self.ask("POST", FORGET, {"instance_id": SECOND})
         answer.refused(409, "CONFLICT")
-        assert "node-2 gave a sign of life 20 s ago" in answer.json()["message"]
+        assert "node-2 sent a heartbeat 20 s ago" in answer.json()["message"]
         assert (await self.ask("POST", FORGET, {"instance_id": SECOND, "force": True})).status == 200
 
     async def test_refused(self) -> None:

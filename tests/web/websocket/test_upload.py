@@ -24,7 +24,7 @@ class UploadCase(WebSocketCase):
     async def stored_nothing(self, path: str = "/f") -> None:
         """Check that there is nothing at ``path``, and nothing left of an attempt."""
         await settled(lambda: self.transfers.open_transfers == 0)
-        assert "nothing at" in str(await outcome(self.filesystem.stat(ALICE, path)))
+        assert "does not exist" in str(await outcome(self.filesystem.stat(ALICE, path)))
         await self.nothing_left()
         assert await self.blob_ids() == []
 
