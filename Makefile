@@ -1,32 +1,52 @@
-# CallFS: the tasks of a developer. `make help` lists them.
+# Development tasks. `make help` lists them.
 
 PYTHON ?= python3
-VENV   := .venv
+VENV   ?= .venv
 BIN    := $(VENV)/bin
 DEV    := .dev
-SOURCES := setup.py setup.cfg pyproject.toml $(shell find callfs twisted -name '*.py' -o -name '*.sql' -o -name '*.lua' -o -path '*/static/*')
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-only servers lint format types docs bench simulate simulate-mutants fuzz soak deb test-deb package-tools clean
+.PHONY: help run check test test-full test-variant servers lint format types docs hooks bench simulate \
+  simulate-mutants fuzz soak deb test-deb package-tools clean
 
-help: ## this list
+help: ## list the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
 
-run: $(VENV)/.run-installed ## set up all that is needed, start a development daemon, print a curl line
+run: $(VENV)/.run-installed ## install CallFS, start a development node and print a curl command
 	@exec $(BIN)/callfs serve $(DEV)
 
-# Twice the cores: most tests wait, for fsync, for an election, for a daemon to start.
+# Two processes per core, because most integration tests wait for fsync, an election or a daemon.
 WORKERS ?= $(shell expr 2 '*' $$(nproc))
+PYTEST  := $(BIN)/python -m pytest --dist loadfile
 
-test: $(VENV)/.test-installed lint types ## set up all that is needed; run lint, types and all tests
-	$(MAKE) --no-print-directory test-only
+check: $(VENV)/.test-installed ## lint, types and the fast tests; needs no root privileges or servers
+	@$(MAKE) --no-print-directory -j2 lint types
+	$(PYTEST) -q -n $(shell nproc) --tier fast
 
-test-only: $(VENV)/.test-installed servers
-	$(BIN)/python -m pytest -n $(WORKERS) --dist loadfile
+test: $(VENV)/.test-installed servers ## lint, types and every feature on real servers; CI runs this
+	@$(MAKE) --no-print-directory -j2 lint types
+	$(PYTEST) -n $(WORKERS) --tier standard --durations 20
 
-# What bandit skips, ruff finds as well, and has the reasons where it is; B101 (assert) is no fault.
+OTHER_PYTHONS ?= 3.12 3.13
+
+test-full: $(VENV)/.test-installed servers ## all transports, stores and seeds, lowest dependencies, other Pythons
+	@$(MAKE) --no-print-directory -j2 lint types
+	$(PYTEST) -n $(WORKERS) --tier full --durations 20
+	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
+	@for version in $(OTHER_PYTHONS); do \
+	  if python=$$(etc/dev/find-python $$version); then \
+	    $(MAKE) test-variant VENV=.venv-$$version PYTHON=$$python || exit 1; \
+	  else echo "Python $$version is not installed, so it was not tested."; fi; \
+	done
+
+TIER ?= standard
+
+test-variant: $(VENV)/.variant-installed servers
+	$(PYTEST) -n $(WORKERS) --tier $(TIER)
+
+# Ruff reports the checks that bandit skips, with a reason at each exception. B101 (assert) is not a defect.
 lint: $(VENV)/.test-installed ## ruff and bandit
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -35,14 +55,17 @@ lint: $(VENV)/.test-installed ## ruff and bandit
 types: $(VENV)/.test-installed ## mypy
 	$(BIN)/mypy
 
-format: $(VENV)/.test-installed ## bring the code into ruff's form
+format: $(VENV)/.test-installed ## apply ruff's fixes and formatting
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-docs: $(VENV)/.test-installed ## the documentation as HTML in docs/_build
+docs: $(VENV)/.test-installed ## build the HTML manual in docs/_build
 	$(BIN)/sphinx-build -W --keep-going -b html docs docs/_build
 
-# The tests talk to real servers.
+hooks: $(VENV)/.test-installed ## run ruff and mypy before each commit
+	$(BIN)/pre-commit install
+
+# The servers and clients that the integration tests use.
 servers:
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || command -v initdb >/dev/null || etc/dev/apt-install postgresql
 	@PATH="$$PATH:/usr/sbin" command -v pgbouncer >/dev/null || etc/dev/apt-install pgbouncer
@@ -56,7 +79,7 @@ servers:
 	@for each in litmus rclone cadaver; do command -v $$each; done >/dev/null || etc/dev/apt-install litmus rclone cadaver
 	@command -v systemd-analyze >/dev/null || etc/dev/apt-install systemd
 
-bench: $(VENV)/.test-installed ## the benchmarks, each printed as a ratio (nginx is installed through apt when root and missing)
+bench: $(VENV)/.test-installed ## run the benchmarks, which print ratios; installs nginx and wrk if missing
 	@ls /usr/lib/nginx/modules/*dav_ext* >/dev/null 2>&1 || etc/dev/apt-install nginx-light libnginx-mod-http-dav-ext
 	@command -v gtlsclient >/dev/null || etc/dev/apt-install ngtcp2-client
 	@command -v wrk >/dev/null || etc/dev/apt-install wrk
@@ -65,29 +88,29 @@ bench: $(VENV)/.test-installed ## the benchmarks, each printed as a ratio (nginx
 SEEDS ?= 1000
 FIRST ?= 0
 
-simulate: $(VENV)/.test-installed ## raft clusters under faults, on all cores: SEEDS=1000 FIRST=0 [SCENARIO=three]
+simulate: $(VENV)/.test-installed ## simulate Raft clusters under faults, on all cores: SEEDS=1000 FIRST=0 [SCENARIO=three]
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) --first $(FIRST) $(if $(SCENARIO),--scenario $(SCENARIO))
 
-simulate-mutants: $(VENV)/.test-installed ## look afresh for seeds that catch each mutant of raft: FIRST=0
+simulate-mutants: $(VENV)/.test-installed ## search for seeds that detect each Raft mutant: FIRST=0
 	$(BIN)/python -m tests.simulation --mutants --first $(FIRST)
 
 TIMES ?= 50
 
-# A failure prints what brings it back; it is also kept in .hypothesis, and tried first the next time.
-fuzz: $(VENV)/.test-installed ## the parsers and the API, with TIMES=50 times as many examples as in the tests
+# A failure prints how to reproduce it. It is also saved in .hypothesis and replayed first on the next run.
+fuzz: $(VENV)/.test-installed ## fuzz the parsers and the API with TIMES=50 times as many examples
 	FUZZ=$(TIMES) $(BIN)/python -m pytest -n $(WORKERS) --timeout 0 -m hypothesis \
 	  tests/test_paths.py tests/web tests/config tests/cluster/transport tests/backends/s3 \
 	  tests/acceptance/test_generated_requests.py
 
 MINUTES ?= 60
 
-soak: $(VENV)/.test-installed ## mixed load over all transports, and what piles up from it: MINUTES=60
+soak: $(VENV)/.test-installed ## check for resource leaks under mixed load on all transports: MINUTES=60
 	SOAK_MINUTES=$(MINUTES) $(BIN)/python -m pytest tests/acceptance/test_soak.py
 
-deb: package-tools ## the Debian package, in dist/
+deb: package-tools ## build the Debian package in dist/
 	debian/build dist
 
-test-deb: package-tools ## the package in a bare Debian: install, upgrade, remove, purge; as root, 15 minutes
+test-deb: package-tools ## install, upgrade and purge the package in a minimal Debian; needs root, 15 minutes
 	debian/test .dev/deb
 
 package-tools:
@@ -96,8 +119,8 @@ package-tools:
 	@/usr/bin/python3 -c 'import ensurepip, pip, setuptools, wheel' 2>/dev/null \
 	  || etc/dev/apt-install python3-pip python3-setuptools python3-venv python3-wheel
 
-clean: ## remove what the targets made, but not the development data in .dev
-	rm -rf $(VENV) build dist *.egg-info docs/_build .pytest_cache .mypy_cache .ruff_cache .hypothesis
+clean: ## remove generated files, but keep the development data in .dev
+	rm -rf .venv .venv-* build dist *.egg-info docs/_build .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
 $(VENV)/bin/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
@@ -105,14 +128,20 @@ $(VENV)/bin/python:
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || etc/dev/apt-install python3-venv
 	$(PYTHON) -m venv $(VENV)
 
-# A real installation, not an editable one: what runs is what a user gets.
-$(VENV)/.run-installed: $(SOURCES) | $(VENV)/bin/python
-	@echo "Installing CallFS and what it needs into $(VENV): this takes a minute or two."
-	$(BIN)/pip install --quiet .
-	@rm -rf *.egg-info
+# The installation is editable, so source changes take effect immediately. tests/test_packaging.py checks the wheel.
+# The compat mode puts the source directory on sys.path, where twistd looks for plugins.
+INSTALL := $(BIN)/pip install --quiet --config-settings editable_mode=compat
+
+$(VENV)/.run-installed: setup.cfg | $(VENV)/bin/python
+	@echo "Installing CallFS and its dependencies into $(VENV). This takes a minute or two."
+	$(INSTALL) -e .
 	@touch $@
 
-$(VENV)/.test-installed: $(SOURCES) | $(VENV)/bin/python
-	$(BIN)/pip install --quiet '.[dev]'
-	@rm -rf *.egg-info
+$(VENV)/.test-installed: setup.cfg | $(VENV)/bin/python
+	$(INSTALL) -e '.[dev]'
 	@touch $@ $(VENV)/.run-installed
+
+# With LOWEST, every runtime dependency is pinned to its lower bound in setup.cfg.
+$(VENV)/.variant-installed: setup.cfg | $(VENV)/bin/python
+	$(INSTALL) -e '.[test,docs]' $(if $(LOWEST),$$(sed -n '/^install_requires/,/^$$/s/ *\([^ ]*\) >= \([^,]*\).*/\1==\2/p' setup.cfg))
+	@touch $@

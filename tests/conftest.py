@@ -7,6 +7,7 @@ from collections.abc import Generator
 
 import pytest
 
+from tests import tiers
 from tests.support.examples import use_profile
 
 use_profile()
@@ -22,15 +23,39 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_addoption(parser):
+    parser.addoption("--tier", choices=tiers.TIERS, help="run only this tier (see tests/tiers.py)")
+
+
 _SLOW_FIRST = ("acceptance", "simulation", "cluster", "metadata", "locks", "backends", "cli", "daemon")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with what takes longest: a process that came to it last would keep all others waiting."""
-    places = {name: position for position, name in enumerate(_SLOW_FIRST)}
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    """Select the requested tier, and run the slowest directories first so that the workers finish together."""
+    tier = config.getoption("tier")
+    if tier is not None:
+        if config.args_source is pytest.Config.ArgsSource.TESTPATHS:
+            stale = [each for each in tiers.PATTERNS if not any(tiers.matches(item.nodeid, each) for item in items)]
+            assert not stale, f"tests/tiers.py has patterns that match no test: {stale}"
+        included = tiers.TIERS[: tiers.TIERS.index(tier) + 1]
+        config.hook.pytest_deselected(items=[item for item in items if tiers.tier_of(item.nodeid) not in included])
+        items[:] = [item for item in items if tiers.tier_of(item.nodeid) in included]
+    ranks = {name: rank for rank, name in enumerate(_SLOW_FIRST)}
+    items.sort(
+        key=lambda item: (item.path.name != "test_soak.py", ranks.get(item.nodeid.split("/")[1], len(ranks)))
+    )
 
-    def place(item: pytest.Item) -> tuple[bool, int]:
-        folder = item.path.relative_to(item.config.rootpath / "tests").parts[0]
-        return item.path.name != "test_soak.py", places.get(folder, len(places))
 
-    items.sort(key=place)
+@pytest.fixture(scope="session", autouse=True)
+def _no_servers_in_the_fast_tier(request):
+    """Fail a fast test that needs a server or a mount, even on a machine that could provide it."""
+
+    def refuse(self, *args, **kwargs):
+        pytest.fail(f"{type(self).__name__} is not available in the fast tier; add this test to tiers.NOT_FAST")
+
+    with pytest.MonkeyPatch.context() as patch:
+        if request.config.getoption("tier") == "fast":
+            for name in ("postgres.PostgresServer", "redis.RedisServer", "s3.S3Server", "mounts.SmallDisk"):
+                patch.setattr(f"tests.support.{name}.__init__", refuse)
+        yield

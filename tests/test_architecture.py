@@ -33,7 +33,18 @@ LEVELS = (
 )
 """A module imports from its own level and from those above it in this table."""
 
-PURE = ("raft", "config", "metadata/decisions", "metadata/sql", "web", "web/semantics", "web/openapi")
+PURE = (
+    "raft",
+    "config",
+    "metadata/decisions",
+    "metadata/decisions/tree",
+    "metadata/decisions/placement",
+    "metadata/sql",
+    "web",
+    "web/access",
+    "web/semantics",
+    "web/openapi",
+)
 """Folders whose own files do no I/O, read no clock, and draw no random numbers."""
 READS_FILES = "callfs.config.files"
 
@@ -41,6 +52,7 @@ COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.server",
     "callfs.cli.fsck.command",
     "callfs.cli.metadata.commands",
+    "callfs.cli.store_job",
     "callfs.cli.backups.backup",
     "callfs.cli.backups.restore",
     "callfs.cli.fsck.rebuild",

@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 import callfs
+from callfs import web
 from callfs.cli import main
 from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin
-from callfs.web import resources
 from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.routing import entries_of
 from callfs.web.websocket.handshake import ENTRY
@@ -40,7 +40,7 @@ def routes() -> dict[str, set[str]]:
     found: dict[tuple[str, str], set[str]] = {}
     members = [
         member
-        for module in pkgutil.iter_modules(resources.__path__, f"{resources.__name__}.")
+        for module in pkgutil.walk_packages(web.__path__, f"{web.__name__}.")
         for member in vars(importlib.import_module(module.name)).values()
         if isinstance(member, type)
     ]

@@ -5,7 +5,6 @@ one per test where something is killed, filled up, or configured in its own way.
 
 from __future__ import annotations
 
-import os
 import re
 import secrets
 from collections.abc import Callable, Generator, Iterator
@@ -51,26 +50,33 @@ def shown_on_failure(request: pytest.FixtureRequest, daemon: Daemon) -> None:
 WORKERS = 3
 """How many processes serve a shared daemon that has several."""
 
-OVER_ALL_TRANSPORTS = ("conditional", "copy", "digests", "files", "patch", "paths", "ranges", "uploads")
-"""
-The tests that run over TLS, HTTP/2 and HTTP/3 as well: a cross-section of the API. With ``ALL_TRANSPORTS`` in the
-environment all do that use the shared daemon.
-"""
+EXTRA_TRANSPORTS = {
+    "conditional": ("http2",),
+    "digests": ("http3",),
+    "files": ("http", "tls", "http2", "http3"),
+    "links": ("http",),
+    "protocol": ("http",),
+    "ranges": ("tls",),
+    "uploads": ("http", "http2", "http3"),
+    "websocket": ("http",),
+}
+"""Test modules whose results can depend on the transport. The others use only ``workers``, the default setup."""
 
-WITH_WORKERS_ONLY = ("page",)
-"""The tests that run with several processes only: most of their time goes into a browser."""
+FULL_TIER_OVER_TLS = ("conditional", "copy", "digests", "files", "patch", "paths", "ranges", "uploads")
+"""Test modules whose clients support every transport. The rest use raw sockets or external programs."""
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Run the tests of the shared daemon with one process and with several, and over all that they are for."""
+    """Parametrize the tests of the shared daemon by transport, according to the tier."""
     if "transport" not in metafunc.fixturenames:
         return
     name = metafunc.module.__name__.rpartition(".test_")[2]
-    ways = ["workers"] if name in WITH_WORKERS_ONLY else ["http", "workers"]
-    if name in OVER_ALL_TRANSPORTS or "ALL_TRANSPORTS" in os.environ:
-        is_http_1 = metafunc.definition.get_closest_marker("http1") is not None
-        ways += ["tls", *([] if is_http_1 else ["http2", "http3"])]
-    metafunc.parametrize("transport", ways, indirect=True)
+    extra = EXTRA_TRANSPORTS.get(name, ())
+    if metafunc.config.getoption("tier") == "full":
+        extra = ("http", "tls", "http2", "http3") if name in FULL_TIER_OVER_TLS else ("http",)
+    if metafunc.definition.get_closest_marker("http1") is not None:
+        extra = [each for each in extra if each not in ("http2", "http3")]
+    metafunc.parametrize("transport", ["workers", *extra], indirect=True)
 
 
 class DaemonShare:

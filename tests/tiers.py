@@ -1,0 +1,109 @@
+"""
+The test tiers. Each tier includes the one before it.
+
+- ``fast`` (``make check``) needs no servers and no root privileges.
+- ``standard`` (``make test``) covers every feature with real servers, clients and a browser.
+- ``full`` (``make test-full``) repeats the cases on every transport, store binding and seed.
+
+A test is in the standard tier unless a pattern below says otherwise. A pattern matches the start of a node ID below
+``tests/``, and ``*`` matches any text.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from functools import cache
+
+TIERS = ("fast", "standard", "full")
+
+FAST = (
+    "backends/localfs/",
+    "backends/peer/test_registry.py",
+    "cluster/log/",
+    "cluster/snapshots/",
+    "cluster/test_applier.py",
+    "cluster/test_proposals.py",
+    "config/",
+    "daemon/",
+    "fs/",
+    "locks/test_",
+    "metadata/decisions/",
+    "metadata/raft/test_codec.py",
+    "metadata/raft/test_state_machine.py",
+    "metadata/sql/",
+    "metadata/sqlite/test_store.py::SqliteOnTmpfsTests",
+    "raft/",
+    "runtime/",
+    "telemetry/",
+    "test_",
+    "web/",
+)
+
+NOT_FAST = (
+    "backends/localfs/test_backend.py",
+    "config/test_any_configuration.py",
+    "config/test_values.py::test_odd_values",
+    "fs/maintenance/test_orphans.py",
+    "fs/test_whole_tree.py",
+    "telemetry/test_dashboards.py",
+    "test_debian_scripts.py",
+    "test_documentation.py::test_build",
+    "test_packaging.py",
+    "web/http/test_channel_noise.py",
+    "web/http/test_response_bodies.py",
+    "web/http3/",
+    "web/test_any_header.py",
+)
+"""Exceptions to :data:`FAST`: tests that are slow, or that need a server or a mount."""
+
+FULL_ONLY = (
+    "acceptance/test_bucket_outages.py::TestStart::*[1]",
+    "acceptance/test_cluster_start.py::test_server_comes_later[redis]",
+    "acceptance/test_faults.py::TestFullDisk::test_start[1]",
+    "acceptance/test_faults.py::TestFullDisk::test_everything_on_one_disk[1]",
+    "acceptance/test_raft_partitions.py::test_leader_cut_off[*wards]",
+    "acceptance/test_soak.py",
+    "acceptance/test_worker_faults.py::test_killed_under_mixed_load[1]",
+    "backends/s3/test_servers.py::B2Tests",
+    "backends/s3/test_servers.py::GoogleTests",
+    "cluster/test_node.py::InMemoryTests",
+    "metadata/raft/test_cluster_in_memory.py",
+)
+"""Variants of tests whose other variants are in the standard tier, and the soak test."""
+
+SAMPLED = {
+    "backends/s3/test_servers.py::RcloneTests": 4,
+    "backends/s3/test_servers.py::RestartingProxyTests": 4,
+    "metadata/raft/test_cluster.py": 8,
+    "metadata/raft/test_shared_store.py::SharedReplicatedTests": 4,
+    "metadata/sqlite/test_shared_store.py": 4,
+    "metadata/sqlite/test_store.py::SqliteOnDiskTests": 4,
+    "metadata/test_instrumented.py::MeasuredContractTests": 8,
+    "simulation/test_seeds.py::test_seed[": 3,
+}
+"""
+Further seeds, and further bindings of a contract suite that already runs in full against the same implementation.
+The standard tier runs a fixed sample of one test in this many.
+"""
+
+PATTERNS = (*FAST, *NOT_FAST, *FULL_ONLY, *SAMPLED)
+
+
+@cache
+def _compiled(patterns):
+    return re.compile("|".join("tests/" + ".*".join(map(re.escape, each.split("*"))) for each in patterns))
+
+
+def matches(node_id, *patterns):
+    """Return whether any of the patterns matches a test."""
+    return _compiled(patterns).match(node_id) is not None
+
+
+def tier_of(node_id):
+    """Return the first tier that includes a test."""
+    if matches(node_id, *FULL_ONLY):
+        return "full"
+    if any(matches(node_id, pattern) and zlib.crc32(node_id.encode()) % n for pattern, n in SAMPLED.items()):
+        return "full"
+    return "fast" if matches(node_id, *FAST) and not matches(node_id, *NOT_FAST) else "standard"
