@@ -169,8 +169,3 @@ def depth(path: str) -> int:
 def subtree_start(directory: str) -> str:
     """Return the exclusive lower bound, in bytewise order, of all paths below ``directory``."""
     return ROOT if directory == ROOT else directory + "/"
-
-
-def subtree_end(directory: str) -> str:
-    """Return the exclusive upper bound of all paths below ``directory``. In ASCII, ``0`` follows ``/``."""
-    return "0" if directory == ROOT else directory + "0"

@@ -141,14 +141,16 @@ class TestParts:
     @given(canonical_paths, canonical_paths)
     def test_a_subtree_is_a_range_of_bytes(self, path: str, directory: str) -> None:
         """Between its bounds lies exactly what is below the directory, the directory itself not."""
-        low, high = paths.subtree_start(directory).encode(), paths.subtree_end(directory).encode()
+        low = paths.subtree_start(directory).encode()
+        high = low[:-1] + b"0"
         below = path != directory and is_within(path, directory)
         assert (low < path.encode() < high) is below
 
     @given(canonical_paths.filter(lambda path: path != "/"), segments)
     def test_a_name_that_begins_alike_is_no_child(self, directory: str, more: str) -> None:
         """``/ab`` isn't within ``/a``, and ``/a/b`` is."""
-        low, high = paths.subtree_start(directory).encode(), paths.subtree_end(directory).encode()
+        low = paths.subtree_start(directory).encode()
+        high = low[:-1] + b"0"
         for path, below in ((directory + more, False), (join(directory, more), True)):
             assert is_within(path, directory) is below
             assert (low < path.encode() < high) is below

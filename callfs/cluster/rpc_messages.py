@@ -11,8 +11,6 @@ from callfs.raft.types import SnapshotMeta
 CHUNK_BYTES = 256 * 1024
 """The size of a snapshot chunk. A heartbeat on the same connection is delayed by at most one chunk."""
 
-_CHECKSUM_BYTES = 8
-
 
 class _Value(msgspec.Struct, frozen=True, array_like=True):
     pass

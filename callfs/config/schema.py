@@ -238,11 +238,6 @@ class ErasureConfig:
     scrub_rate: Annotated[int, Size(minimum=1)] = 32 * MIB
     scrub_interval: Seconds = 86400.0
 
-    def write_parity_of(self, parity_shards: int) -> int:
-        """Return how many of a file's ``parity_shards`` must be durable before its upload succeeds."""
-        wanted = (parity_shards + 1) // 2 if self.write_parity is None else self.write_parity
-        return min(wanted, parity_shards)
-
 
 @dataclass(frozen=True, kw_only=True)
 class LimitsConfig:

@@ -234,7 +234,3 @@ def read_only_local_store(config: Config, reactor: Any, pool: ThreadPool) -> Sql
         read_only=True,
         log_may_be_torn=True,
     )
-
-
-def _watch(tls: PeerTLS, metrics: Metrics, reactor: Any) -> CertificateWatch:
-    return CertificateWatch(RAFT, lambda: tls.expires_at, metrics.registry, reactor)

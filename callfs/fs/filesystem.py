@@ -336,21 +336,12 @@ class Filesystem:
         """
         return await links.issue(self._context, self._tokens, principal, path, expiry_seconds)
 
-    async def look_up_link(self, token: str) -> Inode:
-        """
-        Return a link's file without consuming the link.
-
-        :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its file no longer exists.
-        :raises callfs.errors.LinkExpired: the link has expired.
-        :raises callfs.errors.LinkUsed: the link has been redeemed.
-        """
-        return await links.look_up(self._context, self._tokens, token)
-
     async def redeem_link(self, token: str) -> OpenFile:
         """
         Open a link's file, then consume the link. Exactly one of any number of concurrent calls succeeds.
 
-        Raises the errors of :meth:`look_up_link`, and :class:`callfs.errors.PeerUnavailable`, which leaves the link
+        Raises the errors of :meth:`callfs.fs.links.shared.SharedLinks.find`, and
+        :class:`callfs.errors.PeerUnavailable`, which leaves the link
         unused.
         """
         return await links.redeem(self._context, self._tokens, token)

@@ -253,14 +253,6 @@ class Core:
 
     # -- sending snapshots
 
-    def snapshot_meta(self, index: int) -> SnapshotMeta:
-        """
-        Return the metadata for a snapshot whose last included entry is ``index``.
-
-        :raises ValueError: ``index`` is beyond the end of the log or before the compaction point.
-        """
-        return self._state.snapshot_meta_at(index)
-
     def snapshot_sent(self, to: str, index: int) -> None:
         """Report that the peer has installed a snapshot up to ``index``."""
         progress = self._replication.peers.get(to)

@@ -95,13 +95,6 @@ class RedisPool:
         ]
 
     @property
-    def last_rejection(self) -> Refused | None:
-        """
-        The error with which the server rejected the latest connection. It is cleared when a connection succeeds.
-        """
-        return self._last_rejection
-
-    @property
     def is_connected(self) -> bool:
         """Whether a connection is open."""
         return bool(self._ready)

@@ -16,7 +16,6 @@ Klein only selects the route. The path is extracted from the raw request target,
 from __future__ import annotations
 
 import enum
-import inspect
 import re
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
@@ -59,7 +58,6 @@ class RouteEntry:
 
     :param pattern: the URL path, with ``{name}`` for each capture. ``{path}`` also matches slashes.
     :param name: the name of the route's function, unique within its resource.
-    :param docstring: the function's dedented docstring, which appears in the OpenAPI description.
     :param parameters: the query parameters that the route accepts.
     :param hint: advice added to the error message when a client uses an unsupported method.
     """
@@ -68,7 +66,6 @@ class RouteEntry:
     methods: tuple[str, ...]
     access: Access
     name: str
-    docstring: str
     parameters: tuple[Parameter, ...] = ()
     hint: str = ""
 
@@ -119,8 +116,7 @@ def route(
         raise ValueError(f"a pattern must not have a trailing slash: {pattern}")
 
     def declare(function: F) -> F:
-        docstring = inspect.getdoc(function) or ""
-        entry = RouteEntry(pattern, tuple(methods), access, function.__name__, docstring, parameters, hint)
+        entry = RouteEntry(pattern, tuple(methods), access, function.__name__, parameters, hint)
         if entry.name in router.endpoints:
             raise ValueError(f"two routes of one resource have the name {entry.name}")
         for rule in _rules(pattern):

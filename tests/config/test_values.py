@@ -25,6 +25,8 @@ from callfs.config.schema import (
 )
 from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError, Problem
+from callfs.fs.settings import ErasureSettings
+from callfs.model import ErasurePlacement
 from tests.config.support import Folder
 
 
@@ -376,7 +378,7 @@ class TestDerived:
     )
     def test_write_parity(self, configured: int | None, m: int, parity: int) -> None:
         """Half of a file's parity shards, rounded up, or what is configured; at most all of them."""
-        assert ErasureConfig(write_parity=configured).write_parity_of(m) == parity
+        assert ErasureSettings(write_parity=configured).min_shards(ErasurePlacement(4, m, 1024)) == 4 + parity
 
     def test_tls(self) -> None:
         """``auto`` is TLS when certificate and key are there."""

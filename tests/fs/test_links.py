@@ -135,7 +135,7 @@ class TestRedeem(LinkCase):
         assert opened.inode.path == "/f"
         assert await read_all(opened) == b"content"
         await self.refused(LinkUsed, self.filesystem.redeem_link(token))
-        await self.refused(LinkUsed, self.filesystem.look_up_link(token))
+        await self.refused(LinkUsed, self.filesystem.links.find(token))
         assert self.backend.readers == set()
 
     async def test_one_winner(self) -> None:
@@ -152,16 +152,16 @@ class TestRedeem(LinkCase):
         """Looking a link up doesn't use it."""
         token = await self.issue()
         for _ in range(3):
-            assert (await self.filesystem.look_up_link(token)).path == "/f"
+            assert (await self.filesystem.links.find(token)).path == "/f"
         assert await read_all(await self.filesystem.redeem_link(token)) == b"content"
 
     async def test_expired(self) -> None:
         """A link ends at its instant, not before."""
         token = await self.issue(seconds=60)
         await self.advance(59.9)
-        await self.filesystem.look_up_link(token)
+        await self.filesystem.links.find(token)
         await self.advance(0.1)
-        await self.refused(LinkExpired, self.filesystem.look_up_link(token))
+        await self.refused(LinkExpired, self.filesystem.links.find(token))
         await self.refused(LinkExpired, self.filesystem.redeem_link(token))
 
     async def test_expired_while_opening(self) -> None:
@@ -196,7 +196,7 @@ class TestRedeem(LinkCase):
         for state in range(2):
             for text in forged:
                 await self.refused(LinkNotFound, self.filesystem.redeem_link(text))
-                await self.refused(LinkNotFound, self.filesystem.look_up_link(text))
+                await self.refused(LinkNotFound, self.filesystem.links.find(text))
             if state == 0:
                 await read_all(await self.filesystem.redeem_link(token))
 
@@ -218,10 +218,10 @@ class TestRedeem(LinkCase):
         }
         for closed, opened in (("/d/f", 0o644), ("/d", 0o755)):
             await self.change(closed, mode=0o600)
-            await self.refused(LinkNotFound, self.filesystem.look_up_link(links[BOB]))
+            await self.refused(LinkNotFound, self.filesystem.links.find(links[BOB]))
             await self.refused(LinkNotFound, self.filesystem.redeem_link(links[BOB]))
             for who in (ALICE, ADMIN, CAROL):
-                assert (await self.filesystem.look_up_link(links[who])).path == "/d/f"
+                assert (await self.filesystem.links.find(links[who])).path == "/d/f"
             await self.change(closed, mode=opened)
         assert await read_all(await self.filesystem.redeem_link(links[BOB])) == b"secret"
 
@@ -237,7 +237,7 @@ class TestRedeem(LinkCase):
         await self.refused(LinkNotFound, self.filesystem.redeem_link(token))
         await self.put("/f", b"another")
         await self.refused(LinkNotFound, self.filesystem.redeem_link(token))
-        await self.refused(LinkNotFound, self.filesystem.look_up_link(token))
+        await self.refused(LinkNotFound, self.filesystem.links.find(token))
 
     async def test_file_goes_while_it_is_opened(self) -> None:
         """A file that goes between opening and using up: unknown, and nothing stays open."""
@@ -285,8 +285,8 @@ class TestSecrets(LinkCase):
         """New secrets count from now on; links of an old one live as long as it is in the list."""
         token = await self.issue()
         self.filesystem.replace_link_secrets((b"a new secret", b"a secret of the links"))
-        await self.filesystem.look_up_link(token)
+        await self.filesystem.links.find(token)
         new = await self.issue()
         self.filesystem.replace_link_secrets((b"a new secret",))
-        await self.refused(LinkNotFound, self.filesystem.look_up_link(token))
-        await self.filesystem.look_up_link(new)
+        await self.refused(LinkNotFound, self.filesystem.links.find(token))
+        await self.filesystem.links.find(new)

@@ -313,7 +313,7 @@ class Network:
         """Copy the leader's state to those that need it."""
         leader = self.leader
         for to in leader.snapshots:
-            meta = leader.core.snapshot_meta(leader.applied)
+            meta = leader.core._state.snapshot_meta_at(leader.applied)
             node = self[to]
             if node.core.begin_installation(meta):
                 node.state, node.applied = list(leader.state), meta.index

@@ -171,7 +171,7 @@ class Storm:
                 if leader.core.role is not Role.LEADER or self.cut & {to, leader.node_id} or node.unapplied:
                     leader.core.snapshot_failed(to)
                     continue
-                meta = leader.core.snapshot_meta(leader.applied)
+                meta = leader.core._state.snapshot_meta_at(leader.applied)
                 if node.core.begin_installation(meta):
                     node.state, node.applied = list(leader.state), meta.index
                     node.core.snapshot_installed(meta)

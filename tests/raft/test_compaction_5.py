@@ -173,9 +173,9 @@ def test_entries_under_way_that_were_cut() -> None:
 def test_what_to_say_of_a_copy() -> None:
     """Its last entry's term, and the membership there."""
     node = long_leader()
-    assert node.core.snapshot_meta(12) == SnapshotMeta(12, 2, ALL)
+    assert node.core._state.snapshot_meta_at(12) == SnapshotMeta(12, 2, ALL)
     with pytest.raises(ValueError, match="99"):
-        node.core.snapshot_meta(99)
+        node.core._state.snapshot_meta_at(99)
 
 
 def installing(node: Node, meta: SnapshotMeta) -> bool:

@@ -54,7 +54,7 @@ class Copies:
     def send(self, to: str) -> None:
         """Make a copy and stream it."""
         node = self._node
-        meta: SnapshotMeta = node.core.snapshot_meta(node.machine.index)
+        meta: SnapshotMeta = node.core._state.snapshot_meta_at(node.machine.index)
         node.world.note(node.name, f"sends {to} its state up to {meta.index}")
         if meta != node.machine.meta:
             raise Violation("snapshots", f"{node.name} calls {meta} what is {node.machine.meta}")

@@ -24,7 +24,7 @@ def routes() -> Routes:
 def test_table() -> None:
     """The table has every route with pattern, methods, access, name and documentation."""
     table = route_table([routes(), Health])
-    assert table[0] == RouteEntry("/download/{token}", ("GET", "HEAD"), Access.PUBLIC, "download", "A link.")
+    assert table[0] == RouteEntry("/download/{token}", ("GET", "HEAD"), Access.PUBLIC, "download")
     assert [entry.name for entry in table] == ["download", "health", "delete", "files", "blob", "shard"]
     assert Application([routes(), Health()]).table == table
     assert table[-1].captures == ("path", "index")

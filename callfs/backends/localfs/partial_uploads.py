@@ -25,6 +25,15 @@ _LOG_SUFFIX = ".log"
 
 T = TypeVar("T")
 
+_LOGGED_NAMES = {
+    "checkpoint": "keep",
+    "rollback": "drop",
+    "set_note": "describe",
+    "record_append": "grew",
+    "reserve_ahead": "make_room",
+}
+"""The published values of the ``operation`` field in ``disk_fault`` events, if they differ from the method name."""
+
 
 @implementer(IPartialUploadStore)
 class LocalPartialUploadStore:
@@ -165,7 +174,9 @@ class LocalPartialUpload:
         try:
             return await self._jobs.run(function, *args)
         except OSError as error:
-            raise self._file.translate_error(error, function.__name__) from error
+            raise self._file.translate_error(
+                error, _LOGGED_NAMES.get(function.__name__, function.__name__)
+            ) from error
         finally:
             self._lock.release()
 

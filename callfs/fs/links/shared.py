@@ -67,7 +67,9 @@ class SharedLinks:
         """
         Find a link without consuming it.
 
-        Raises the errors of :meth:`callfs.fs.filesystem.Filesystem.look_up_link`.
+        :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its file no longer exists.
+        :raises callfs.errors.LinkExpired: the link has expired.
+        :raises callfs.errors.LinkUsed: the link has been redeemed.
         """
         return await links.find(self._context, self._tokens, token)
 

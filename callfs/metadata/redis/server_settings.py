@@ -15,7 +15,6 @@ _MIN_SERVER_VERSION = (5, 0)
 _DURABLE = {"appendonly": "yes", "appendfsync": "always", "no-appendfsync-on-rewrite": "no"}
 """The required value of each setting, in the order in which the settings must be changed."""
 
-_REWRITTEN = "aof_rewrite_scheduled:0 and aof_rewrite_in_progress:0"
 _UNKNOWN = "unknown"
 
 # With appendonly on, Redis ignores dump.rdb. It starts empty if there is no append-only file yet.

@@ -180,9 +180,5 @@ def stored_size(properties: Mapping[str, str], names: Iterable[str]) -> int:
     return sum(len(name.encode()) + len(properties[name].encode()) for name in names)
 
 
-def _is_live(name: str) -> bool:
-    return name.startswith(DAV) and _local(name) in _LIVE
-
-
 def _local(name: str) -> str:
     return name.removeprefix(DAV)

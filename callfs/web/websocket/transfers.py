@@ -137,11 +137,6 @@ class WebSocketTransfers:
 
     # Active transfers.
 
-    @property
-    def open_transfers(self) -> int:
-        """The number of transfers. Each counts until its connection is lost and its file operation has finished."""
-        return len(self._open)
-
     def _transfer_started(self, transfer: _ActiveTransfer) -> None:
         self._open.add(transfer)
         self._metrics.websocket_opened()

@@ -235,15 +235,15 @@ class TestLinks(JanitorCase):
         await read_all(await self.filesystem.redeem_link(used))
         self.janitor.startService()
         await self.advance(299)
-        await self.refused(LinkExpired, self.filesystem.look_up_link(expired))
+        await self.refused(LinkExpired, self.filesystem.links.find(expired))
         await self.advance(1)
         await settled(lambda: self.metrics.of["links_purged",] == 1)
-        await self.refused(LinkNotFound, self.filesystem.look_up_link(expired))
-        await self.refused(LinkUsed, self.filesystem.look_up_link(used))
+        await self.refused(LinkNotFound, self.filesystem.links.find(expired))
+        await self.refused(LinkUsed, self.filesystem.links.find(used))
         await self.advance(900)
         await settled(lambda: self.metrics.of["links_purged",] == 2)
-        await self.refused(LinkNotFound, self.filesystem.look_up_link(used))
-        await self.filesystem.look_up_link(fresh)
+        await self.refused(LinkNotFound, self.filesystem.links.find(used))
+        await self.filesystem.links.find(fresh)
 
     async def test_store_down(self) -> None:
         """A turn that fails is counted and made up for by the next."""

@@ -33,7 +33,7 @@ class DownloadCase(WebSocketCase):
 
     async def all_ended(self) -> None:
         """Wait until no transfer is left, and nothing of one."""
-        await settled(lambda: self.transfers.open_transfers == 0)
+        await settled(lambda: len(self.transfers._open) == 0)
         await self.nothing_left()
 
     async def unread(self, path: str) -> RawWebSocket:
@@ -214,7 +214,7 @@ class TestPace(DownloadCase):
             client.transport.pauseProducing()
             await turns(2)
             await self.advance(LIMITS.write_timeout_seconds / 2)
-            assert self.transfers.open_transfers == 1
+            assert len(self.transfers._open) == 1
             assert not client.over
 
     async def test_close_unanswered(self) -> None:

@@ -23,7 +23,7 @@ class UploadCase(WebSocketCase):
 
     async def stored_nothing(self, path: str = "/f") -> None:
         """Check that there is nothing at ``path``, and nothing left of an attempt."""
-        await settled(lambda: self.transfers.open_transfers == 0)
+        await settled(lambda: len(self.transfers._open) == 0)
         assert "does not exist" in str(await outcome(self.filesystem.stat(ALICE, path)))
         await self.nothing_left()
         assert await self.blob_ids() == []
@@ -31,7 +31,7 @@ class UploadCase(WebSocketCase):
     async def stored(self, content: bytes, path: str = "/f") -> None:
         """Check what is at ``path``, and that nothing is left over."""
         assert await self.content(path) == content
-        await settled(lambda: self.transfers.open_transfers == 0)
+        await settled(lambda: len(self.transfers._open) == 0)
         await self.nothing_left()
 
 
@@ -47,7 +47,7 @@ class TestLimit(UploadCase):
         assert head.startswith("HTTP/1.1 404 ")
         clients[0].close(1000)
         assert await clients[0].close_code(answer=False) == 1000
-        await settled(lambda: self.transfers.open_transfers < MOST_OPEN)
+        await settled(lambda: len(self.transfers._open) < MOST_OPEN)
         await self.upload("/more")
 
 
@@ -137,9 +137,9 @@ class TestUntilClose(UploadCase):
         await arrival
         client.transport.abortConnection()
         await settled(lambda: self.site.connections == 0)
-        assert self.transfers.open_transfers == 1
+        assert len(self.transfers._open) == 1
         self.backend.steps.release("commit")
-        await settled(lambda: self.transfers.open_transfers == 0)
+        await settled(lambda: len(self.transfers._open) == 0)
         await self.stored(b"content")
 
     async def test_after_close(self) -> None:
@@ -566,7 +566,7 @@ class TestCounting(UploadCase):
         client.send(b"content")
         await client.receive()
         await client.close_code()
-        await settled(lambda: self.transfers.open_transfers == 0)
+        await settled(lambda: len(self.transfers._open) == 0)
         (event,) = self.events
         assert event["status"] == 101
         assert event["route"] == "/v1/files/ws/{path}"
