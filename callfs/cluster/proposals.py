@@ -23,7 +23,7 @@ from twisted.internet.defer import Deferred
 
 from callfs.cluster.command_envelope import NONCE_BYTES, UNVERSIONED, Request, encode_request
 from callfs.cluster.interfaces import Applied, Outcome, SessionExpired, Step
-from callfs.cluster.rpc_messages import Place, Refused
+from callfs.cluster.rpc_messages import LogPosition, Refused
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PayloadTooLarge
 from callfs.ids import TokenBytes
 
@@ -72,7 +72,7 @@ class Proposal(msgspec.Struct, eq=False, gc=False):
     version: int
     started_at: float
     sequence: int = 0
-    position: Place | None = None
+    position: LogPosition | None = None
     sent: bool = False
     uncertain: bool = False
     skipped: bool = False
@@ -124,7 +124,7 @@ class Proposals:
         # Pending proposals by sequence number, and appended ones by log index, for constant-time lookups.
         self._pending: dict[int, Proposal] = {}
         self._by_index: dict[int, Proposal] = {}
-        self._applied = Place(0, 0)
+        self._applied = LogPosition(0, 0)
         self._closed: str | None = None
 
     def propose(self, command: bytes, version: int) -> Deferred[Applied]:
@@ -167,15 +167,15 @@ class Proposals:
             for each in due
         ]
 
-    def record_outcomes(self, proposals: Sequence[Proposal], outcomes: Sequence[Place | Refused]) -> None:
+    def record_outcomes(self, proposals: Sequence[Proposal], outcomes: Sequence[LogPosition | Refused]) -> None:
         """Record the outcome of proposing each of these proposals. Both sequences are in the same order."""
         for proposal, outcome in zip(proposals, outcomes, strict=True):
-            if isinstance(outcome, Place):
+            if isinstance(outcome, LogPosition):
                 self.appended(proposal, outcome)
             else:
                 self.refused(proposal, outcome.reason)
 
-    def appended(self, proposal: Proposal, position: Place) -> None:
+    def appended(self, proposal: Proposal, position: LogPosition) -> None:
         """Record that a proposal was appended at ``position``. Another entry may still overwrite it."""
         proposal.sent = False
         if self._is_superseded(position):
@@ -208,7 +208,7 @@ class Proposals:
 
     def applied(self, steps: Sequence[Step], outcomes: Sequence[Outcome]) -> None:
         """Process the outcomes of committed entries, which the state machine has applied or is about to apply."""
-        term_before, self._applied = self._applied.term, Place(steps[-1].term, steps[-1].index)
+        term_before, self._applied = self._applied.term, LogPosition(steps[-1].term, steps[-1].index)
         if not self._pending and self._registering is None:
             self._by_index.clear()
             return
@@ -244,7 +244,7 @@ class Proposals:
                 or (proposal.position is not None and proposal.position.index <= index)
             ):
                 proposal.uncertain = proposal.skipped = True
-        self._applied = Place(self._applied.term, max(index, self._applied.index))
+        self._applied = LogPosition(self._applied.term, max(index, self._applied.index))
         self._drop_superseded()
         self._wake()
 
@@ -276,7 +276,7 @@ class Proposals:
     def _is_pending(self, proposal: Proposal) -> bool:
         return proposal is self._registering or self._pending.get(proposal.sequence) is proposal
 
-    def _is_superseded(self, position: Place) -> bool:
+    def _is_superseded(self, position: LogPosition) -> bool:
         """Return whether the applied entries have passed this position without yielding the proposal's result."""
         return position.index <= self._applied.index or position.term < self._applied.term
 

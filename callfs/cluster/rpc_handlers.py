@@ -18,11 +18,11 @@ from callfs.cluster.rpc_messages import (
     Forward,
     Install,
     Join,
+    LogPosition,
     MalformedRpc,
     NotChanged,
     Offer,
     PeerMoved,
-    Place,
     Places,
     Refused,
     Remove,
@@ -50,7 +50,7 @@ _UNKNOWN = (
 
 def propose_requests(
     core: Core, requests: Sequence[bytes], versions: Sequence[int | None] | None = None
-) -> list[Place | Refused]:
+) -> list[LogPosition | Refused]:
     """
     Propose requests in order, and return the outcome of each.
 
@@ -91,11 +91,11 @@ def _version(data: bytes) -> int | None:
         return None
 
 
-def _append_all(core: Core, requests: Sequence[bytes]) -> list[Place | Refused]:
-    outcomes: list[Place | Refused] = []
+def _append_all(core: Core, requests: Sequence[bytes]) -> list[LogPosition | Refused]:
+    outcomes: list[LogPosition | Refused] = []
     while len(outcomes) < len(requests):
         result = core.propose_all(requests[len(outcomes) :])
-        outcomes += [Place(result.term, index) for index in range(result.index, result.index + result.count)]
+        outcomes += [LogPosition(result.term, index) for index in range(result.index, result.index + result.count)]
         if result.refusal is Refusal.TOO_LARGE:
             outcomes.append(Refused(result.refusal.name))
         elif result.refusal is not None:

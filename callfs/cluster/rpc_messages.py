@@ -51,7 +51,7 @@ class Transfer(_Value, frozen=True, array_like=True, tag=5):
 
 
 class Offer(_Value, frozen=True, array_like=True, tag=6):
-    """An offer to send a snapshot. The response is :class:`Wanted`."""
+    """An offer to send a snapshot. The response is :class:`SnapshotPosition`."""
 
     meta: SnapshotMeta
     size: Count
@@ -59,7 +59,7 @@ class Offer(_Value, frozen=True, array_like=True, tag=6):
 
 
 class Chunk(_Value, frozen=True, array_like=True, tag=7):
-    """A chunk of the snapshot that has the given digest. The response is :class:`Wanted`."""
+    """A chunk of the snapshot that has the given digest. The response is :class:`SnapshotPosition`."""
 
     sha256: bytes
     offset: Count
@@ -68,7 +68,9 @@ class Chunk(_Value, frozen=True, array_like=True, tag=7):
 
 
 class Install(_Value, frozen=True, array_like=True, tag=8):
-    """A request to install the snapshot. The response is :class:`Wanted`, with ``finished`` set on success."""
+    """
+    A request to install the snapshot. The response is :class:`SnapshotPosition`, with ``finished`` set on success.
+    """
 
     sha256: bytes
 
@@ -87,7 +89,7 @@ class PeerMoved(_Value, frozen=True, array_like=True, tag=9):
 RpcRequest = Forward | Join | Remove | Announce | Transfer | Offer | Chunk | Install | PeerMoved
 
 
-class Place(_Value, frozen=True, array_like=True, tag=1, gc=False):
+class LogPosition(_Value, frozen=True, array_like=True, tag=1, gc=False):
     """The position of a request in the log."""
 
     term: Count
@@ -108,7 +110,7 @@ class Refused(_Value, frozen=True, array_like=True, tag=2, gc=False):
 class Places(_Value, frozen=True, array_like=True, tag=1):
     """The outcome of each forwarded request."""
 
-    outcomes: tuple[Place | Refused, ...]
+    outcomes: tuple[LogPosition | Refused, ...]
 
 
 class Changed(_Value, frozen=True, array_like=True, tag=2):
@@ -124,7 +126,7 @@ class NotChanged(_Value, frozen=True, array_like=True, tag=3):
     message: str
 
 
-class Wanted(_Value, frozen=True, array_like=True, tag=4):
+class SnapshotPosition(_Value, frozen=True, array_like=True, tag=4):
     """
     The receiver's progress in a snapshot transfer.
 
@@ -136,7 +138,7 @@ class Wanted(_Value, frozen=True, array_like=True, tag=4):
     finished: bool
 
 
-RpcResponse = Places | Changed | NotChanged | Wanted
+RpcResponse = Places | Changed | NotChanged | SnapshotPosition
 
 encode = msgspec.msgpack.Encoder().encode
 _REQUESTS: msgspec.msgpack.Decoder[RpcRequest] = msgspec.msgpack.Decoder(RpcRequest)

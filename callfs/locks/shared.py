@@ -14,7 +14,7 @@ from callfs.locks.interfaces import ILease, ILockService
 from callfs.runtime.ipc import IpcCall, IpcHandlers
 
 
-class _Wanted(msgspec.Struct, frozen=True, array_like=True):
+class _AcquireRequest(msgspec.Struct, frozen=True, array_like=True):
     """A worker's request to acquire locks. ``number`` identifies the acquisition in both processes."""
 
     number: int
@@ -22,7 +22,7 @@ class _Wanted(msgspec.Struct, frozen=True, array_like=True):
     wait_seconds: float
 
 
-class _Got(msgspec.Struct, frozen=True, array_like=True):
+class _AcquireResponse(msgspec.Struct, frozen=True, array_like=True):
     """
     The response to an acquisition request.
 
@@ -37,8 +37,8 @@ class _Got(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_request = msgspec.msgpack.Decoder(_Wanted).decode
-_decode_response = msgspec.msgpack.Decoder(_Got).decode
+_decode_request = msgspec.msgpack.Decoder(_AcquireRequest).decode
+_decode_response = msgspec.msgpack.Decoder(_AcquireResponse).decode
 _decode_lease = msgspec.msgpack.Decoder(tuple[int, str]).decode
 _decode_number = msgspec.msgpack.Decoder(int).decode
 
@@ -74,10 +74,10 @@ class WorkerLockHandler:
         if not isinstance(outcome, Failure):
             if outcome:
                 self._held[number] = {lease.key: lease for lease in outcome}
-            return _encode(_Got(tuple((lease.key, lease.fencing) for lease in outcome)))
+            return _encode(_AcquireResponse(tuple((lease.key, lease.fencing) for lease in outcome)))
         outcome.trap(CallFSError, CancelledError)
         is_locked = outcome.check(ResourceLocked) is not None
-        return _encode(_Got((), getattr(outcome.value, "message", "cancelled"), is_locked))
+        return _encode(_AcquireResponse((), getattr(outcome.value, "message", "cancelled"), is_locked))
 
     def _release(self, data: bytes) -> Deferred[None]:
         number, key = _decode_lease(data)
@@ -148,7 +148,7 @@ class SharedLocks:
         number = next(self._numbers)
         acquired: Deferred[tuple[ILease, ...]] = Deferred(lambda _: self._cancel(number))
         self._acquiring[number] = acquired
-        self._call("lock", _encode(_Wanted(number, keys, wait_seconds))).addBoth(self._on_response, number)
+        self._call("lock", _encode(_AcquireRequest(number, keys, wait_seconds))).addBoth(self._on_response, number)
         return acquired
 
     def _cancel(self, number: int) -> None:

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from callfs.cluster.command_envelope import Request, decode_request
 from callfs.cluster.interfaces import Applied, Outcome, SessionExpired, Step
 from callfs.cluster.proposals import MAX_PENDING, Proposal, Proposals
-from callfs.cluster.rpc_messages import Place
+from callfs.cluster.rpc_messages import LogPosition
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PayloadTooLarge
 from callfs.raft.errors import Refusal
 from tests.support.raft import Recording
@@ -51,7 +51,7 @@ class ProposalsTests(SynchronousTestCase):
         """Let the node become a client."""
         [(proposal, request)] = self.take()
         assert request.client == 0
-        self.proposals.appended(proposal, Place(1, self.index + 1))
+        self.proposals.appended(proposal, LogPosition(1, self.index + 1))
         return self.apply(request, b"")
 
     def proposed(self, command: bytes = b"x", version: int = 1) -> tuple[Deferred[Applied], Proposal, Request]:
@@ -59,7 +59,7 @@ class ProposalsTests(SynchronousTestCase):
         deferred = self.proposals.propose(command, version)
         taken = self.take()
         if taken[0][1].client == 0:
-            self.proposals.appended(taken[0][0], Place(1, self.index + 1))
+            self.proposals.appended(taken[0][0], LogPosition(1, self.index + 1))
             self.apply(taken[0][1], b"")
             taken = self.take()
         [(proposal, request)] = taken
@@ -76,7 +76,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_the_result_is_that_of_the_own_entry(self) -> None:
         """Entries of others, and of other commands, answer nobody."""
         deferred, proposal, request = self.proposed()
-        self.proposals.appended(proposal, Place(1, 3))
+        self.proposals.appended(proposal, LogPosition(1, 3))
         self.apply(Request(99, request.sequence, 1, 1, 1, b"x"), b"another client's")
         self.assertNoResult(deferred)
         index = self.apply(request, b"mine")
@@ -87,7 +87,7 @@ class ProposalsTests(SynchronousTestCase):
         """A leader's answer that is late changes nothing."""
         deferred, proposal, request = self.proposed()
         index = self.apply(request, b"mine")
-        self.proposals.appended(proposal, Place(1, index))
+        self.proposals.appended(proposal, LogPosition(1, index))
         assert self.successResultOf(deferred).result == b"mine"
         self.proposals.retry()
         assert self.take() == []
@@ -107,7 +107,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_a_place_that_another_entry_took_is_tried_again(self) -> None:
         """The same number goes again, and no outcome is unknown."""
         deferred, proposal, request = self.proposed()
-        self.proposals.appended(proposal, Place(1, self.index + 1))
+        self.proposals.appended(proposal, LogPosition(1, self.index + 1))
         self.apply(None, None, term=2)
         [(again, repeated)] = self.take()
         assert again is proposal
@@ -120,7 +120,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_places_behind_a_newer_term_are_lost_as_well(self) -> None:
         """Terms never fall along a log."""
         _, proposal, _ = self.proposed()
-        self.proposals.appended(proposal, Place(1, self.index + 50))
+        self.proposals.appended(proposal, LogPosition(1, self.index + 50))
         self.apply(None, None, term=2)
         assert [again for again, _ in self.take()] == [proposal]
 
@@ -128,7 +128,7 @@ class ProposalsTests(SynchronousTestCase):
         """An answer about a place that is passed already says that it is lost."""
         _, proposal, _ = self.proposed()
         self.apply(None, None, term=2)
-        self.proposals.appended(proposal, Place(1, self.index))
+        self.proposals.appended(proposal, LogPosition(1, self.index))
         self.proposals.retry()
         assert [again for again, _ in self.take()] == [proposal]
 
@@ -137,8 +137,8 @@ class ProposalsTests(SynchronousTestCase):
         for stays in (0, 1):
             first, one, of_one = self.proposed(b"1")
             second, two, of_two = self.proposed(b"2")
-            self.proposals.appended(one, Place(1, self.index + 1))
-            self.proposals.appended(two, Place(2, self.index + 1))
+            self.proposals.appended(one, LogPosition(1, self.index + 1))
+            self.proposals.appended(two, LogPosition(2, self.index + 1))
             requests = [of_one, of_two]
             self.apply(requests[stays], b"stayed", term=stays + 1)
             self.proposals.retry()
@@ -152,7 +152,7 @@ class ProposalsTests(SynchronousTestCase):
         """A state that was put in place of many entries may contain the one that an answer speaks of."""
         deferred, proposal, request = self.proposed()
         self.proposals.snapshot_installed(self.index + 100)
-        self.proposals.appended(proposal, Place(1, self.index + 5))
+        self.proposals.appended(proposal, LogPosition(1, self.index + 5))
         self.index += 100
         self.proposals.retry()
         [(_, repeated)] = self.take()
@@ -188,7 +188,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_what_may_have_happened_is_unknown(self) -> None:
         """Placed, unanswered, or on its way when the time is over: unknown."""
         placed, one, _ = self.proposed(b"1")
-        self.proposals.appended(one, Place(1, self.index + 10))
+        self.proposals.appended(one, LogPosition(1, self.index + 10))
         unanswered, two, _ = self.proposed(b"2")
         self.proposals.unanswered(two)
         sent, _, _ = self.proposed(b"3")
@@ -231,8 +231,8 @@ class ProposalsTests(SynchronousTestCase):
         """Either may be the entry that stays there, whatever is heard of later attempts."""
         first, one, _ = self.proposed(b"1")
         second, two, _ = self.proposed(b"2")
-        self.proposals.appended(one, Place(1, self.index + 1))
-        self.proposals.appended(two, Place(2, self.index + 1))
+        self.proposals.appended(one, LogPosition(1, self.index + 1))
+        self.proposals.appended(two, LogPosition(2, self.index + 1))
         for each, _ in self.take():
             self.proposals.refused(each, "NOT_LEADER")
         self.clock.advance(TIMEOUT)
@@ -286,7 +286,7 @@ class ProposalsTests(SynchronousTestCase):
         """What was refused goes again under a new client; nobody notices."""
         deferred, _, request = self.proposed()
         waiting, other, _ = self.proposed(b"other")
-        self.proposals.appended(other, Place(1, self.index + 2))
+        self.proposals.appended(other, LogPosition(1, self.index + 2))
         self.apply(request, SessionExpired())
         client = self.register()
         taken = self.take()
@@ -299,7 +299,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_what_was_skipped_by_a_new_state_is_asked_again(self) -> None:
         """A new state may contain the command: its kept result is asked for under the same number."""
         deferred, proposal, request = self.proposed()
-        self.proposals.appended(proposal, Place(1, self.index + 5))
+        self.proposals.appended(proposal, LogPosition(1, self.index + 5))
         self.proposals.snapshot_installed(self.index + 100)
         self.index += 100
         [(_, repeated)] = self.take()
@@ -310,7 +310,7 @@ class ProposalsTests(SynchronousTestCase):
     def test_what_was_skipped_and_then_forgotten_is_unknown(self) -> None:
         """Nobody can say any more whether it happened."""
         deferred, proposal, _ = self.proposed()
-        self.proposals.appended(proposal, Place(1, self.index + 5))
+        self.proposals.appended(proposal, LogPosition(1, self.index + 5))
         self.proposals.snapshot_installed(self.index + 100)
         self.index += 100
         [(_, repeated)] = self.take()

@@ -6,7 +6,7 @@ import msgspec
 
 from callfs.cluster.command_envelope import Request, encode_request
 from callfs.cluster.rpc_handlers import propose_requests
-from callfs.cluster.rpc_messages import Place, Refused
+from callfs.cluster.rpc_messages import LogPosition, Refused
 from callfs.raft.membership import Membership
 from callfs.raft.messages import AppendResponse
 from callfs.raft.types import Write, bootstrap_write
@@ -33,7 +33,7 @@ def test_requests_get_places_in_their_order() -> None:
     """One after the other."""
     node = leader()
     requests = [request(number) for number in (1, 2, 3)]
-    assert propose_requests(node.core, requests) == [Place(2, 3), Place(2, 4), Place(2, 5)]
+    assert propose_requests(node.core, requests) == [LogPosition(2, 3), LogPosition(2, 4), LogPosition(2, 5)]
     node.run()
     node.hear("b", AppendResponse(2, 5))
     assert node.commands() == requests
@@ -51,12 +51,12 @@ def test_what_cannot_go_in_leaves_the_others_alone() -> None:
         request(5),
     ]
     assert propose_requests(node.core, requests) == [
-        Place(2, 3),
+        LogPosition(2, 3),
         Refused("MALFORMED"),
-        Place(2, 4),
+        LogPosition(2, 4),
         Refused("TOO_NEW"),
         Refused("TOO_LARGE"),
-        Place(2, 5),
+        LogPosition(2, 5),
     ]
 
 
@@ -73,9 +73,9 @@ def test_older_rules_have_ended_for_good() -> None:
     ]
     assert propose_requests(node.core, requests) == [
         Refused("TOO_OLD"),
-        Place(2, 3),
+        LogPosition(2, 3),
         Refused("TOO_NEW"),
-        Place(2, 4),
+        LogPosition(2, 4),
     ]
 
 
@@ -83,7 +83,7 @@ def test_own_requests_are_told_by_their_version() -> None:
     """They needn't be read again."""
     node = leader()
     assert propose_requests(node.core, [request(1), request(2, version=2)], [1, 2]) == [
-        Place(2, 3),
+        LogPosition(2, 3),
         Refused("TOO_NEW"),
     ]
 
@@ -92,7 +92,12 @@ def test_a_busy_leader_refuses_the_rest() -> None:
     """From the first one that doesn't fit on."""
     node = leader(max_uncommitted_bytes=200)
     requests = [request(1), request(2, command=b"x" * 150), request(3), request(4)]
-    assert propose_requests(node.core, requests) == [Place(2, 3), Refused("BUSY"), Refused("BUSY"), Refused("BUSY")]
+    assert propose_requests(node.core, requests) == [
+        LogPosition(2, 3),
+        Refused("BUSY"),
+        Refused("BUSY"),
+        Refused("BUSY"),
+    ]
 
 
 def test_a_follower_refuses_all() -> None:

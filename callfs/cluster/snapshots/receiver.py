@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
 from callfs.cluster.interfaces import SnapshotMeta
-from callfs.cluster.rpc_messages import CHUNK_BYTES, Chunk, Install, Offer, Wanted
+from callfs.cluster.rpc_messages import CHUNK_BYTES, Chunk, Install, Offer, SnapshotPosition
 from callfs.cluster.snapshots.sender import SnapshotObserver, chunk_checksum
 from callfs.cluster.transport.connection import RequestDeclined
 from callfs.runtime.deferreds import returns_deferred
@@ -62,15 +62,15 @@ class SnapshotReceiver:
         self._offer: Offer | None = None
         self._offset = 0
 
-    def handle_offer(self, offer: Offer) -> Deferred[Wanted]:
+    def handle_offer(self, offer: Offer) -> Deferred[SnapshotPosition]:
         """Respond to the offer of a snapshot."""
         return self._lock.run(self._handle_offer, offer)
 
-    def handle_chunk(self, chunk: Chunk) -> Deferred[Wanted]:
+    def handle_chunk(self, chunk: Chunk) -> Deferred[SnapshotPosition]:
         """Store a chunk."""
         return self._lock.run(self._handle_chunk, chunk)
 
-    def handle_install(self, request: Install) -> Deferred[Wanted]:
+    def handle_install(self, request: Install) -> Deferred[SnapshotPosition]:
         """Verify the snapshot, and install it."""
         return self._lock.run(self._handle_install, request)
 
@@ -79,17 +79,17 @@ class SnapshotReceiver:
         return self._lock.run(lambda: None)
 
     @returns_deferred
-    async def _handle_offer(self, offer: Offer) -> Wanted:
+    async def _handle_offer(self, offer: Offer) -> SnapshotPosition:
         if len(offer.sha256) != _SHA256_BYTES:
             raise RequestDeclined("malformed")
         if not self._wants(offer.meta):
-            return Wanted(0, True)
+            return SnapshotPosition(0, True)
         self._offer = offer
         self._offset = await self._in_thread(self._prepare, offer)
-        return Wanted(self._offset, False)
+        return SnapshotPosition(self._offset, False)
 
     @returns_deferred
-    async def _handle_chunk(self, chunk: Chunk) -> Wanted:
+    async def _handle_chunk(self, chunk: Chunk) -> SnapshotPosition:
         offer = self._current_offer(chunk.sha256)
         if len(chunk.data) > CHUNK_BYTES or self._offset + len(chunk.data) > offer.size or not chunk.data:
             raise RequestDeclined("malformed")
@@ -101,13 +101,13 @@ class SnapshotReceiver:
                 self._offer = None
                 raise RequestDeclined("disk") from error
             self._offset += len(chunk.data)
-        return Wanted(self._offset, False)
+        return SnapshotPosition(self._offset, False)
 
     @returns_deferred
-    async def _handle_install(self, request: Install) -> Wanted:
+    async def _handle_install(self, request: Install) -> SnapshotPosition:
         offer = self._current_offer(request.sha256)
         if self._offset != offer.size:
-            return Wanted(self._offset, False)
+            return SnapshotPosition(self._offset, False)
         path = self._path(offer)
         try:
             intact = await self._in_thread(_sync_and_verify, path, offer)
@@ -123,7 +123,7 @@ class SnapshotReceiver:
             )
             self._offset = 0
             await self._in_thread(_remove, path)
-            return Wanted(0, False)
+            return SnapshotPosition(0, False)
         self._offer = None
         try:
             installed = self._wants(offer.meta) and await self._install(path, offer.meta)
@@ -134,7 +134,7 @@ class SnapshotReceiver:
             self._log.info(
                 "installed a snapshot up to index {index}", event="raft_snapshot_installed", index=offer.meta.index
             )
-        return Wanted(offer.size, True)
+        return SnapshotPosition(offer.size, True)
 
     def _current_offer(self, sha256: bytes) -> Offer:
         if self._offer is None or self._offer.sha256 != sha256:

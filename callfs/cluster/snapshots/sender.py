@@ -19,7 +19,7 @@ from callfs.cluster.rpc_messages import (
     MalformedRpc,
     Offer,
     RpcRequest,
-    Wanted,
+    SnapshotPosition,
     decode_rpc_response,
     encode,
 )
@@ -239,8 +239,8 @@ class SnapshotSender:
 
     async def _request(
         self, node_id: str, request: RpcRequest, seconds: float = _RESPONSE_TIMEOUT_SECONDS
-    ) -> Wanted:
+    ) -> SnapshotPosition:
         reply = decode_rpc_response(await self._transport.request(node_id, encode(request), seconds))
-        if not isinstance(reply, Wanted):
+        if not isinstance(reply, SnapshotPosition):
             raise MalformedRpc("unexpected response type")
         return reply

@@ -21,7 +21,6 @@ from twisted.python.failure import Failure
 from callfs.cluster.interfaces import PeerIdentity
 from callfs.cluster.transport.certificates import SubjectAltNames
 from callfs.cluster.transport.frames import (
-    Answer,
     Declined,
     Frame,
     FrameBuffer,
@@ -30,7 +29,8 @@ from callfs.cluster.transport.frames import (
     Message,
     Ping,
     Pong,
-    Question,
+    RequestFrame,
+    ResponseFrame,
     add_length_prefix,
     decode,
     encode,
@@ -186,7 +186,7 @@ class OutgoingConnection(PeerConnection):
 
     :param handshake: creates the handshake for this connection.
     :param on_opened: called when both sides are authenticated.
-    :param on_response: called with each :class:`Answer` and :class:`Declined`.
+    :param on_response: called with each :class:`ResponseFrame` and :class:`Declined`.
     :param on_writable: called with whether the write buffer can take more data.
     :param on_lost: called once, with the reason, when the connection is closed.
     """
@@ -198,7 +198,7 @@ class OutgoingConnection(PeerConnection):
         *,
         handshake: Callable[[PeerConnection], Dialer],
         on_opened: Callable[[OutgoingConnection], None],
-        on_response: Callable[[Answer | Declined], None],
+        on_response: Callable[[ResponseFrame | Declined], None],
         on_writable: Callable[[bool], None],
         on_lost: Callable[[OutgoingConnection, Exception], None],
     ) -> None:
@@ -221,7 +221,7 @@ class OutgoingConnection(PeerConnection):
         error = reason.value
         self._on_lost(self, self.dropped or (error if isinstance(error, Exception) else ConnectionDone()))
 
-    def send(self, frame: Message | Question) -> None:
+    def send(self, frame: Message | RequestFrame) -> None:
         """Send a frame. The caller must respect the back-pressure signaled by ``on_writable``."""
         self._send(frame)
 
@@ -251,7 +251,7 @@ class OutgoingConnection(PeerConnection):
             self._on_opened(self)
 
     def _handle_frame(self, frame: Frame) -> None:
-        if isinstance(frame, Answer | Declined):
+        if isinstance(frame, ResponseFrame | Declined):
             self._on_response(frame)
         elif not isinstance(frame, Pong):
             raise MalformedFrame("received a frame that only a dialer may send")
@@ -334,12 +334,12 @@ class IncomingConnection(PeerConnection):
         assert self.peer is not None
         if isinstance(frame, Message):
             self._on_message(self.peer, frame.payload)
-        elif isinstance(frame, Question):
+        elif isinstance(frame, RequestFrame):
             self._handle_request(self.peer, frame)
         elif not isinstance(frame, Ping):
             raise MalformedFrame("received a frame that only an acceptor may send")
 
-    def _handle_request(self, peer: PeerIdentity, request: Question) -> None:
+    def _handle_request(self, peer: PeerIdentity, request: RequestFrame) -> None:
         if self._pending_requests >= MAX_PENDING_REQUESTS:
             self._send(Declined(request.number, "busy"))
             return
@@ -350,7 +350,7 @@ class IncomingConnection(PeerConnection):
             if self._closed or self.dropped is not None:
                 return
             if not isinstance(result, Failure):
-                self._send(Answer(request.number, result))
+                self._send(ResponseFrame(request.number, result))
                 return
             error = result.value
             self._send(

@@ -85,14 +85,14 @@ class Message(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, 
     payload: bytes
 
 
-class Question(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=3):
+class RequestFrame(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=3):
     """A request, numbered by the dialer."""
 
     number: int
     payload: bytes
 
 
-class Answer(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
+class ResponseFrame(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True, tag=4):
     """The response to the request with this number."""
 
     number: int
@@ -110,7 +110,7 @@ class Declined(_Frame, frozen=True, array_like=True, forbid_unknown_fields=True,
     reason: str
 
 
-Frame = Ping | Pong | Message | Question | Answer | Declined
+Frame = Ping | Pong | Message | RequestFrame | ResponseFrame | Declined
 
 _DECODER: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)
 encode = msgspec.msgpack.Encoder().encode

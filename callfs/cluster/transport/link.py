@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from callfs.cluster.interfaces import PeerIdentity
 from callfs.cluster.transport.certificates import SubjectAltNames
 from callfs.cluster.transport.connection import ConnectionDropped, OutgoingConnection, PeerConnection
-from callfs.cluster.transport.frames import MAX_FRAME_BYTES, Answer, Declined, Message, Question
+from callfs.cluster.transport.frames import MAX_FRAME_BYTES, Declined, Message, RequestFrame, ResponseFrame
 from callfs.cluster.transport.handshake import Dialer, HandshakeRefused
 from callfs.cluster.transport.send_queue import SendQueue
 from callfs.cluster.transport.tls import CertificateRefused, connection_error
@@ -196,7 +196,7 @@ class PeerLink:
         self._number += 1
         number = self._number
         response: Deferred[bytes] = Deferred(lambda _: self._cancel_request(number))
-        if self._open is None or len(payload) > MAX_PAYLOAD_BYTES or not self._put(Question(number, payload)):
+        if self._open is None or len(payload) > MAX_PAYLOAD_BYTES or not self._put(RequestFrame(number, payload)):
             response.errback(RequestNotSent("the peer is currently unreachable"))
             return response
         self._pending_requests[number] = response
@@ -209,7 +209,7 @@ class PeerLink:
 
         return response.addBoth(finished)
 
-    def _put(self, frame: Message | Question) -> bool:
+    def _put(self, frame: Message | RequestFrame) -> bool:
         if self._writable and not self._outbox and self._open is not None:
             self._open.send(frame)
             return True
@@ -281,11 +281,11 @@ class PeerLink:
                 return
             self._open.send(frame)
 
-    def _handle_response(self, frame: Answer | Declined) -> None:
+    def _handle_response(self, frame: ResponseFrame | Declined) -> None:
         response = self._pending_requests.pop(frame.number, None)
         if response is None:
             return
-        if isinstance(frame, Answer):
+        if isinstance(frame, ResponseFrame):
             response.callback(frame.payload)
         else:
             response.errback(DeclinedByPeer(frame.reason))

@@ -21,7 +21,7 @@ from callfs.errors import CallFSError, InternalError, MetadataUnavailable, Outco
 from callfs.locks.raft.commands import (
     MAX_BATCH_SIZE,
     LockCommand,
-    Place,
+    QueuePosition,
     UnknownResult,
     decode_results,
     encode_command,
@@ -50,7 +50,7 @@ class QueuedCommand:
         encoded = encode_command(command)
         self.data = msgspec.Raw(encoded)
         self.size = len(encoded)
-        self.result: Deferred[Place | None] = Deferred()
+        self.result: Deferred[QueuePosition | None] = Deferred()
         self.sent = False
         self.lost = False
 
@@ -103,7 +103,9 @@ class CommandBatcher:
             batch.append(queued)
         return batch
 
-    def _on_proposal_done(self, result: tuple[Place | None, ...] | Failure, batch: list[QueuedCommand]) -> None:
+    def _on_proposal_done(
+        self, result: tuple[QueuePosition | None, ...] | Failure, batch: list[QueuedCommand]
+    ) -> None:
         if isinstance(result, Failure):
             error = self._to_caller_error(result)
             lost = isinstance(result.value, CallFSError) and not isinstance(result.value, OutcomeUnknown)
@@ -136,7 +138,7 @@ class CommandBatcher:
         return MetadataUnavailable(_UNAVAILABLE_MESSAGE)
 
 
-def _decode_batch_results(data: bytes, count: int) -> tuple[Place | None, ...]:
+def _decode_batch_results(data: bytes, count: int) -> tuple[QueuePosition | None, ...]:
     results = decode_results(data)
     if len(results) != count:
         raise UnknownResult(f"got {len(results)} results for {count} commands")

@@ -15,7 +15,7 @@ Name = Annotated[bytes, msgspec.Meta(min_length=1, max_length=64)]
 
 class LockRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="claim"):
     """
-    A command that queues a claim for a set of keys. Its result is a :class:`Place`.
+    A command that queues a claim for a set of keys. Its result is a :class:`QueuePosition`.
 
     :param session: the ID of the session that owns the claim.
     :param claim: the claim's random ID.
@@ -54,7 +54,7 @@ class EndSession(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="e
 LockCommand: TypeAlias = LockRequest | Release | Renew | EndSession
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True):
+class QueuePosition(msgspec.Struct, frozen=True, array_like=True):
     """
     The position of a claim in the queues.
 
@@ -76,7 +76,9 @@ class UnknownResult(Exception):
 
 _Commands = Annotated[tuple[LockCommand, ...], msgspec.Meta(max_length=MAX_BATCH_SIZE)]
 _COMMANDS: msgspec.msgpack.Decoder[tuple[LockCommand, ...]] = msgspec.msgpack.Decoder(_Commands)
-_RESULTS: msgspec.msgpack.Decoder[tuple[Place | None, ...]] = msgspec.msgpack.Decoder(tuple[Place | None, ...])
+_RESULTS: msgspec.msgpack.Decoder[tuple[QueuePosition | None, ...]] = msgspec.msgpack.Decoder(
+    tuple[QueuePosition | None, ...]
+)
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -102,12 +104,12 @@ def decode_commands(data: bytes) -> tuple[LockCommand, ...]:
         raise UnknownLockCommand(str(error)) from None
 
 
-def encode_results(results: Sequence[Place | None]) -> bytes:
+def encode_results(results: Sequence[QueuePosition | None]) -> bytes:
     """Encode the results of an entry, one per command."""
     return _encode(results)
 
 
-def decode_results(data: bytes) -> tuple[Place | None, ...]:
+def decode_results(data: bytes) -> tuple[QueuePosition | None, ...]:
     """
     Decode the results of an entry.
 

@@ -20,7 +20,7 @@ from callfs.errors import MetadataUnavailable, ResourceLocked
 from callfs.ids import TokenBytes
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.raft.batcher import CommandBatcher, QueuedCommand
-from callfs.locks.raft.commands import EndSession, LockCommand, LockRequest, Place, Release, Renew
+from callfs.locks.raft.commands import EndSession, LockCommand, LockRequest, QueuePosition, Release, Renew
 from callfs.locks.raft.table import LockChanges, LockTable
 from callfs.raft.types import Role
 from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
@@ -126,7 +126,7 @@ class _Waiter:
         self.is_queued = False
         self.granted: Deferred[int] = Deferred()
 
-    def on_applied(self, position: Place | None) -> None:
+    def on_applied(self, position: QueuePosition | None) -> None:
         """Handle the command's result, which means that the claim is in the log."""
         self.is_queued = True
         if position is not None and position.held:

@@ -22,7 +22,7 @@ from callfs.locks.raft.commands import (
     EndSession,
     LockCommand,
     LockRequest,
-    Place,
+    QueuePosition,
     Release,
     Renew,
     UnknownLockCommand,
@@ -140,7 +140,7 @@ class _Entry:
         self._index = index
         self.changes = LockChanges()
 
-    def execute(self, number: int, lock_command: LockCommand) -> Place | None:
+    def execute(self, number: int, lock_command: LockCommand) -> QueuePosition | None:
         """Execute a command. ``number`` is its position in the entry."""
         match lock_command:
             case LockRequest():
@@ -153,7 +153,7 @@ class _Entry:
                 self._end(lock_command)
         return None
 
-    def _claim(self, position: int, lock_command: LockRequest) -> Place:
+    def _claim(self, position: int, lock_command: LockRequest) -> QueuePosition:
         self._renew(lock_command.session)
         self._connection.execute(
             "INSERT INTO lock_claims (place, claim, session) VALUES (?, ?, ?)",
@@ -163,7 +163,7 @@ class _Entry:
             "INSERT OR IGNORE INTO lock_lines (key, place) VALUES (?, ?)",
             [(key, position) for key in lock_command.keys],
         )
-        return Place(position, self._is_first(position))
+        return QueuePosition(position, self._is_first(position))
 
     def _release(self, lock_command: Release) -> None:
         rows = self._rows("SELECT place FROM lock_claims WHERE claim = ?", lock_command.claim)

@@ -218,7 +218,7 @@ class ReplicatedStore(StoreReads):
         found = read(path, seen_by)
         if seen_by is None or self.enforces_mode:
             return found
-        return found.addCallback(lambda answer: read(path, seen_by) if self.enforces_mode else answer)
+        return found.addCallback(lambda response: read(path, seen_by) if self.enforces_mode else response)
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)

@@ -63,7 +63,7 @@ ERASURE_LOCATION = b"erasure"
 """The location of erasure-coded content as a whole. No data is stored there; the shards hold it."""
 
 
-class _Rest(msgspec.Struct, frozen=True, array_like=True):
+class _OpaqueFields(msgspec.Struct, frozen=True, array_like=True):
     """The part of an inode record that is opaque to the scripts."""
 
     mode: int
@@ -74,7 +74,7 @@ class _Rest(msgspec.Struct, frozen=True, array_like=True):
 
 
 _pack_rest = msgspec.msgpack.Encoder().encode
-_read_rest = msgspec.msgpack.Decoder(_Rest).decode
+_read_rest = msgspec.msgpack.Decoder(_OpaqueFields).decode
 
 
 def decode_reply(reply: bytes) -> list[bytes]:
@@ -188,7 +188,7 @@ def inode_head(inode: Inode) -> bytes:
     """Encode an inode's record without its blob."""
     head = _HEAD.pack(inode.mtime, inode.ctime, inode.generation, 0, inode.is_directory)
     content_id = packed_content_id(inode.content_id)
-    rest = _pack_rest(_Rest(inode.mode, inode.created_at, inode.content_type, content_id, inode.headers))
+    rest = _pack_rest(_OpaqueFields(inode.mode, inode.created_at, inode.content_type, content_id, inode.headers))
     names = short_text(packed_id(inode.parent_id)) + short_text(paths.name(inode.path).encode())
     return head + names + _text(inode.owner.encode()) + _long_text(rest)
 

@@ -82,7 +82,7 @@ def _effect(member: bytes, record: bytes) -> tuple[Argument, ...]:
 _HEAD = struct.Struct(">qqqIB")
 
 
-class _Rest(msgspec.Struct, frozen=True, array_like=True):
+class _OpaqueFields(msgspec.Struct, frozen=True, array_like=True):
     mode: int
     created_at: int
     content_type: str | None
@@ -90,7 +90,7 @@ class _Rest(msgspec.Struct, frozen=True, array_like=True):
     headers: dict[str, str] | None = None
 
 
-_read_rest = msgspec.msgpack.Decoder(_Rest).decode
+_read_rest = msgspec.msgpack.Decoder(_OpaqueFields).decode
 
 
 def _inode(inode_id: str, path: str, record: bytes) -> Inode:

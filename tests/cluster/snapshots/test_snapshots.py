@@ -12,7 +12,15 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.cluster.interfaces import SnapshotMeta
-from callfs.cluster.rpc_messages import CHUNK_BYTES, Chunk, Install, Offer, Wanted, decode_rpc_request, encode
+from callfs.cluster.rpc_messages import (
+    CHUNK_BYTES,
+    Chunk,
+    Install,
+    Offer,
+    SnapshotPosition,
+    decode_rpc_request,
+    encode,
+)
 from callfs.cluster.snapshots.receiver import INCOMING_DIRECTORY, SnapshotReceiver
 from callfs.cluster.snapshots.sender import SnapshotSender, chunk_checksum
 from callfs.cluster.transport.connection import RequestDeclined
@@ -62,10 +70,10 @@ class ReceivingTests(SynchronousTestCase):
         file.unlink()
         return succeed(True)
 
-    def offer(self) -> Wanted:
+    def offer(self) -> SnapshotPosition:
         return self.successResultOf(self.receiving.handle_offer(Offer(META, len(STATE), SHA256)))
 
-    def came(self, piece: Chunk) -> Wanted:
+    def came(self, piece: Chunk) -> SnapshotPosition:
         return self.successResultOf(self.receiving.handle_chunk(piece))
 
     def all_came(self) -> None:
@@ -73,7 +81,7 @@ class ReceivingTests(SynchronousTestCase):
         while offset < len(STATE):
             offset = self.came(chunk(offset)).offset
 
-    def complete(self) -> Wanted:
+    def complete(self) -> SnapshotPosition:
         return self.successResultOf(self.receiving.handle_install(Install(SHA256)))
 
     def left(self) -> list[Path]:
@@ -83,7 +91,7 @@ class ReceivingTests(SynchronousTestCase):
     def test_a_whole_state_is_installed(self) -> None:
         """All pieces, the digest, the installation; nothing is left over."""
         self.all_came()
-        assert self.complete() == Wanted(len(STATE), True)
+        assert self.complete() == SnapshotPosition(len(STATE), True)
         assert self.installed == [STATE]
         assert self.left() == []
         assert self.observer.snapshots == ["installed"]
@@ -107,13 +115,13 @@ class ReceivingTests(SynchronousTestCase):
         self.offer()
         self.came(chunk(0))
         self.receiving = self.make()
-        assert self.offer() == Wanted(CHUNK_BYTES, False)
+        assert self.offer() == SnapshotPosition(CHUNK_BYTES, False)
 
     def test_a_damaged_piece_is_asked_for_again(self) -> None:
         """A piece whose checksum is wrong isn't stored."""
         self.offer()
         bad = Chunk(SHA256, 0, b"x" * CHUNK_BYTES, chunk_checksum(b"y"))
-        assert self.came(bad) == Wanted(0, False)
+        assert self.came(bad) == SnapshotPosition(0, False)
         assert self.came(chunk(0)).offset == CHUNK_BYTES
 
     def test_a_piece_that_comes_twice_or_too_early_changes_nothing(self) -> None:
@@ -136,7 +144,7 @@ class ReceivingTests(SynchronousTestCase):
         self.all_came()
         [file] = self.left()
         file.write_bytes(b"x" + STATE[1:])
-        assert self.complete() == Wanted(0, False)
+        assert self.complete() == SnapshotPosition(0, False)
         assert self.installed == []
         self.all_came()
         assert self.complete().finished
@@ -158,7 +166,7 @@ class ReceivingTests(SynchronousTestCase):
     def test_an_installation_before_the_end_is_put_off(self) -> None:
         """The sender is told what is missing."""
         self.offer()
-        assert self.complete() == Wanted(0, False)
+        assert self.complete() == SnapshotPosition(0, False)
 
     def test_what_was_not_offered_is_declined(self) -> None:
         """Pieces and installations of an unknown state."""
@@ -170,7 +178,7 @@ class ReceivingTests(SynchronousTestCase):
         self.offer()
         self.came(chunk(0))
         other = Offer(META, 10, hashlib.sha256(b"other").digest())
-        assert self.successResultOf(self.receiving.handle_offer(other)) == Wanted(0, False)
+        assert self.successResultOf(self.receiving.handle_offer(other)) == SnapshotPosition(0, False)
         assert self.left() == []
 
     def test_a_disk_that_takes_nothing_declines(self) -> None:
@@ -189,7 +197,7 @@ class ReceivingTests(SynchronousTestCase):
         assert failure.value.reason == "disk"
         assert self.left() == []
         self.all_came()
-        assert self.complete() == Wanted(len(STATE), True)
+        assert self.complete() == SnapshotPosition(len(STATE), True)
         assert self.installed == [STATE]
 
     def test_a_digest_of_another_length_is_declined(self) -> None:
@@ -234,7 +242,7 @@ class SendingTests(SynchronousTestCase):
             assert asking.data == STATE[asking.offset : asking.offset + CHUNK_BYTES]
             assert asking.checksum == chunk_checksum(asking.data)
             self.offset = asking.offset + len(asking.data)
-        return succeed(encode(Wanted(self.offset, isinstance(asking, Install))))
+        return succeed(encode(SnapshotPosition(self.offset, isinstance(asking, Install))))
 
     def test_all_pieces_go_and_then_the_installation(self) -> None:
         """Offer, pieces in order, installation; then the core is told."""

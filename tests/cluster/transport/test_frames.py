@@ -16,12 +16,12 @@ from callfs.cluster.rpc_messages import (
     Chunk,
     Forward,
     Join,
+    LogPosition,
     MalformedRpc,
     Offer,
-    Place,
     Places,
     Refused,
-    Wanted,
+    SnapshotPosition,
     decode_rpc_request,
     decode_rpc_response,
 )
@@ -32,7 +32,7 @@ from callfs.cluster.transport.frames import (
     FrameTooLong,
     MalformedFrame,
     Ping,
-    Question,
+    RequestFrame,
     add_length_prefix,
     decode,
 )
@@ -77,15 +77,15 @@ def test_no_frame_is_made_that_nobody_would_read() -> None:
 MEMBERSHIP = Membership("c1", (Member("n1", "d1", "n1:1", "http://n1", True, 3),))
 GOOD: Sequence[tuple[Callable[[bytes], object], type[Exception], object]] = (
     (decode, MalformedFrame, Ping()),
-    (decode, MalformedFrame, Question(7, b"question")),
+    (decode, MalformedFrame, RequestFrame(7, b"question")),
     (decode, MalformedFrame, Declined(7, "busy")),
     (decode_rpc_request, MalformedRpc, Forward((b"1", b"2"))),
     (decode_rpc_request, MalformedRpc, Join("n1", "n1:1", "http://n1")),
     (decode_rpc_request, MalformedRpc, Offer(SnapshotMeta(9, 2, MEMBERSHIP), 5, bytes(32))),
     (decode_rpc_request, MalformedRpc, Chunk(bytes(32), 5, b"data", bytes(8))),
-    (decode_rpc_response, MalformedRpc, Places((Place(1, 2), Refused("BUSY")))),
+    (decode_rpc_response, MalformedRpc, Places((LogPosition(1, 2), Refused("BUSY")))),
     (decode_rpc_response, MalformedRpc, Changed(MEMBERSHIP)),
-    (decode_rpc_response, MalformedRpc, Wanted(5, False)),
+    (decode_rpc_response, MalformedRpc, SnapshotPosition(5, False)),
     (decode_request, MalformedRequest, Request(1, 2, 1, 5, 1, b"command")),
 )
 """Parsers, what each refuses with, and what it understands."""

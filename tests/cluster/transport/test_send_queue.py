@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from callfs.cluster.transport.frames import Message, Question
+from callfs.cluster.transport.frames import Message, RequestFrame
 from callfs.cluster.transport.send_queue import SendQueue
 
 
@@ -10,8 +10,8 @@ def test_frames_come_out_in_their_order() -> None:
     """First in, first out."""
     outbox = SendQueue()
     for number in range(3):
-        assert outbox.put(Question(number, b""))
-    assert [frame.number for _ in range(3) if isinstance(frame := outbox.take(), Question)] == [0, 1, 2]
+        assert outbox.put(RequestFrame(number, b""))
+    assert [frame.number for _ in range(3) if isinstance(frame := outbox.take(), RequestFrame)] == [0, 1, 2]
     assert outbox.take() is None
 
 
@@ -38,16 +38,16 @@ def test_no_more_than_so_many_bytes_wait() -> None:
 def test_a_question_can_be_taken_back_until_it_is_sent() -> None:
     """Withdrawn, it certainly wasn't sent, and makes room."""
     outbox = SendQueue(max_frames=1)
-    outbox.put(Question(7, b"x"))
+    outbox.put(RequestFrame(7, b"x"))
     assert outbox.withdraw(7)
     assert not outbox.withdraw(7)
-    assert outbox.put(Question(8, b"x"))
+    assert outbox.put(RequestFrame(8, b"x"))
 
 
 def test_clearing_says_which_questions_were_not_sent() -> None:
     """Their askers know for certain."""
     outbox = SendQueue()
     outbox.put(Message(b""))
-    outbox.put(Question(7, b""))
+    outbox.put(RequestFrame(7, b""))
     assert outbox.clear() == [7]
     assert len(outbox) == 0

@@ -17,7 +17,13 @@ from twisted.trial.unittest import TestCase
 
 from callfs.cluster.interfaces import PeerIdentity
 from callfs.cluster.transport.connection import RequestDeclined
-from callfs.cluster.transport.frames import MAX_FRAME_BYTES, Answer, MalformedFrame, add_length_prefix, encode
+from callfs.cluster.transport.frames import (
+    MAX_FRAME_BYTES,
+    MalformedFrame,
+    ResponseFrame,
+    add_length_prefix,
+    encode,
+)
 from callfs.cluster.transport.handshake import NONCE_BYTES, Dialer, HandshakeRefused
 from callfs.cluster.transport.link import MAX_PAYLOAD_BYTES, DeclinedByPeer, LinkTiming, NoResponse, RequestNotSent
 from callfs.cluster.transport.tls import PeerTLS, TLSUnusable
@@ -359,7 +365,7 @@ class StrangersTests(PeerCase):
         """The secret is no licence: what isn't understood ends the connection."""
         b = await self.peer("b")
         await self.proven(b, add_length_prefix(b"\xc1"))
-        await self.proven(b, add_length_prefix(encode(Answer(1, b"nobody asked"))))
+        await self.proven(b, add_length_prefix(encode(ResponseFrame(1, b"nobody asked"))))
         await self.proven(b, add_length_prefix(msgspec.msgpack.encode([2, b"nonsense"])))
         assert b.observer.refused == ["malformed"] * 3
 

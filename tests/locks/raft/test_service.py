@@ -24,7 +24,7 @@ from callfs.locks.raft.commands import (
     EndSession,
     LockCommand,
     LockRequest,
-    Place,
+    QueuePosition,
     Release,
     Renew,
     UnknownResult,
@@ -383,7 +383,7 @@ class TestTable(LogCase):
         self.seen: list[LockChanges] = []
         self.table.changed = self.seen.append
 
-    async def said(self, *commands: LockCommand) -> tuple[Place | None, ...]:
+    async def said(self, *commands: LockCommand) -> tuple[QueuePosition | None, ...]:
         """The answers to commands in one entry."""
         return decode_results((await self.log.propose(LOCKS + encode_commands(commands))).result)
 

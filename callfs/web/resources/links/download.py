@@ -262,7 +262,7 @@ def _creator(found: FoundLink) -> Principal:
 
 def _has_last_byte(response: Response, size: int) -> bool:
     assert isinstance(response.body, BlobBody)
-    parts = [piece for piece in response.body.parts if isinstance(piece, ByteRange)]
+    parts = [part for part in response.body.parts if isinstance(part, ByteRange)]
     return not parts or any(part.end == size for part in parts)
 
 

@@ -34,7 +34,7 @@ MAX_EXPIRY_SECONDS = 86_400
 _NO_STORE = {"Cache-Control": "no-store"}
 
 
-class LinkOrder(msgspec.Struct, frozen=True, kw_only=True):
+class LinkRequest(msgspec.Struct, frozen=True, kw_only=True):
     """
     The JSON body of a request to create a link.
 
@@ -110,7 +110,7 @@ class LinkResource:
         )
         return replace(response, path=path)
 
-    async def _terms(self, request: Request, options: LinkOrder, path: str) -> LinkTerms:
+    async def _terms(self, request: Request, options: LinkRequest, path: str) -> LinkTerms:
         uses = 1 if options.max_uses is None else options.max_uses
         if options.kind is None:
             return LinkTerms(max_uses=uses)
@@ -139,7 +139,7 @@ _KIND_REQUIRED = (
 )
 
 
-def _validate(options: LinkOrder) -> None:
+def _validate(options: LinkRequest) -> None:
     if not 1 <= options.expiry_seconds <= MAX_EXPIRY_SECONDS:
         raise BadRequest(f"expiry_seconds must be a whole number from 1 to {MAX_EXPIRY_SECONDS}")
     if options.max_uses is not None and not 1 <= options.max_uses <= MAX_LINK_USES:
@@ -163,17 +163,17 @@ def _entry(link: Link, inode: Inode) -> dict[str, object]:
     }
 
 
-class _PathAsWritten(msgspec.Struct, frozen=True):
+class _RawPath(msgspec.Struct, frozen=True):
     path: msgspec.Raw
 
 
-async def _read_options(request: Request) -> LinkOrder:
+async def _read_options(request: Request) -> LinkRequest:
     too_large = BadRequest(f"the body, excluding the path, exceeds {MAX_BODY_BYTES} bytes")
     try:
         body = await request.body.read(MAX_BODY_BYTES + _MAX_ESCAPE_BYTES * paths.MAX_PATH_BYTES)
     except PayloadTooLarge:
         raise too_large from None
-    options = decode(body, LinkOrder)
-    if len(body) - len(msgspec.json.decode(body, type=_PathAsWritten).path) > MAX_BODY_BYTES:
+    options = decode(body, LinkRequest)
+    if len(body) - len(msgspec.json.decode(body, type=_RawPath).path) > MAX_BODY_BYTES:
         raise too_large
     return options
