@@ -15,6 +15,7 @@ from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from callfs.telemetry.log_relay import LogRelay
 from callfs.telemetry.redaction import MASK, MAX_CACHED_LENGTH, Redactor, is_secret_field
 
 ACCESS_EVENT = "request"
@@ -58,12 +59,12 @@ class LogObserver:
     :param write_fields: replaces ``write`` for structured outputs. It receives the fields as well as the line.
     :param hold: buffers the line of an access event, to be written together with the one that follows immediately.
     :ivar descriptor: the file descriptor of the output.
-    :ivar offer: writes the lines of workers. It is ``None`` if they can write to the output directly, because the
-        kernel keeps concurrent writes to a regular file or the journal apart.
+    :ivar start_relay: starts forwarding the lines of workers. It is ``None`` if they can write directly, because
+        the kernel keeps concurrent writes to a regular file or the journal apart.
     """
 
     descriptor = 1
-    offer: Callable[[bytes], bool] | None = None
+    start_relay: Callable[[], LogRelay] | None = None
 
     def __init__(
         self,

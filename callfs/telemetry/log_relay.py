@@ -7,16 +7,17 @@ interleave. Workers therefore send their lines as messages to the main process, 
 
 from __future__ import annotations
 
+import select
 import socket
 import threading
 import time
 from collections.abc import Callable
 
 MAX_MESSAGE_BYTES = 128 * 1024
-"""The maximum size of one write to a socket. The default send buffer of Linux holds a message of this size."""
+"""The maximum size of one write. The default send buffer of Linux holds a message of this size."""
 
 _BUFFER_BYTES = 1024 * 1024
-"""The requested capacity for lines that wait for a slow output. The kernel caps it at ``net.core.wmem_max``."""
+"""The requested capacity of the socket. The kernel caps it at ``net.core.wmem_max``."""
 
 _RETRY_SECONDS = 0.005
 
@@ -25,15 +26,17 @@ class LogRelay:
     """
     A socket for workers to log to, and a thread that copies its messages to the output.
 
-    While the output is full, the thread stops reading. The socket then fills up, and the workers drop and count
-    their events instead of blocking.
+    While the output's backlog is full, the thread stops reading. The socket then fills up, and the workers drop and
+    count their events instead of blocking.
 
     :ivar sink: the socket that workers use as their standard output.
-    :param offer: see :meth:`callfs.telemetry.log_stream.LogStream.offer`.
+    :param offer: writes or buffers lines, and returns false if the backlog is full.
+    :param flush: tries to write the backlog, and returns whether it is empty.
     """
 
-    def __init__(self, offer: Callable[[bytes], bool]) -> None:
+    def __init__(self, offer: Callable[[bytes], bool], flush: Callable[[], bool]) -> None:
         self._offer = offer
+        self._flush = flush
         self._source, self.sink = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.sink.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
         self._closing = False
@@ -47,9 +50,16 @@ class LogRelay:
         self._thread.join(timeout_seconds)
 
     def _forward(self) -> None:
-        # An empty message looks like the end of the stream.
-        while (lines := self._source.recv(MAX_MESSAGE_BYTES)) or not self._closing:
-            # The empty write completes a partial one.
-            for data in (lines, b""):
-                while not self._offer(data):
-                    time.sleep(_RETRY_SECONDS)
+        readable = select.poll()
+        readable.register(self._source, select.POLLIN)
+        while True:
+            if not self._flush() and not readable.poll(_RETRY_SECONDS * 1000):
+                continue
+            lines = self._source.recv(MAX_MESSAGE_BYTES)
+            # An empty message looks like the end of the stream.
+            if not lines and self._closing:
+                break
+            while not self._offer(lines):
+                time.sleep(_RETRY_SECONDS)
+        while not self._flush():
+            time.sleep(_RETRY_SECONDS)

@@ -16,11 +16,13 @@ from threading import RLock
 
 from callfs.telemetry.journal import Journal, is_journal_stream
 from callfs.telemetry.log import LogObserver, timestamp
-from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES
+from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES, LogRelay
 
 _STDOUT = 1
 _MAX_BATCH_BYTES = select.PIPE_BUF - 256
 """Maximum size of a batch of lines. A pipe accepts it atomically, even with a lost-events notice prepended."""
+_RELAY_BACKLOG_BYTES = 1024 * 1024
+"""The backlog that workers may fill. The main process may use twice as much, so they cannot crowd out its events."""
 
 
 class LogStream:
@@ -41,7 +43,8 @@ class LogStream:
         self._lock = RLock()
         self._writing = False
         self._lines: deque[bytes] = deque()
-        self._remainder = b""
+        self._backlog = bytearray()
+        self._max_backlog_bytes = 0
         self._lost = 0
         self._reported = 0
 
@@ -49,10 +52,18 @@ class LogStream:
         """Return the number of events dropped so far."""
         return self._lost
 
-    def offer(self, data: bytes) -> bool:
-        """Write the lines of another process. Return false, and count no loss, if the output is full."""
+    def start_relay(self) -> LogRelay:
+        """Start forwarding the lines of workers to this output."""
+        self._max_backlog_bytes = 2 * _RELAY_BACKLOG_BYTES
+        return LogRelay(self._offer, self._flush)
+
+    def _offer(self, data: bytes) -> bool:
         with self._lock:
-            return self._write_or_buffer(data)
+            return self._write_or_buffer(data, _RELAY_BACKLOG_BYTES)
+
+    def _flush(self) -> bool:
+        with self._lock:
+            return self._flush_backlog()
 
     def hold(self, text: str) -> None:
         """Buffer the lines of an event, to be written together with the event that follows immediately."""
@@ -79,27 +90,27 @@ class LogStream:
     def _write(self, events: Sequence[bytes]) -> None:
         unreported = self._lost - self._reported
         data = b"".join((_lost_events_notice(unreported), *events) if unreported else events)
-        if self._write_or_buffer(data):
+        if self._write_or_buffer(data, self._max_backlog_bytes):
             self._reported += unreported
         else:
             self._lost += len(events)
 
-    def _write_or_buffer(self, data: bytes) -> bool:
-        """Write ``data``, buffering any remainder. Return false if an earlier remainder still cannot be written."""
-        if self._remainder and not self._flush_remainder():
+    def _write_or_buffer(self, data: bytes, max_backlog_bytes: int) -> bool:
+        """Write ``data``, and buffer the part that does not fit. Return false if the backlog is too large."""
+        if self._backlog and not self._flush_backlog() and len(self._backlog) > max_backlog_bytes:
             return False
-        self._remainder = data
-        self._flush_remainder()
+        self._backlog += data
+        self._flush_backlog()
         return True
 
-    def _flush_remainder(self) -> bool:
-        """Try to write the buffered remainder, and return whether all of it was written."""
-        while self._remainder:
+    def _flush_backlog(self) -> bool:
+        """Try to write the backlog, and return whether all of it was written."""
+        while self._backlog:
             try:
-                written = self._send(self._remainder)
+                written = self._send(bytes(self._backlog[:MAX_MESSAGE_BYTES]))
             except OSError:
                 return False
-            self._remainder = self._remainder[written:]
+            del self._backlog[:written]
         return True
 
 
@@ -125,7 +136,7 @@ def observer_on(fd: int) -> LogObserver:
     observer = LogObserver(stream.write, lost_events=stream.lost_events, hold=stream.hold)
     observer.descriptor = fd
     if not stat.S_ISREG(os.fstat(fd).st_mode):
-        observer.offer = stream.offer
+        observer.start_relay = stream.start_relay
     return observer
 
 
@@ -153,7 +164,7 @@ def _nonblocking_writer(fd: int) -> Callable[[bytes], int]:
         mode = os.fstat(fd).st_mode
         if stat.S_ISSOCK(mode):
             connection = socket.socket(fileno=os.dup(fd))
-            return lambda data: connection.send(data[:MAX_MESSAGE_BYTES], socket.MSG_DONTWAIT)
+            return lambda data: connection.send(data, socket.MSG_DONTWAIT)
         if stat.S_ISFIFO(mode) or stat.S_ISCHR(mode):
             flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
             return partial(os.write, os.open(f"/proc/self/fd/{fd}", flags))

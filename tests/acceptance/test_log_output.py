@@ -25,7 +25,7 @@ from tests.support.waiting import eventually
 @pytest.fixture
 def unread(tmp_path: Path) -> Iterator[tuple[Daemon, int]]:
     """A daemon that logs into a small pipe, and the pipe's other end."""
-    # With workers, the relay would buffer lines before any are lost.
+    # With workers, a MiB of lines is buffered before any are lost.
     daemon = Daemon(tmp_path, {"server": {"workers": 1}})
     os.mkfifo(daemon.log_path)
     reader = os.open(daemon.log_path, os.O_RDONLY | os.O_NONBLOCK)

@@ -13,7 +13,7 @@ from fcntl import F_SETPIPE_SZ, fcntl
 
 import pytest
 
-from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES, LogRelay
+from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES
 from callfs.telemetry.log_stream import LogStream, observer_on
 from tests.support.forking import begin
 from tests.support.waiting import eventually
@@ -55,7 +55,8 @@ class Output:
 
     def __init__(self, reader, writer):
         self.reader, self.writer = reader, writer
-        self.relay = LogRelay(observer_on(writer).offer)
+        self.stream = LogStream(writer)
+        self.relay = self.stream.start_relay()
         self.sink = self.relay.sink.fileno()
         self.received = bytearray()
 
@@ -105,6 +106,16 @@ def test_a_stalled_reader_makes_workers_drop_and_count_events(output):
     assert sum(json.loads(notice)["lost"] for notice in notices) == stream.lost_events()
 
 
+def test_workers_do_not_crowd_out_the_main_process(output):
+    worker = LogStream(output.sink)
+    for _ in range(1000):
+        worker.write("x" * LONG + "\n")
+    assert worker.lost_events()
+    for _ in range(10):
+        output.stream.write("main\n")
+    eventually(lambda: output.read().count(b"\nmain") + output.received.startswith(b"main") == 10, what="its lines")
+
+
 def test_a_line_longer_than_a_message(output):
     line = "x" * (MAX_MESSAGE_BYTES + 1) + "\n"
     LogStream(output.sink).write(line)
@@ -121,4 +132,4 @@ def test_close_writes_pending_lines(output):
 
 def test_a_regular_file_needs_no_relay(tmp_path):
     with (tmp_path / "log").open("ab") as log:
-        assert observer_on(log.fileno()).offer is None
+        assert observer_on(log.fileno()).start_relay is None

@@ -106,8 +106,8 @@ class WorkerPool(MainProcessModel):
         """See :class:`ProcessModel`."""
         self._node, self._config = node, config
         # Not in the constructor: twistd forks after that, and the relay's thread would not survive.
-        if self._observer.offer is not None:
-            self._log_relay = LogRelay(self._observer.offer)
+        if self._observer.start_relay is not None:
+            self._log_relay = self._observer.start_relay()
         if node.disk is not None:
             node.disk.raw_backend.staged_elsewhere = self._staged
         if node.bucket is not None:
