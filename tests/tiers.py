@@ -75,9 +75,7 @@ FULL_ONLY = (
 SAMPLED = {
     "backends/s3/test_servers.py::RcloneTests": 4,
     "backends/s3/test_servers.py::RestartingProxyTests": 4,
-    "metadata/raft/test_cluster.py": 8,
-    "metadata/raft/test_shared_store.py::SharedReplicatedTests": 4,
-    "metadata/sqlite/test_shared_store.py": 4,
+    "metadata/raft/test_cluster.py": 4,
     "metadata/sqlite/test_store.py::SqliteOnDiskTests": 4,
     "metadata/test_instrumented.py::MeasuredContractTests": 8,
     "simulation/test_seeds.py::test_seed[": 3,
