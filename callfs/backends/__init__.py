@@ -5,7 +5,6 @@ Content storage backends. A backend stores immutable blobs by ID and never sees 
 ``interfaces.py``    The interfaces that backends implement
 ``instrumented.py``  A proxy that counts and times backend operations
 ``whole_blobs.py``   Stores a small blob in one call
-``write_next.py``    The callback that lets another process write to a file
 ``localfs/``         Blobs on the local disk
 ``s3/``              Blobs in an S3 bucket
 ``peer/``            Blobs on another node's disk

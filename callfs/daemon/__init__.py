@@ -3,6 +3,7 @@ The server process, which builds a node from the configuration, starts it and st
 
 ========================  =====================================================================
 ``service.py``            Starts a node, reloads its configuration and stops it
+``reloading.py``          Applies a reloaded configuration in each process
 ``twistd.py``             The same service, adapted to ``twistd``
 ``node.py``               The composition root, which builds a node from its components
 ``settings.py``           Derives the file system's settings from the configuration

@@ -2,15 +2,17 @@
 The file system layer: the file operations behind the REST API, WebSockets and the CLI.
 
 The operations are built on the metadata store, the blob backends and the lock service.
-:class:`callfs.fs.filesystem.Filesystem` is the entry point. The package covers:
 
-- reading files, with failover between copies
-- writing files: access checks, staging, commit and publication in the metadata store
-- directories, listings, removal, moves and locks
-- placement of content, and relocation to another backend or node
-- server-side copies
-- share links
-- resumable uploads
-- erasure coding
-- background jobs and repairs
+- ``filesystem``: the entry point, :class:`callfs.fs.filesystem.Filesystem`
+- ``types``: its arguments and results
+- ``context``, ``settings``: the dependencies and settings of every operation
+- ``namespace``: directories, listings, removal, moves and locks
+- ``tree_walk``: traverses trees of any depth
+- ``content/``: reads and writes file content
+- ``placement/``: placement of content, and relocation to another backend or node
+- ``copies/``: server-side copies
+- ``links/``: share links
+- ``uploads/``: resumable uploads
+- ``erasure/``: erasure coding
+- ``maintenance/``: background jobs and repairs
 """

@@ -10,8 +10,7 @@ Metadata storage: the directory tree, ownership, links, and the mapping from pat
 - ``instrumented``: operation counts and latencies for a store
 - ``command_scheduler``: concurrent execution of commands that affect different paths
 - ``upgrade_progress``: progress logging for schema upgrades
-- ``export_format``, ``export_reader``: the writer and reader for JSON Lines exports
-- ``copy_store``: export from one store and import into another
+- ``export/``: export from one store and import into another, as JSON Lines
 """
 
 from __future__ import annotations

@@ -1,8 +1,15 @@
 """
 The HTTP API and the server that hosts it.
 
-This package contains the HTTP/1, HTTP/2 and HTTP/3 servers, the REST API and its OpenAPI description, resumable
-uploads, WebDAV, WebSocket transfers and the web UI. It also contains the code they share: routing,
-transport-independent requests and responses, authentication, error responses, rate limiting, and HTTP semantics
-implemented as pure functions.
+- ``messages``: transport-independent requests and responses
+- ``routing``, ``application``: route declarations, and the matching of requests to routes
+- ``query``: declaration and validation of query parameters
+- ``errors``: maps errors to status codes and JSON responses
+- ``access/``: authentication, browser sessions, CORS and rate limits
+- ``semantics/``: HTTP semantics as pure functions
+- ``http/``, ``http2/``, ``http3/``: the servers
+- ``streams/``: request handling shared by HTTP/2 and HTTP/3
+- ``resources/``, ``openapi/``: the REST API and its OpenAPI description
+- ``uploads/``, ``webdav/``, ``websocket/``: resumable uploads, WebDAV and WebSocket transfers
+- ``ui/``: the web UI
 """

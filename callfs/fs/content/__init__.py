@@ -1,1 +1,9 @@
-"""Reading and writing of file content: access checks, staging, commit and publication."""
+"""
+Reading and writing of file content: access checks, staging, commit and publication.
+
+- ``read``: looks up and reads files, with failover between copies
+- ``write``: stores a body and publishes it with one command
+- ``write_checks``: the checks that run before the body is read
+- ``commit``: commits new content to one or two locations, and publishes it
+- ``inline``: access to content that is stored in the metadata store
+"""

@@ -6,15 +6,13 @@ Background jobs and repairs.
 - ``abandoned_copies``: removes the remains of copies whose node has died
 - ``orphans``: finds and quarantines orphaned blobs
 - ``replication``: creates replicas
-- ``repair``, ``repair_queue``: rebuild shards, and queue such repairs
+- ``repair``: rebuilds shards
 - ``shard_monitor``, ``scrub``: detect lost shards and on-disk corruption
 - ``bucket_scan``: detects lost shards in S3
 - ``shard_scan``: checks erasure-coded files at an administrator's request
 - ``heartbeat``: registers the node so that its peers can find it
 - ``drain``: empties a node before it is decommissioned
-- ``drain_state``: keeps new content off draining nodes
 - ``fsck``: the consistency check
 - ``fsck_repair``: repairs the problems that the consistency check finds
-- ``tree_walk``: traverses trees of any depth
 - ``blob_inventory``: compares the referenced blobs with a backend's listing
 """

@@ -11,6 +11,7 @@ The PostgreSQL metadata store (``metadata_store.type: postgres``).
 - ``queries``, ``lookup``, ``tree``, ``export``: reads
 - ``retry``: timeouts and retries
 - ``pool``, ``dsn``: the connection pool and the connection string
+- ``connection``: the connection type, and the adaptation of shared SQL to PostgreSQL
 - ``pooler_check``: detects a pooler, such as PgBouncer, that does not preserve sessions
 - ``errors``: classifies PostgreSQL errors
 """

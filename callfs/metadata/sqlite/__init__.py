@@ -6,8 +6,12 @@ The SQLite metadata store (``metadata_store.type: sqlite``).
 - ``transaction``, ``transaction_cache``: command execution within a transaction, and its read and write cache
 - ``facts``, ``effects``: the SQL implementation of decision facts and effects
 - ``readers``, ``queries``: the read connections and their queries
+- ``statements``, ``rows``: SQLite-specific statements, and conversion between rows and frozen values
+- ``foreign_entries``: recomputes the foreign entry counts after an upgrade or an import
 - ``activity``: a shared counter that shows whether a commit may have happened
 - ``database_file``: opening, validating and upgrading the database file
+- ``file_lock``: the lock file that gives one process write access
+- ``upgrade``, ``added_columns``: conversion from format 1, and columns added without a new format
 - ``errors``, ``disk``: classification of SQLite errors, and reserved space for deletions on a full disk
 - ``schema/``: the tables
 """

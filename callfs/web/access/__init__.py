@@ -1,1 +1,8 @@
-"""Access to the API: authentication, browser sessions, CORS and rate limits."""
+"""
+Access to the API: authentication, browser sessions, CORS and rate limits.
+
+- ``auth``: maps API keys and other credentials to principals
+- ``browser_session``: the session cookie
+- ``cors``: cross-origin access
+- ``rate_limit``: per-client rate limits
+"""

@@ -8,7 +8,8 @@ The HTTP server: connection handling, HTTP/1, and the request lifecycle shared w
 ``context.py``         The dependencies and limits shared by all requests of a site
 ``channel.py``         The state machine and input side of an HTTP/1 connection
 ``request_head.py``    The request head and its version-independent validation
-``parser.py``          Parsing of the HTTP/1 request head and body framing
+``parser.py``          Parsing of the HTTP/1 request head
+``framing.py``         Decoders for fixed-length and chunked request bodies
 ``exchange.py``        The lifecycle of one request, from its head to its access event
 ``request_body.py``    Streaming a request body to the route, with back-pressure
 ``response_body.py``   Sending a response body, with back-pressure

@@ -13,6 +13,8 @@ The web UI: plain JavaScript modules and styles in ``static/``, served without a
 ``dom.js``      DOM helpers and text formatting
 ==============  ===========================================================
 
+``resource.py`` serves these files and sets the session cookie.
+
 Visitors who open a link get a separate small page. ``link_page.py`` renders it, and ``link/`` holds its assets.
 """
 

@@ -1,1 +1,7 @@
-"""Routes under ``/v1/internal``, which peers and node commands call with the internal secret."""
+"""
+Routes under ``/v1/internal``, which peers and node commands call with the internal secret.
+
+- ``blobs``: raw blob access for peers
+- ``nodes``: node and replica administration
+- ``cluster``: membership of the metadata cluster
+"""

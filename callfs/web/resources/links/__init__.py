@@ -1,1 +1,7 @@
-"""Routes for share links: ``/v1/links`` manages them, and ``/download`` serves them."""
+"""
+Routes for share links: ``/v1/links`` manages them, and ``/download`` serves them.
+
+- ``resource``: creates, lists and revokes links
+- ``download``: downloads through a link
+- ``upload``: uploads through a link
+"""
