@@ -1,8 +1,7 @@
 """
-What was written against a release goes on working: URLs, commands, configurations, dashboards, alarms.
+Programs written against a release keep working: URLs, commands, configurations, dashboards and alerts.
 
-``tests/data/format-1/names.json`` has the release's names; ``make_names.py`` beside it made it. New names may
-come, and none of these may go.
+``tests/data/format-*/names.json`` lists the names of each release. Names may be added, but never removed.
 """
 
 from __future__ import annotations
@@ -25,7 +24,20 @@ from callfs.web.routing import entries_of
 from callfs.web.websocket.handshake import ENTRY
 from tests.support.published_names import Source, commands
 
-RELEASED = json.loads((Path(__file__).parent / "data" / "format-1" / "names.json").read_text())
+RELEASES = {
+    path.parent.name: json.loads(path.read_text())
+    for path in sorted(Path(__file__).parent.glob("data/*/names.json"))
+}
+
+
+def released(kind):
+    """Parametrize a test with every released name of one kind, and its details."""
+    cases = {
+        f"{release}-{name}": (name, before)
+        for release, names in RELEASES.items()
+        for name, before in names[kind].items()
+    }
+    return pytest.mark.parametrize(("name", "before"), cases.values(), ids=cases)
 
 
 @cache
@@ -52,35 +64,40 @@ def routes() -> dict[str, set[str]]:
     return {f"{method} {pattern}": parameters for (method, pattern), parameters in found.items()}
 
 
-def test_metrics() -> None:
-    """Each metric has its name and its labels."""
-    assert RELEASED["metrics"].items() <= source().metrics().items()
+def test_metrics():
+    """Each metric keeps its name and its labels."""
+    metrics = source().metrics()
+    for names in RELEASES.values():
+        assert names["metrics"].items() <= metrics.items()
 
 
-def test_log_events() -> None:
-    """Each event that an alarm may wait for is still logged under its name."""
-    assert set(RELEASED["events"]) <= set(source().events())
+def test_log_events():
+    """Each event is still logged under its name."""
+    assert {event for names in RELEASES.values() for event in names["events"]} <= set(source().events())
 
 
-@pytest.mark.parametrize("key", list(RELEASED["configuration"]))
-def test_configuration(key: str) -> None:
-    """Each option is still there, and takes the words that it took."""
-    for word in RELEASED["configuration"][key]:
+@released("configuration")
+def test_configuration(name, before):
+    """Each setting still exists and accepts the same enumerated values."""
+    for word in before:
         given = word.replace("empty", "")
-        assert VALUE_TYPES[key].check(key, given, Origin("config.yaml", Path("/"), Path.read_text)) in (given, None)
-    assert key in VALUE_TYPES
+        assert VALUE_TYPES[name].check(name, given, Origin("config.yaml", Path("/"), Path.read_text)) in (
+            given,
+            None,
+        )
+    assert name in VALUE_TYPES
 
 
-@pytest.mark.parametrize("name", list(RELEASED["commands"]))
-def test_command_line(name: str) -> None:
-    """Each command takes the options and arguments that it took, and asks for no others."""
-    before, now = RELEASED["commands"][name], commands(main)[name]
+@released("commands")
+def test_command_line(name, before):
+    """Each command accepts the same options and arguments, and requires no new ones."""
+    now = commands(main)[name]
     assert set(before["options"]) <= set(now["options"])
     assert len(before["arguments"]) <= len(now["arguments"])
     assert set(now["needed"]) <= set(before["needed"])
 
 
-@pytest.mark.parametrize("name", list(RELEASED["routes"]))
-def test_routes(name: str) -> None:
-    """Each URL takes the methods, headers and query parameters that it took."""
-    assert set(RELEASED["routes"][name]) <= routes()[name]
+@released("routes")
+def test_routes(name, before):
+    """Each URL accepts the same methods, headers and query parameters."""
+    assert set(before) <= routes()[name]
