@@ -15,9 +15,9 @@ from pathlib import Path
 import click
 
 import callfs
+from callfs import web
 from callfs.cli import main
 from callfs.daemon.tls import certificate_watch
-from callfs.web import resources
 from callfs.web.openapi.document import ALL_OPERATIONS, document
 from callfs.web.routing import entries_of
 from callfs.web.websocket.handshake import ENTRY
@@ -25,10 +25,10 @@ from tests.support.published_names import Source
 
 
 def commands(
-    command: click.Command = main, name: str = "callfs", above: click.Context | None = None
+    command: click.Command = main, name: str = "callfs", parent: click.Context | None = None
 ) -> Iterator[str]:
     """Yield the ``--help`` output of a command and all its subcommands."""
-    context = click.Context(command, info_name=name, parent=above, terminal_width=100, max_content_width=100)
+    context = click.Context(command, info_name=name, parent=parent, terminal_width=100, max_content_width=100)
     yield from (context.command_path, "-" * len(context.command_path), "", ".. code-block:: text", "")
     yield from (f"    {line}" for line in command.get_help(context).splitlines())
     yield ""
@@ -51,18 +51,14 @@ def metrics() -> Iterator[str]:
 
 def routes() -> Iterator[str]:
     """Yield every API operation with its parameters and responses."""
-    modules = [
-        import_module(each.name) for each in pkgutil.iter_modules(resources.__path__, "callfs.web.resources.")
-    ]
+    modules = [import_module(each.name) for each in pkgutil.walk_packages(web.__path__, "callfs.web.")]
     classes = {each for module in modules for each in vars(module).values() if isinstance(each, type)}
     # If a route exists both with and without authentication, document the authenticated one.
     found = [row for each in classes for row in entries_of(each).values()]
     found.sort(key=lambda row: (row.access.value, row.pattern, sorted(row.methods)))
     rows = {(row.pattern, row.methods): row for row in found}
-    of_the_api = [
-        row for row in rows.values() if all((row.pattern, each) in ALL_OPERATIONS for each in row.methods)
-    ]
-    described = document([*of_the_api, ENTRY], "")
+    public = [row for row in rows.values() if all((row.pattern, each) in ALL_OPERATIONS for each in row.methods)]
+    described = document([*public, ENTRY], "")
     errors = described["components"]["responses"]
     for path, methods in described["paths"].items():
         for method, operation in methods.items():
@@ -78,8 +74,8 @@ def routes() -> Iterator[str]:
             for each in operation.get("parameters", ()):
                 yield from (f"``{each['name']}`` ({each['in']})", f"    {each.get('description') or 'See above.'}")
             yield ""
-            for status, answer in operation["responses"].items():
-                yield from (f"{status}", f"    {answer.get('description') or errors[status]['description']}")
+            for status, response in operation["responses"].items():
+                yield from (f"{status}", f"    {response.get('description') or errors[status]['description']}")
             yield ""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 import shlex
 import subprocess
 import sys
@@ -13,11 +14,12 @@ import pytest
 
 import callfs
 from callfs.cli import main
+from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.openapi.schemas import ERRORS
 from tests.support.published_names import commands
 
 ROOT = Path(callfs.__file__).resolve().parents[1]
-PAGES = [ROOT / "README.rst", *sorted((ROOT / "docs").glob("*.rst"))]
+PAGES = [ROOT / "README.rst", ROOT / "CONTRIBUTING.rst", *sorted((ROOT / "docs").glob("*.rst"))]
 COMMANDS = commands(main)
 COMMAND_LINE = re.compile(r"(?:^ {4,}|-- |\| |\$\()(?:/opt/callfs/bin/)?callfs ([a-z][^\n|#&>;)]*)", re.MULTILINE)
 
@@ -46,6 +48,12 @@ def test_error_codes() -> None:
     codes = {code for text in ERRORS.values() for code in re.findall(r"\b[A-Z]+(?:_[A-Z]+)+\b", text)}
     assert codes
     assert not {code for code in codes if f"``{code}``" not in guide}
+
+
+def test_route_reference():
+    """The generated reference has a section for every operation."""
+    headings = list(runpy.run_path(str(ROOT / "docs" / "reference.py"))["routes"]())
+    assert not [operation for operation in ALL_OPERATIONS if " ".join(reversed(operation)) not in headings]
 
 
 def test_build(tmp_path: Path) -> None:
