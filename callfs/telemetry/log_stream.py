@@ -22,7 +22,7 @@ _STDOUT = 1
 _MAX_BATCH_BYTES = select.PIPE_BUF - 256
 """Maximum size of a batch of lines. A pipe accepts it atomically, even with a lost-events notice prepended."""
 _RELAY_BACKLOG_BYTES = 1024 * 1024
-"""The backlog that workers may fill. The main process may use twice as much, so they cannot crowd out its events."""
+"""The backlog that workers may fill. The main process may use twice that, so its events are not crowded out."""
 
 
 class LogStream:

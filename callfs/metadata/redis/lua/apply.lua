@@ -5,9 +5,9 @@
 -- commands whose replies the client has received.
 -- Reply: 'done' with the results, 'changed', 'late' or 'wait'. A repeated command ID gets its stored reply.
 
-local refusal = gate(ARGV[1])
-if refusal then
-  return refusal
+local rejection = gate(ARGV[1])
+if rejection then
+  return rejection
 end
 local result = RESULT .. ARGV[2]
 local before = redis.call('GET', result)

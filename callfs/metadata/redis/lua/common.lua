@@ -42,8 +42,8 @@ local REMOVED = string.rep('\255', 16)
 
 local CHUNK = 500
 -- Moves can nest trees to any depth. These limits on path length and on ancestors followed match callfs/paths.py.
-local MAX_PATH, MOST_STEPS = 4096, 4096
-local CUT = '...'
+local MAX_PATH, MAX_ANCESTOR_DEPTH = 4096, 4096
+local ELLIPSIS = '...'
 
 -- Encode a list of strings as one string: the count, each length, then the concatenated strings.
 local function frame(parts)
@@ -157,7 +157,7 @@ local INLINE = 'inline'
 -- checksums, which are stored in the same kind of key as inline content.
 local ERASURE = 'erasure'
 
-local function is_kept_here(place)
+local function is_stored_here(place)
   return place == INLINE or place == ERASURE
 end
 
@@ -184,8 +184,8 @@ local function second_part(key, first)
 end
 
 -- Return the ID of the directory entry with the given name.
-local function child_of(folder, name)
-  return second_part(CHILDREN .. folder, name)
+local function child_of(dir, name)
+  return second_part(CHILDREN .. dir, name)
 end
 
 -- Return the IDs of the existing components of a path, starting with the root, and whether the whole path exists.
@@ -208,14 +208,14 @@ end
 
 -- A cache of the ancestors read by path_of, and the remaining budget of reads. The cache cannot go stale, because
 -- no script resolves a path after it has changed a name.
-local on_the_way, reads_left = {}, 32 * MOST_STEPS
+local ancestor_cache, reads_left = {}, 32 * MAX_ANCESTOR_DEPTH
 
--- Build an inode's path from its own name and those of its ancestors. The start of the path is replaced by CUT if
+-- Build an inode's path from its own name and those of its ancestors. The start of the path is replaced by ELLIPSIS if
 -- the root is too far up. Return nil if the inode was removed.
 local function path_of(id)
   local names = {}
-  while id ~= ROOT and id ~= REMOVED and #names < MOST_STEPS and reads_left > 0 do
-    local inode = on_the_way[id]
+  while id ~= ROOT and id ~= REMOVED and #names < MAX_ANCESTOR_DEPTH and reads_left > 0 do
+    local inode = ancestor_cache[id]
     if not inode then
       local record = redis.call('GET', INODE .. id)
       if not record then
@@ -223,7 +223,7 @@ local function path_of(id)
       end
       local parsed = parse(record)
       inode = {name = parsed.name, parent = parsed.parent}
-      on_the_way[id], reads_left = inode, reads_left - 1
+      ancestor_cache[id], reads_left = inode, reads_left - 1
     end
     names[#names + 1] = inode.name
     id = inode.parent
@@ -234,7 +234,7 @@ local function path_of(id)
   for i = 1, math.floor(#names / 2) do
     names[i], names[#names + 1 - i] = names[#names + 1 - i], names[i]
   end
-  return (id == ROOT and '/' or CUT .. '/') .. table.concat(names, '/')
+  return (id == ROOT and '/' or ELLIPSIS .. '/') .. table.concat(names, '/')
 end
 
 -- Iterate in chunks over the members of a sorted set between two lexicographic bounds, up to an optional limit. The

@@ -55,16 +55,16 @@ local function drop_replication_of(copies)
 end
 
 -- Blobs waiting to be written to the garbage queue in a batch.
-local buried = {}
+local discarded = {}
 
 local function flush_garbage()
-  local count = #buried
+  local count = #discarded
   if count == 0 then
     return
   end
   local number = redis.call('HINCRBY', STORE, 'next_garbage', count) - count
   local members, entries, numbers, queues = {}, {}, {}, {}
-  for i, one in ipairs(buried) do
+  for i, one in ipairs(discarded) do
     local text = string.format('%016.0f', number + i)
     entries[2 * i - 1], entries[2 * i] = text, one.record
     numbers[2 * i - 1], numbers[2 * i] = one.id, text
@@ -82,21 +82,21 @@ local function flush_garbage()
   for place, queue in pairs(queues) do
     redis.call('ZADD', GARBAGE_OF .. place, unpack(queue))
   end
-  buried = {}
+  discarded = {}
 end
 
 -- Queue a blob that its inode, if any, no longer references. The timestamp stays a string to avoid rounding.
 local function queue_garbage(blob_id, inode_id, place, at, size, sha256)
-  buried[#buried + 1] = {
+  discarded[#discarded + 1] = {
     id = blob_id, inode = inode_id, place = place, at = at,
     record = garbage_record(at, place, blob_id, size, sha256),
   }
-  if #buried == CHUNK then
+  if #discarded == CHUNK then
     flush_garbage()
   end
 end
 
-local function buried_in(record)
+local function garbage_blob(record)
   local _, place, blob_id = struct.unpack('>Hc0Hc0Hc0', record)
   return blob_id, place
 end
@@ -107,7 +107,7 @@ local function drop_garbage(number)
   if not record then
     return false
   end
-  local blob_id, place = buried_in(record)
+  local blob_id, place = garbage_blob(record)
   redis.call('ZREM', GARBAGE_OF .. place, number)
   redis.call('HDEL', GARBAGE_BLOBS, blob_id)
   redis.call('HDEL', GARBAGE, number)
@@ -117,7 +117,7 @@ end
 -- Delete content that is held in the store itself. It is deleted immediately and never becomes garbage.
 local function drop_contents(id, copies)
   for _, copy in ipairs(copies) do
-    if is_kept_here(copy.place) then
+    if is_stored_here(copy.place) then
       redis.call('UNLINK', CONTENT .. copy.id)
       redis.call('ZREM', BLOBS .. copy.place, copy.id .. '\0' .. id)
     end
@@ -125,14 +125,14 @@ local function drop_contents(id, copies)
 end
 
 -- Queue all copies or shards of a blob for deletion, and cancel its pending replication.
-local function bury(id, blob, local_at, elsewhere_at)
+local function discard_blob(id, blob, local_at, remote_at)
   local copies, size = copies_of(blob)
   drop_replication_of(copies)
   drop_contents(id, copies)
   table.sort(copies, function(a, b) return a.id < b.id end)
   for _, copy in ipairs(copies) do
-    if not is_kept_here(copy.place) then
-      local at = not copy.is_shard and is_local(copy.place) and local_at or elsewhere_at
+    if not is_stored_here(copy.place) then
+      local at = not copy.is_shard and is_local(copy.place) and local_at or remote_at
       queue_garbage(copy.id, id, copy.place, at, copy.size, copy.sha256)
     end
   end
@@ -167,11 +167,11 @@ end
 local effects = {}
 
 function effects.replace()
-  local id, blob, local_at, elsewhere_at = take(), take(), take(), take()
+  local id, blob, local_at, remote_at = take(), take(), take(), take()
   local record = redis.call('GET', INODE .. id)
   local inode = parse(record)
   redis.call('SET', INODE .. id, string.sub(record, 1, inode.blob_at - 1) .. blob)
-  bury(id, inode.blob, local_at, elsewhere_at)
+  discard_blob(id, inode.blob, local_at, remote_at)
   add_blob(id, blob)
 end
 
@@ -255,7 +255,7 @@ function effects.forget_node()
     end
     local blob_ids = {}
     for i, record in ipairs(redis.call('HMGET', GARBAGE, unpack(numbers))) do
-      blob_ids[i] = buried_in(record)
+      blob_ids[i] = garbage_blob(record)
     end
     redis.call('HDEL', GARBAGE_BLOBS, unpack(blob_ids))
     redis.call('HDEL', GARBAGE, unpack(numbers))
@@ -305,17 +305,17 @@ function effects.postpone()
 end
 
 function effects.condemn()
-  local at, doomed = take(), {}
+  local at, to_condemn = take(), {}
   for _ = 1, tonumber(take()) do
     local id = take()
     if not holder_of(id) and redis.call('HEXISTS', GARBAGE_BLOBS, id) == 0 then
       if redis.call('ZADD', CONDEMNED, 0, id) == 1 then
         redis.call('ZADD', CONDEMNED_AT, at, id)
       end
-      doomed[#doomed + 1] = id
+      to_condemn[#to_condemn + 1] = id
     end
   end
-  return frame(doomed)
+  return frame(to_condemn)
 end
 
 function effects.forget_condemned()

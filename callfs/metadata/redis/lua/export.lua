@@ -4,15 +4,15 @@
 -- Reply: the store's change counter, the next cursor (empty at the end), the IDs of further tree parts, then each
 -- record's key and value.
 
-local refusal = replica() or gate(ARGV[1])
-if refusal then
-  return refusal
+local rejection = replica() or gate(ARGV[1])
+if rejection then
+  return rejection
 end
 local from, limit = ARGV[3], tonumber(ARGV[4])
 local parts = {}
 local reply = {redis.call('HGET', STORE, 'changes') or '0', '', ''}
 
-local function give(key, record)
+local function emit(key, record)
   reply[#reply + 1] = key
   reply[#reply + 1] = record
 end
@@ -30,16 +30,16 @@ end
 
 function parts.inodes()
   if from == '' and ARGV[5] == '' then
-    give('/\0' .. ROOT, redis.call('GET', INODE .. ROOT))
+    emit('/\0' .. ROOT, redis.call('GET', INODE .. ROOT))
   end
   tree(ROOT, function(path, id, record)
-    give(path .. '\0' .. id, record)
+    emit(path .. '\0' .. id, record)
   end)
 end
 
 function parts.contents()
   for i = 5, #ARGV do
-    give(ARGV[i], redis.call('GET', CONTENT .. ARGV[i]) or '')
+    emit(ARGV[i], redis.call('GET', CONTENT .. ARGV[i]) or '')
   end
 end
 
@@ -48,8 +48,8 @@ end
 function parts.removed()
   tree(REMOVED, function(_, _, record)
     for _, copy in ipairs(copies_of(parse(record).blob)) do
-      if not is_kept_here(copy.place) then
-        give('0', garbage_record('0', copy.place, copy.id, copy.size, copy.sha256))
+      if not is_stored_here(copy.place) then
+        emit('0', garbage_record('0', copy.place, copy.id, copy.size, copy.sha256))
       end
     end
   end)
@@ -76,8 +76,8 @@ local function is_removed(inode_id)
     end
     id = parse(record).parent
   end
-  for _, folder in ipairs(passed) do
-    removed[folder] = removed[id]
+  for _, dir in ipairs(passed) do
+    removed[dir] = removed[id]
   end
   return removed[id]
 end
@@ -88,7 +88,7 @@ function parts.links()
   for _, hash in ipairs(page) do
     local record = redis.call('HGET', LINKS, hash)
     if not is_removed(select(2, struct.unpack('>c24Hc0', record))) then
-      give(hash, record)
+      emit(hash, record)
     end
   end
   reply[2] = #page == limit and string.format('%.0f', first + limit) or ''
@@ -105,7 +105,7 @@ function parts.garbage()
   for _, number in ipairs(numbers) do
     local record = redis.call('HGET', GARBAGE, number)
     if record then
-      give(number, record)
+      emit(number, record)
     end
   end
   reply[2] = first + limit <= last and string.format('%.0f', first + limit) or ''
@@ -113,7 +113,7 @@ end
 
 function parts.condemned()
   for _, blob_id in ipairs(members(CONDEMNED)) do
-    give(blob_id, string.format('%.0f', tonumber(redis.call('ZSCORE', CONDEMNED_AT, blob_id))))
+    emit(blob_id, string.format('%.0f', tonumber(redis.call('ZSCORE', CONDEMNED_AT, blob_id))))
   end
 end
 
@@ -123,7 +123,7 @@ function parts.replications()
     local blob_id = string.sub(rest, 18)
     local record = redis.call('HGET', REPLICATIONS, blob_id)
     if not is_removed(replication_in(record).inode) then
-      give(blob_id, record)
+      emit(blob_id, record)
     end
   end
 end
@@ -131,7 +131,7 @@ end
 function parts.instances()
   local found = redis.call('HGETALL', INSTANCES)
   for i = 1, #found, 2 do
-    give(found[i], found[i + 1])
+    emit(found[i], found[i + 1])
   end
 end
 

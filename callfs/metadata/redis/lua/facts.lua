@@ -3,9 +3,9 @@
 -- ARGV: store ID, the exclusive turn's token (or empty), the turn's duration in milliseconds, then the queries.
 -- Reply: the server's clock, then the fingerprint and result of each query.
 
-local refusal = replica() or gate(ARGV[1])
-if refusal then
-  return refusal
+local rejection = replica() or gate(ARGV[1])
+if rejection then
+  return rejection
 end
 local token = ARGV[2]
 if token ~= '' then

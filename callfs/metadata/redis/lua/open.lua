@@ -5,9 +5,9 @@
 -- Reply: the store's identity, its format, whether it is empty, the ID of an unfinished import, and the remaining
 -- phase of an upgrade.
 
-local refusal = replica()
-if refusal then
-  return refusal
+local rejection = replica()
+if rejection then
+  return rejection
 end
 local OLD_PATHS = base .. 'paths'
 if redis.call('EXISTS', STORE) == 0 then

@@ -4,9 +4,9 @@
 -- A command that has not been applied is withdrawn so that it never will be. This is necessary even after the
 -- command's deadline, because the server's clock may be set back. After the given time the outcome is unknown.
 
-local refusal = gate(ARGV[1])
-if refusal then
-  return refusal
+local rejection = gate(ARGV[1])
+if rejection then
+  return rejection
 end
 local result = RESULT .. ARGV[2]
 local before = redis.call('GET', result)

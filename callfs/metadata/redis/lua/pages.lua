@@ -1,8 +1,8 @@
 -- Queries that return many items. ARGV: store ID, the query's name, its arguments.
 
-local refusal = replica() or gate(ARGV[1])
-if refusal then
-  return refusal
+local rejection = replica() or gate(ARGV[1])
+if rejection then
+  return rejection
 end
 local reads = {}
 
@@ -65,7 +65,7 @@ end
 
 function reads.walk_below(directory_id, after, limit)
   local reply = {}
-  walk(directory_id, CUT, after, math.huge, tonumber(limit), function(path, id, record)
+  walk(directory_id, ELLIPSIS, after, math.huge, tonumber(limit), function(path, id, record)
     reply[#reply + 1] = path .. '\0' .. id
     reply[#reply + 1] = record
   end)
@@ -139,7 +139,7 @@ end
 -- Shorten an overlong path in the same way as callfs/paths.py.
 local function shortened(path)
   local last = string.sub(path, -MAX_PATH)
-  return #path == #last and path or CUT .. string.sub(last, string.find(last, '/', 1, true), -1)
+  return #path == #last and path or ELLIPSIS .. string.sub(last, string.find(last, '/', 1, true), -1)
 end
 
 -- List the blobs in one placement, or in all, ordered by ID. Each comes with its file's path (empty in a removed

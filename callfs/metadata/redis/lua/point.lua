@@ -1,8 +1,8 @@
 -- Point queries. ARGV: store ID, the query's name, its arguments.
 
-local refusal = replica() or gate(ARGV[1])
-if refusal then
-  return refusal
+local rejection = replica() or gate(ARGV[1])
+if rejection then
+  return rejection
 end
 local reads = {}
 

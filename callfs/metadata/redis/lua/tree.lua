@@ -39,7 +39,7 @@ local function count_entry(id, before, after)
 end
 
 -- Update the counts for a change of owner: the new owner's entries stop being foreign, and the old owner's start.
-local function give_directory(id, old_owner, new_owner)
+local function chown_directory(id, old_owner, new_owner)
   local own = redis.call('ZCARD', CHILDREN .. id)
   for _, count in ipairs(redis.call('HVALS', FOREIGN .. id)) do
     own = own - tonumber(count)
@@ -51,22 +51,22 @@ local function give_directory(id, old_owner, new_owner)
 end
 
 -- Delete an inode that has no entries and has already been unlinked from its parent.
-local function drop_inode(id, inode, local_at, elsewhere_at)
+local function drop_inode(id, inode, local_at, remote_at)
   redis.call('DEL', INODE .. id)
   if inode.directory then
     counts.directories = counts.directories - 1
     redis.call('UNLINK', FOREIGN .. id)
   else
     counts.files = counts.files - 1
-    bury(id, inode.blob, local_at, elsewhere_at)
+    discard_blob(id, inode.blob, local_at, remote_at)
   end
   drop_links_of(id)
 end
 
 -- Move a directory entry directly below `top`, the root of a purge, and rename it to its ID.
-local function lift(top, folder, member, id, record)
+local function lift(top, dir, member, id, record)
   local name = hex(id)
-  redis.call('ZREM', CHILDREN .. folder, member)
+  redis.call('ZREM', CHILDREN .. dir, member)
   redis.call('ZADD', CHILDREN .. top, 0, name .. '\0' .. id)
   if record then
     local inode = parse(record)
@@ -75,19 +75,19 @@ local function lift(top, folder, member, id, record)
   end
 end
 
-local MOST_LEVELS = 32
+local MAX_LEVELS = 32
 
 -- Purge up to `limit` descendants of a directory and return how many were deleted.
 -- Deeply nested directories are first moved to the top, so that a step never repeats a long descent, however deep
 -- the tree is. A step that uses up its budget on such moves returns `limit` to signal that work remains.
 local function take_apart(top, limit, drop)
-  local way, count, lifted = {top}, 0, 0
+  local ancestors, count, lifted = {top}, 0, 0
   while count < limit do
     if lifted > 4 * limit then
       return limit
     end
-    local folder = way[#way]
-    local members = redis.call('ZRANGE', CHILDREN .. folder, 0, limit - count - 1)
+    local dir = ancestors[#ancestors]
+    local members = redis.call('ZRANGE', CHILDREN .. dir, 0, limit - count - 1)
     local ids, inner = ids_of(members), nil
     local found = records(ids)
     for i = 1, #ids do
@@ -95,32 +95,32 @@ local function take_apart(top, limit, drop)
         inner = i
         break
       end
-      redis.call('ZREM', CHILDREN .. folder, members[i])
+      redis.call('ZREM', CHILDREN .. dir, members[i])
       if found[i] then
         drop(ids[i], parse(found[i]))
       end
       count = count + 1
     end
-    if inner and #way > MOST_LEVELS then
-      lift(top, folder, members[inner], ids[inner], found[inner])
+    if inner and #ancestors > MAX_LEVELS then
+      lift(top, dir, members[inner], ids[inner], found[inner])
       lifted = lifted + 1
     elseif inner then
-      way[#way + 1] = ids[inner]
+      ancestors[#ancestors + 1] = ids[inner]
     elseif #members == 0 then
-      if folder == top then
+      if dir == top then
         break
       end
       -- The directory is empty now and will be deleted along with its siblings.
-      way[#way] = nil
+      ancestors[#ancestors] = nil
     end
   end
   return count
 end
 
 function effects.touch()
-  local id, instants = take(), take()
+  local id, timestamps = take(), take()
   local generation = struct.unpack('>i8', redis.call('GETRANGE', INODE .. id, 16, 23))
-  redis.call('SETRANGE', INODE .. id, 0, instants .. struct.pack('>i8', generation + 1))
+  redis.call('SETRANGE', INODE .. id, 0, timestamps .. struct.pack('>i8', generation + 1))
 end
 
 function effects.add()
@@ -148,7 +148,7 @@ function effects.change()
   redis.call('SET', INODE .. id, string.sub(record, 1, 24) .. version .. string.sub(record, 29) .. old.blob)
   owners[id] = new.owner
   if is_given and new.directory then
-    give_directory(id, old.owner, new.owner)
+    chown_directory(id, old.owner, new.owner)
   end
   if (has_moved or is_given) and id ~= ROOT then
     count_entry(old.parent, before, nil)
@@ -157,11 +157,11 @@ function effects.change()
 end
 
 function effects.remove()
-  local id, local_at, elsewhere_at = take(), take(), take()
+  local id, local_at, remote_at = take(), take(), take()
   local inode = parse(redis.call('GET', INODE .. id))
   local before = counted_as(id, inode)
   redis.call('ZREM', CHILDREN .. inode.parent, inode.name .. '\0' .. id)
-  drop_inode(id, inode, local_at, elsewhere_at)
+  drop_inode(id, inode, local_at, remote_at)
   count_entry(inode.parent, before, nil)
 end
 
@@ -176,8 +176,8 @@ function effects.detach()
 end
 
 function effects.take_apart()
-  local local_at, elsewhere_at, limit = take(), take(), tonumber(take())
+  local local_at, remote_at, limit = take(), take(), tonumber(take())
   return tostring(take_apart(REMOVED, limit, function(id, inode)
-    drop_inode(id, inode, local_at, elsewhere_at)
+    drop_inode(id, inode, local_at, remote_at)
   end))
 end

@@ -4,9 +4,9 @@
 -- Reply: the next cursor (empty at the end), the IDs of further tree parts, the numbers of files, directories and
 -- bytes seen, then the findings.
 
-local refusal = replica() or gate(ARGV[1])
-if refusal then
-  return refusal
+local rejection = replica() or gate(ARGV[1])
+if rejection then
+  return rejection
 end
 local what, from, limit = ARGV[2], ARGV[3], tonumber(ARGV[4])
 -- Maximum number of directory entries checked in one step, even if they are all in one directory.
@@ -78,10 +78,10 @@ local steps_left = 20000
 -- Return ROOT or REMOVED, whichever a directory is below. Return false if it is unreachable, and nil if that could
 -- not be determined. `known` caches the results for directories already visited.
 local function top_of(id, known)
-  local way, top = {}, nil
+  local ancestors, top = {}, nil
   while id ~= ROOT and id ~= REMOVED and known[id] == nil do
     if steps_left == 0 then
-      for _, below in ipairs(way) do
+      for _, below in ipairs(ancestors) do
         known[below] = nil
       end
       return redis.call('EXISTS', CHILDREN .. REMOVED) == 0 and ROOT or nil
@@ -89,14 +89,14 @@ local function top_of(id, known)
     steps_left = steps_left - 1
     local record = redis.call('GET', INODE .. id)
     known[id] = false -- also ends the loop on a cycle
-    way[#way + 1] = id
+    ancestors[#ancestors + 1] = id
     if not record then
       break
     end
     id = parse(record).parent
   end
   top = (id == ROOT or id == REMOVED) and id or known[id]
-  for _, below in ipairs(way) do
+  for _, below in ipairs(ancestors) do
     known[below] = top
   end
   return top
@@ -238,19 +238,19 @@ function lists.links(hash)
 end
 
 local function check_list()
-  local page, go_on
+  local page, resume_at
   if what == 'links' then
     local first = tonumber(from) or 0
     page = redis.call('ZRANGE', LINK_EXPIRY, first, first + limit - 1)
-    go_on = tostring(first + #page)
+    resume_at = tostring(first + #page)
   else
     page = page_after(what == 'blobs' and BLOBS .. ARGV[5] or REPLICATION_AGES, from, limit)
-    go_on = page[#page]
+    resume_at = page[#page]
   end
   for _, member in ipairs(page) do
     lists[what](member)
   end
-  return #page == limit and go_on or ''
+  return #page == limit and resume_at or ''
 end
 
 if what == 'tree' and from == '' and ARGV[5] == '' then
@@ -266,13 +266,13 @@ elseif what == 'replications' and from == '' then
     found('the replication queue indexes are incomplete')
   end
 end
-local go_on, parts
+local resume_at, parts
 if what == 'tree' or what == 'removed' then
-  go_on, parts = check_tree(what == 'tree' and ROOT or REMOVED)
+  resume_at, parts = check_tree(what == 'tree' and ROOT or REMOVED)
 else
-  go_on = what == 'inodes' and check_inodes() or check_list()
+  resume_at = what == 'inodes' and check_inodes() or check_list()
 end
-local reply = {go_on, parts or '', tostring(seen.files), tostring(seen.directories), string.format('%.0f', seen.bytes)}
+local reply = {resume_at, parts or '', tostring(seen.files), tostring(seen.directories), string.format('%.0f', seen.bytes)}
 for _, sentence in ipairs(findings) do
   reply[#reply + 1] = sentence
 end
