@@ -7,8 +7,10 @@ interleave. Workers therefore send their lines as messages to the main process, 
 
 from __future__ import annotations
 
+import fcntl
 import select
 import socket
+import termios
 import threading
 import time
 from collections.abc import Callable
@@ -56,8 +58,8 @@ class LogRelay:
             if not self._flush() and not readable.poll(_RETRY_SECONDS * 1000):
                 continue
             lines = self._source.recv(MAX_MESSAGE_BYTES)
-            # An empty message looks like the end of the stream.
-            if not lines and self._closing:
+            # An empty message looks like the end of the stream, so check that no bytes are queued behind it.
+            if not lines and self._closing and not any(fcntl.ioctl(self._source, termios.FIONREAD, bytes(4))):
                 break
             while not self._offer(lines):
                 time.sleep(_RETRY_SECONDS)
