@@ -86,7 +86,7 @@ class TestMissingDisk(TestCase):
     async def test_nothing_is_begun_below_it(self) -> None:
         """An empty store would be ready at once, and every file missing."""
         error = await self.assertFailure(self.expected_store(), StartupError)
-        assert f"{self.point} isn't mounted" in str(error)
+        assert f"{self.point} has no data of this node yet and isn't mounted" in str(error)
 
     async def test_a_node_that_is_there(self) -> None:
         """One that has its files and its database there starts as ever."""

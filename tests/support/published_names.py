@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 _METRIC = "callfs_"
-_MAKERS = ("counter", "gauge", "histogram", "durations")
+_MAKERS = ("counter", "export_counts", "gauge", "histogram", "durations")
 
 
 class Source:

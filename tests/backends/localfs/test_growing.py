@@ -113,7 +113,7 @@ class GrowingTests(TestCase):
         async def write_next(path: str, offset: int, _most_bytes: int) -> int | bytes:
             return overwrite(path, offset, BYTES)
 
-        assert await found.take(write_next, len(BYTES)) == len(BYTES)
+        assert await found.append_from(write_next, len(BYTES)) == len(BYTES)
         await found.set_note(b"another")
         assert await found.checkpoint() == 2 * len(BYTES)
         assert await found.sha256() == hashlib.sha256(2 * BYTES).digest()

@@ -74,7 +74,10 @@ class RecognitionTests(FaultyServer, TestCase):
 
     async def test_damaged(self) -> None:
         """A mark that can't be understood is refused, and one of a newer version."""
-        for data, word in ((b"{", "damaged"), (json.dumps({"store_id": STORE, "version": 2}).encode(), "update")):
+        for data, word in (
+            (b"{", "damaged"),
+            (json.dumps({"store_id": STORE, "version": 2}).encode(), "upgrade CallFS"),
+        ):
             await self.begin()
             self.server.client().put_object(Bucket=self.server.bucket, Key=f"{self.prefix}callfs-store", Body=data)
             assert word in await self.refused(self.backend())
