@@ -141,7 +141,10 @@ $(VENV)/.test-installed: setup.cfg | $(VENV)/bin/python
 	$(INSTALL) -e '.[dev]'
 	@touch $@ $(VENV)/.run-installed
 
-# With LOWEST, every runtime dependency is pinned to its lower bound in setup.cfg.
+# With LOWEST, every runtime dependency is pinned to its lower bound in setup.cfg. uv finds compatible versions of the
+# test tools in seconds, where pip would backtrack through hundreds of boto3 releases.
 $(VENV)/.variant-installed: setup.cfg | $(VENV)/bin/python
-	$(INSTALL) -e '.[test,docs]' $(if $(LOWEST),$$(sed -n '/^install_requires/,/^$$/s/ *\([^ ]*\) >= \([^,]*\).*/\1==\2/p' setup.cfg))
+	$(BIN)/pip install --quiet uv==0.13.15
+	$(BIN)/uv pip install --quiet --python $(BIN)/python --config-settings-package callfs:editable_mode=compat \
+	  -e '.[test,docs]' $(if $(LOWEST),$$(sed -n '/^install_requires/,/^$$/s/ *\([^ ]*\) >= \([^,]*\).*/\1==\2/p' setup.cfg))
 	@touch $@
