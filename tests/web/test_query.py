@@ -95,7 +95,7 @@ class TestRoutes(RouteCase):
 
 def test_the_websockets_parameters_are_known() -> None:
     """A handshake's parameters belong elsewhere, too, though it isn't among the routes."""
-    entry = RouteEntry("/v1/x", ("PUT",), ENTRY.access, "x", "", (Parameter("a", "A."),))
+    entry = RouteEntry("/v1/x", ("PUT",), ENTRY.access, "x", (Parameter("a", "A."),))
     application = Application([], [entry, ENTRY])
     with pytest.raises(BadRequest, match="offset"):
         application.check_parameters(entry, "PUT", ["a", "offset"])

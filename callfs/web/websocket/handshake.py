@@ -42,7 +42,6 @@ ENTRY = RouteEntry(
     ("GET",),
     Access.USER,
     "websocket",
-    "",
     (
         Parameter("mode", "The direction of the transfer.", text(enum=["download", "upload"], default="download")),
         Parameter("offset", "The byte offset at which a download starts.", integer(minimum=0)),
