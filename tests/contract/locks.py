@@ -29,8 +29,8 @@ class LockServiceContract:
         """A service without any lock."""
         raise NotImplementedError
 
-    def let_pass(self, seconds: float) -> None:
-        """Move the service's clock."""
+    async def let_pass(self, seconds: float) -> None:
+        """Move the service's clock while the service has no request in flight."""
         raise NotImplementedError
 
     def setUp(self) -> None:
@@ -119,9 +119,9 @@ class LockServiceContract:
         """When one of the keys can't be got in time, none is held."""
         held = await self.locks.acquire(("/b",), 0)
         waiting = self.locks.acquire(("/c", "/b", "/a"), WAIT_SECONDS)
-        self.let_pass(WAIT_SECONDS - 0.1)
+        await self.let_pass(WAIT_SECONDS - 0.1)
         assert not waiting.called
-        self.let_pass(0.2)
+        await self.let_pass(0.2)
         await self.assertFailure(waiting, ResourceLocked)
         await self.release(await self.locks.acquire(("/a", "/c"), 0))
         await self.release(held)
@@ -131,9 +131,9 @@ class LockServiceContract:
         """Getting a key on the way doesn't start the wait anew."""
         first, second = await self.locks.acquire(("/a",), 0), await self.locks.acquire(("/b",), 0)
         waiting = self.locks.acquire(("/a", "/b"), WAIT_SECONDS)
-        self.let_pass(WAIT_SECONDS * 0.6)
+        await self.let_pass(WAIT_SECONDS * 0.6)
         await self.release(first)
-        self.let_pass(WAIT_SECONDS * 0.6)
+        await self.let_pass(WAIT_SECONDS * 0.6)
         await self.assertFailure(waiting, ResourceLocked)
         await self.release(await self.locks.acquire(("/a",), 0))
         await self.release(second)

@@ -22,7 +22,7 @@ class MeasuredLocksTests(LockServiceContract, TestCase):
         self.clock = Clock()
         return InstrumentedLocks(LocalLocks(self.clock), lambda *_: None, lambda _: None, self.clock.seconds)
 
-    def let_pass(self, seconds: float) -> None:
+    async def let_pass(self, seconds: float) -> None:
         self.clock.advance(seconds)
 
 

@@ -25,7 +25,7 @@ class LocalLocksTests(LockServiceContract, TestCase):
         self.clock = Clock()
         return LocalLocks(self.clock)
 
-    def let_pass(self, seconds: float) -> None:
+    async def let_pass(self, seconds: float) -> None:
         self.clock.advance(seconds)
 
     async def test_nothing_is_kept(self) -> None:
@@ -39,7 +39,7 @@ class LocalLocksTests(LockServiceContract, TestCase):
             way.addErrback(lambda failure: failure.trap(ResourceLocked))
         self.clock.advance(10)
         await self.release(held)
-        assert self.locks.held() == 0
+        assert self.locks._locks == {}
         assert self.clock.getDelayedCalls() == []
 
     async def test_numbers_of_an_earlier_process(self) -> None:
@@ -88,4 +88,4 @@ class LocalLocksTests(LockServiceContract, TestCase):
             for way in waiting:
                 assert way.called
                 await way
-            assert locks.held() == 0
+            assert locks._locks == {}

@@ -31,7 +31,7 @@ class SharedLocksTests(LockServiceContract, TestCase):
         held = WorkerLockHandler(self.service)
         return SharedLocks(immediate_channel_to(held.handlers).call), held
 
-    def let_pass(self, seconds: float) -> None:
+    async def let_pass(self, seconds: float) -> None:
         self.clock.advance(seconds)
 
     async def test_between_processes(self: Any) -> None:
@@ -53,7 +53,7 @@ class SharedLocksTests(LockServiceContract, TestCase):
         await its_locks.release_all()
         await self.release(held)
         await self.release(await self.locks.acquire(("/a", "/b", "/c"), 0))
-        assert self.service.held() == 0
+        assert self.service._locks == {}
 
     async def test_no_answer_from_the_server(self: Any) -> None:
         """That the server of the locks is away is told as it is."""

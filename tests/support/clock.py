@@ -53,6 +53,8 @@ class IdleClock(task.Clock):
 
     async def idle(self):
         """Wait until every job has finished, or is waiting for this clock or for the test."""
+        # Always yield, because the caller may have been resumed from within the call stack of a job.
+        await task.deferLater(reactor, 0)
         while self._in_flight:
             await task.deferLater(reactor, _POLL_SECONDS)
 
@@ -61,6 +63,14 @@ class IdleClock(task.Clock):
         await self.idle()
         self.advance(seconds)
         await self.idle()
+
+    async def advance_stepwise(self, seconds):
+        """Move the clock from timer to timer, so that the job of one timer ends before the next timer fires."""
+        end = self.seconds() + seconds
+        await self.idle()
+        while self.seconds() < end:
+            self.advance(min([end, *(call.getTime() for call in self.getDelayedCalls())]) - self.seconds())
+            await self.idle()
 
     def advance(self, amount):
         assert not self._in_flight, "work is still running in a thread; use advance_when_idle"

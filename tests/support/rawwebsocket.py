@@ -17,15 +17,16 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 from twisted.logger import LogEvent, Logger
 
+from callfs.runtime.tcp import unacked_bytes, underlying_transport
 from callfs.telemetry.metrics import Metrics
 from callfs.web.access.auth import ApiKeys, Authenticator
 from callfs.web.http.context import SiteSettings
 from callfs.web.http.site import CallFSSite
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
-from callfs.web.websocket.connection import ConnectionLimits
+from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.transfers import WebSocketTransfers
-from tests.support.engine import NODE, EngineCase
+from tests.support.engine import NODE, EngineCase, settled
 from tests.support.websocket import BINARY, CLOSE, PING, TEXT, Frame, frame, websocket_target
 
 ALICE_KEY = "alice-has-this-key-1"
@@ -173,6 +174,24 @@ class WebSocketCase(EngineCase):
                 await client.ended()
         await self.site.stop(10.0)
         await self.transfers.stop()
+
+    def server_end(self) -> TransferConnection:
+        """Return the server's connection of the only open transfer."""
+        (active,) = self.transfers._open
+        return active.connection
+
+    async def acknowledged(self) -> None:
+        """Wait until the client has acknowledged all data. A late ACK would restart the server's write timer."""
+        await settled(lambda: unacked_bytes(self.server_end().transport) == 0)
+
+    async def advance_until_dropped(self, step_seconds: float, max_steps: int) -> None:
+        """Move the clock until the server starts to close the connection, and no further."""
+        transport = underlying_transport(self.server_end().transport)
+        for _ in range(max_steps):
+            await self.advance(step_seconds)
+            if transport.disconnecting or transport.disconnected:
+                return
+        raise AssertionError("the server kept the connection open")
 
     async def connect(self) -> RawWebSocket:
         """A connection on which nothing was sent."""

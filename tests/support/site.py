@@ -31,7 +31,7 @@ from callfs.web.http.request_head import RequestHead
 from callfs.web.http.site import CallFSSite
 from callfs.web.http.tls_negotiator import HTTP_1, HTTP_2
 from callfs.web.messages import BlobBody, Request, Response
-from callfs.web.routing import Access, route
+from callfs.web.routing import Access, RouteEntry, route
 from tests.support.http import Answer, Trust, Wire
 from tests.support.http2 import HTTP2Wire
 
@@ -46,6 +46,16 @@ if TYPE_CHECKING:
     from tests.support.http3 import HTTP3Wire
 
 Behaviour = Callable[[Request], Awaitable[Response]]
+
+
+def open_connections(site: CallFSSite) -> int:
+    """Return the number of connections that a site is serving."""
+    return len(site._open)
+
+
+def routes_of(site: CallFSSite) -> tuple[RouteEntry, ...]:
+    """Return all routes of a site."""
+    return site._context.application.table
 
 
 def authenticate(head: RequestHead, client_address: str, secure: bool, access: Access) -> Principal:
@@ -305,7 +315,7 @@ class SiteCase(TestCase):
 
     async def settled(self) -> None:
         """Wait until the site has no connection left."""
-        while self.site.connections:
+        while open_connections(self.site):
             await self.moment()
 
     def moment(self, seconds: float = 0.01) -> Deferred[None]:

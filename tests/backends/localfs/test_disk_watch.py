@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 from twisted.internet import reactor
-from twisted.internet.task import Clock, deferLater
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.localfs.disk_watch import INTERVAL_SECONDS, DiskWatch
@@ -15,6 +14,7 @@ from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local, new_folder, start_pool
 from tests.contract.backends import MIB, new_id, put
+from tests.support.clock import IdleClock
 from tests.support.logged import Log
 from tests.support.mounts import SmallDisk
 
@@ -30,10 +30,10 @@ class DiskWatchTests(TestCase):
         self.root.mkdir()
         self.backend: Any = make_local(self, self.root, min_free_bytes=8 * MIB)
         self.metrics = Metrics()
-        self.clock = Clock()
+        self.clock = IdleClock()
         self.watch = DiskWatch(
             self.backend.space,
-            jobs=ThreadRunner(reactor, start_pool(self)),  # type: ignore[arg-type]
+            jobs=self.clock.watch(ThreadRunner(reactor, start_pool(self))),  # type: ignore[arg-type]
             clock=self.clock,
             metrics=self.metrics,
         )
@@ -87,9 +87,8 @@ class DiskWatchTests(TestCase):
         """It looks at its start and then at an interval, until it ends."""
         self.watch.startService()
         self.addCleanup(self.watch.stopService)
-        while self.metric("callfs_disk_writable") != 1:
-            await self.watch.problem()
+        await self.clock.idle()
+        assert self.metric("callfs_disk_writable") == 1
         self.disk.fill()
-        while not self.log.named("disk_refuses_uploads"):
-            self.clock.advance(INTERVAL_SECONDS)
-            await deferLater(reactor, 0.01)  # type: ignore[arg-type]
+        await self.clock.advance_when_idle(INTERVAL_SECONDS)
+        assert len(self.log.named("disk_refuses_uploads")) == 1

@@ -66,6 +66,17 @@ async def names_nothing() -> bool:
     return False
 
 
+def unread_bytes(reader: Any) -> int:
+    """Return the number of bytes that an S3 reader has received but not yet returned."""
+    runs = {reader._run, *reader._parallel_runs} - {None}
+    return sum(run._opened.body.buffered_bytes for run in runs if run._opened is not None)
+
+
+def unsent_bytes(staged: Any) -> int:
+    """Return the number of bytes that a staged S3 blob holds in memory, either buffered or being uploaded."""
+    return int(staged._buffer.size + staged._uploader.bytes_in_flight)
+
+
 class HastyClock:
     """The reactor's clock, on which pauses between attempts are over at once; what is longer takes its time."""
 

@@ -14,7 +14,7 @@ from twisted.trial.unittest import TestCase
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import InsufficientStorage, InternalError, PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
-from tests.backends.s3.support import FaultyServer, HastyClock
+from tests.backends.s3.support import FaultyServer, HastyClock, unread_bytes, unsent_bytes
 from tests.contract.backends import MIB, content, get, new_id, put
 from tests.support.faulty_s3 import asked_for, changed, cut_after, lose_reply, reply, reset, silence, stall_after
 
@@ -248,8 +248,12 @@ class SilenceTests(_Case):
         creating = self.faulty.comes("POST .*uploads")
         writing = staged.write(content(64 * MIB))
         await creating
-        while not writing.called and clock.seconds() < 61:
-            clock.advance(1)
+        while not writing.called:
+            # The only timer is the timeout of the unanswered request, or the pause before the next attempt.
+            if timers := clock.getDelayedCalls():
+                (timer,) = timers
+                clock.advance(timer.getTime() - clock.seconds())
+                assert clock.seconds() <= 61
             await _turn()
         await self.assertFailure(writing, PeerUnavailable)
         await staged.abort()
@@ -260,7 +264,7 @@ class SilenceTests(_Case):
         blob_id = await put(backend, LARGE)
         reader = await backend.open(blob_id)
         await reader.read(0, MIB + 10)
-        while reader.buffered_bytes < 512 * 1024:
+        while unread_bytes(reader) < 512 * 1024:
             await _turn()
         clock.advance(3600)
         assert await reader.read(MIB + 10, 16 * MIB) == LARGE[MIB + 10 :]
@@ -475,7 +479,7 @@ class UploadTests(_Case):
         writing.cancel()
         await self.assertFailure(writing, CancelledError)
         await staged.abort()
-        assert staged.buffered_bytes == 0
+        assert unsent_bytes(staged) == 0
         await self.assert_nothing_left()
 
     async def test_gone_while_the_upload_is_created(self) -> None:

@@ -7,7 +7,6 @@ from typing import Any
 
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
-from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import ResourceLocked
@@ -15,6 +14,7 @@ from callfs.locks.raft.service import ReplicatedLocks
 from tests.cluster.nodes import until
 from tests.contract.locks import LockServiceContract
 from tests.metadata.raft.cluster import ClusterBinding
+from tests.support.clock import IdleClock
 
 
 class LocksBinding(ClusterBinding):
@@ -25,7 +25,7 @@ class LocksBinding(ClusterBinding):
         self.cluster = await self.formed()
         leader = await self.cluster.leader()
         self.followers: list[Any] = [place for place in self.cluster.places.values() if place is not leader]
-        self.clock = Clock()
+        self.clock = IdleClock()
 
     def service(self, place: Any, clock: Any = None, **options: Any) -> ReplicatedLocks:
         """The service of a node."""
@@ -47,10 +47,12 @@ class ReplicatedLocksTests(LocksBinding, LockServiceContract, TestCase):
         super().setUp()
 
     def make_locks(self) -> ReplicatedLocks:
-        return self.service(self.followers[0])
+        place = self.followers[0]
+        place.node.propose = self.clock.tracked(place.node.propose)
+        return self.service(place)
 
-    def let_pass(self, seconds: float) -> None:
-        self.clock.advance(seconds)
+    async def let_pass(self, seconds: float) -> None:
+        await self.clock.advance_when_idle(seconds)
 
 
 class TestNodes(LocksBinding, TestCase):

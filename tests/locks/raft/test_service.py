@@ -104,8 +104,10 @@ class ReplicatedLocksTests(LockServiceContract, LogCase):
     def make_locks(self) -> ReplicatedLocks:
         return self.service()
 
-    def let_pass(self, seconds: float) -> None:
+    async def let_pass(self, seconds: float) -> None:
+        await self.log.idle()
         self.clock.advance(seconds)
+        await self.log.idle()
 
 
 class TestLeases(LogCase):
@@ -137,6 +139,7 @@ class TestLeases(LogCase):
 
     async def pass_time(self, seconds: float) -> None:
         """Let time pass, beat by beat."""
+        await self.settled()
         for _ in range(round(seconds / BEAT_SECONDS)):
             self.clock.advance(BEAT_SECONDS)
             if not self.stopped:

@@ -6,13 +6,14 @@ import secrets
 from typing import ClassVar
 
 from twisted.internet import reactor
-from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from callfs.locks.interfaces import ILockService
 from callfs.locks.redis.service import RedisLocks
 from callfs.redis.access import RedisAccess
+from callfs.runtime.deferreds import returns_deferred
 from tests.contract.locks import LockServiceContract
+from tests.support.clock import IdleClock
 from tests.support.redis import RedisServer
 
 
@@ -32,7 +33,7 @@ class RedisLocksTests(LockServiceContract, TestCase):
         cls.server.stop()
 
     def make_locks(self) -> ILockService:
-        self.clock = Clock()
+        self.clock = IdleClock()
         locks = RedisLocks(
             RedisAccess(self.server.address),
             reactor=reactor,
@@ -40,8 +41,9 @@ class RedisLocksTests(LockServiceContract, TestCase):
             key_prefix=f"{secrets.token_hex(4)}:",
             clock=self.clock,
         )
+        locks._pool.run_idempotent = self.clock.tracked(returns_deferred(locks._pool.run_idempotent))
         self.addCleanup(locks.close)
         return locks
 
-    def let_pass(self, seconds: float) -> None:
-        self.clock.advance(seconds)
+    async def let_pass(self, seconds: float) -> None:
+        await self.clock.advance_stepwise(seconds)

@@ -5,17 +5,23 @@ from __future__ import annotations
 import base64
 import json
 import os
+import select
+import socket
 import struct
 
 from callfs.errors import PeerUnavailable
+from callfs.runtime.tcp import underlying_socket
 from callfs.web.websocket.connection import ConnectionLimits
 from callfs.web.websocket.download import MESSAGE_BYTES
 from callfs.web.websocket.transfers import STOP_CHECK_SECONDS
 from tests.support.engine import settled, turns
 from tests.support.rawwebsocket import ALICE_KEY, LIMITS, RawWebSocket, WebSocketCase
+from tests.support.site import open_connections
 from tests.support.websocket import BINARY, CLOSE, PONG, TEXT, frame
 
 MIB = 1024 * 1024
+SEND_WINDOW = struct.Struct("228xI")
+"""The field ``tcpi_snd_wnd`` of ``struct tcp_info`` (Linux 5.4)."""
 
 
 class DownloadCase(WebSocketCase):
@@ -41,11 +47,19 @@ class DownloadCase(WebSocketCase):
         await self.put(path, bytes(32 * MIB))
         client = await self.open(path)
         client.transport.pauseProducing()
-        reads = -1
-        while reads != self.backend.steps.passed["read"]:
-            reads = self.backend.steps.passed["read"]
-            await turns(10)
+        # A fixed size disables autotuning, which could grow the buffer until the whole file fits.
+        client.transport.getHandle().setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, MIB // 4)
+        await settled(self.is_stalled)
         return client
+
+    def is_stalled(self) -> bool:
+        """Return whether the buffers of both sockets and of the server are full, so that the write timer runs."""
+        connection = self.server_end()
+        sender = underlying_socket(connection.transport)
+        (window,) = SEND_WINDOW.unpack(sender.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, SEND_WINDOW.size))
+        poll = select.poll()
+        poll.register(sender, select.POLLOUT)
+        return window == 0 and not poll.poll(0) and connection.is_waiting_for_client
 
 
 class TestDownload(DownloadCase):
@@ -180,7 +194,7 @@ class TestDownload(DownloadCase):
             client = await self.open("/f")
             await arrival
             client.transport.abortConnection()
-            await settled(lambda: self.site.connections == 0)
+            await settled(lambda: open_connections(self.site) == 0)
             self.backend.steps.release(step)
             await self.all_ended()
 
@@ -200,7 +214,7 @@ class TestPace(DownloadCase):
         for _ in range(6):
             await self.advance(LIMITS.write_timeout_seconds / 4)
         await self.all_ended()
-        assert self.site.connections == 0
+        assert open_connections(self.site) == 0
         client.transport.resumeProducing()
         await client.ended()
 
@@ -208,11 +222,12 @@ class TestPace(DownloadCase):
         """A reader that takes something now and then isn't cut, however long it needs."""
         client = await self.unread("/f")
         for _ in range(10):
-            client.data = b""
+            progress = self.server_end().progress()
             client.transport.resumeProducing()
-            await settled(lambda: len(client.data) > 0)
+            while self.server_end().progress() == progress:
+                await client.take(MESSAGE_BYTES)
             client.transport.pauseProducing()
-            await turns(2)
+            await settled(self.is_stalled)
             await self.advance(LIMITS.write_timeout_seconds / 2)
             assert len(self.transfers._open) == 1
             assert not client.over
@@ -223,12 +238,11 @@ class TestPace(DownloadCase):
         client = await self.open("/f")
         assert (await client.receive()).payload == b"content"
         assert await client.close_code(answer=False) == 1000
+        await self.acknowledged()
         await self.advance(LIMITS.write_timeout_seconds / 2)
         await turns()
         assert not client.over
-        for _ in range(8):
-            await self.advance(LIMITS.write_timeout_seconds / 4)
-            await turns()
+        await self.advance_until_dropped(LIMITS.write_timeout_seconds / 4, 8)
         assert await client.ended() == b""
         await self.all_ended()
 

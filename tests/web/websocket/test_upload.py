@@ -11,6 +11,7 @@ from callfs.web.websocket.connection import MAX_MESSAGE_BYTES
 from callfs.web.websocket.transfers import STOP_CHECK_SECONDS
 from tests.support.engine import ALICE, BOB, outcome, settled, started, turns
 from tests.support.rawwebsocket import LIMITS, MAX_UPLOAD_BYTES, MOST_OPEN, RawWebSocket, WebSocketCase
+from tests.support.site import open_connections
 from tests.support.websocket import BINARY, CLOSE, CONTINUATION, PONG, TEXT, frame
 
 MIB = 1024 * 1024
@@ -20,6 +21,12 @@ class UploadCase(WebSocketCase):
     async def asked(self) -> None:
         """Wait until the server waits for the client."""
         await settled(lambda: bool(self.clock.getDelayedCalls()))
+
+    async def written(self, count: int) -> None:
+        """Wait until the server has written ``count`` chunks and has restarted its read timer."""
+        await settled(lambda: self.backend.steps.passed["write"] == count)
+        await self.idle()
+        await settled(lambda: self.server_end().is_waiting_for_client)
 
     async def stored_nothing(self, path: str = "/f") -> None:
         """Check that there is nothing at ``path``, and nothing left of an attempt."""
@@ -136,7 +143,7 @@ class TestUntilClose(UploadCase):
         client.close(1000)
         await arrival
         client.transport.abortConnection()
-        await settled(lambda: self.site.connections == 0)
+        await settled(lambda: open_connections(self.site) == 0)
         assert len(self.transfers._open) == 1
         self.backend.steps.release("commit")
         await settled(lambda: len(self.transfers._open) == 0)
@@ -331,9 +338,8 @@ class TestRefusals(UploadCase):
         """A client that doesn't answer the close frame is left after the linger time."""
         client = await self.upload("/f", f"size={MAX_UPLOAD_BYTES + 1}")
         assert await client.close_code(answer=False) == 1009
-        for _ in range(8):
-            await turns()
-            await self.advance(LIMITS.linger_seconds / 4)
+        await self.acknowledged()
+        await self.advance_until_dropped(LIMITS.linger_seconds / 4, 8)
         await client.ended()
 
     async def test_disk_full(self) -> None:
@@ -429,7 +435,7 @@ class TestPace(UploadCase):
         """A client that is silent for the read timeout is told so, and nothing is stored."""
         client = await self.upload("/f")
         client.send(b"content")
-        await settled(lambda: self.backend.steps.passed["write"] == 1)
+        await self.written(1)
         await self.advance(LIMITS.read_timeout_seconds)
         assert await client.close_code() == 1011
         assert client.reason.startswith("REQUEST_TIMEOUT: ")
@@ -440,7 +446,7 @@ class TestPace(UploadCase):
         client = await self.upload("/f")
         for count in range(1, 6):
             client.send(b".")
-            await settled(lambda count=count: self.backend.steps.passed["write"] == count)
+            await self.written(count)
             await self.advance(LIMITS.read_timeout_seconds - 1)
         client.close(1000)
         assert await client.close_code(answer=False) == 1000
@@ -517,7 +523,7 @@ class TestStop(UploadCase):
         """When the server stops, a client that is waited for and sends nothing is left with 1001."""
         client = await self.upload("/f")
         client.send(b"content")
-        await settled(lambda: self.backend.steps.passed["write"] == 1)
+        await self.written(1)
         stopped = self.transfers.stop()
         assert not client.over
         await self.advance(STOP_CHECK_SECONDS)
@@ -531,7 +537,7 @@ class TestStop(UploadCase):
         stopped = self.transfers.stop()
         for count in range(1, 4):
             client.send(b".")
-            await settled(lambda count=count: self.backend.steps.passed["write"] == count)
+            await self.written(count)
             await self.advance(STOP_CHECK_SECONDS)
         _, head = await self.shake_hands("/g", "mode=upload")
         assert head.startswith("HTTP/1.1 503 ")
