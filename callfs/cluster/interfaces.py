@@ -147,9 +147,6 @@ class IReplicator(Interface):
     def status() -> ClusterStatus:
         """Return this node's view of the cluster."""
 
-    def membership() -> Membership:
-        """Return the membership known to this node, including the members' API endpoints."""
-
     def join(node_id: str, raft_address: str, api_endpoint: str = "") -> Deferred[Membership]:
         """
         Add a node to the cluster. This can be called on any node, and is idempotent.

@@ -33,7 +33,7 @@ from callfs.cluster.transport.connection import RequestDeclined
 from callfs.errors import InsufficientStorage, MetadataUnavailable, PayloadTooLarge
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.core import Core
-from callfs.raft.membership import NO_MEMBERSHIP, OLDEST_VERSION, Membership
+from callfs.raft.membership import OLDEST_VERSION, Membership
 from callfs.raft.types import PersistedState, RandomSource, SnapshotMeta, bootstrap_write, reconcile_with_state
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.disk_space import SpaceReserve
@@ -310,10 +310,6 @@ class RaftNode:
             connected=self._transport.connected(),
             unreachable=self._transport.unreachable(),
         )
-
-    def membership(self) -> Membership:
-        """Return the membership known to this node."""
-        return NO_MEMBERSHIP if self._member is None else self._member.core.membership
 
     @returns_deferred
     async def join(self, node_id: str, raft_address: str, api_endpoint: str = "") -> Membership:

@@ -315,14 +315,6 @@ class Config:
         return self.raft.advertise_addr or self.raft.bind_addr
 
     @property
-    def shard_path(self) -> Path | None:
-        """
-        The value of ``erasure.shard_path``, which defaults to ``shards`` in the data directory, if there is one.
-        """
-        root = self.backend.localfs_root_path
-        return self.erasure.shard_path or (None if root is None else root / "shards")
-
-    @property
     def metadata_path(self) -> Path | None:
         """The local file or directory that holds the metadata, or ``None`` if a database server holds it."""
         if self.raft_metadata:

@@ -26,7 +26,7 @@ from callfs.fs.maintenance.replication import ReplicaScan
 from callfs.fs.maintenance.shard_scan import ShardScan
 from callfs.fs.placement import drain_state
 from callfs.fs.settings import EngineSettings
-from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, IssuedLink, MoveRequest, OpenFile, Page, Upload
+from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, MoveRequest, OpenFile, Page, Upload
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import TokenBytes
 from callfs.locks.interfaces import ILockService
@@ -68,7 +68,6 @@ __all__ = [
     "DrainProgress",
     "ExpectedDigest",
     "Filesystem",
-    "IssuedLink",
     "MoveRequest",
     "OpenFile",
     "Page",
@@ -102,7 +101,7 @@ class Filesystem:
     :param upload_store: the storage for resumable uploads on this node's disk.
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
     :ivar uploads: the resumable uploads.
-    :ivar links: operations on links with custom terms, and queries about any link.
+    :ivar links: the service that issues, finds, lists and revokes links.
     :ivar copies: the factory of temporary directories for copies in progress.
     """
 
@@ -326,15 +325,6 @@ class Filesystem:
         Return all locks. :func:`callfs.metadata.decisions.tree.write_locks.locks_on` selects those of one file.
         """
         return await namespace.write_locks(self._context)
-
-    async def issue_link(self, principal: Principal, path: str, expiry_seconds: int) -> IssuedLink:
-        """
-        Issue a single-use download link for a file.
-
-        :raises callfs.errors.FileNotFound: the path does not exist.
-        :raises callfs.errors.NotAFile: the path is a directory.
-        """
-        return await links.issue(self._context, self._tokens, principal, path, expiry_seconds)
 
     async def redeem_link(self, token: str) -> OpenFile:
         """

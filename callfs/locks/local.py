@@ -125,10 +125,6 @@ class LocalLocks:
             self._ready.append(acquisition)
             self._notify()
 
-    def held(self) -> int:
-        """Return the number of held keys."""
-        return len(self._locks)
-
     def _take(self, acquisition: _Acquisition) -> bool:
         """Take keys until one is busy, and queue for that one. Return whether all keys are held."""
         while (key := acquisition.next_key()) is not None:

@@ -7,7 +7,7 @@ reactor iteration result in one batch of entries and messages, and one write.
 
 ::
 
-    core.step(sender, message); core.propose(data); core.tick(); ...
+    core.step(sender, message); core.propose_all(commands); core.tick(); ...
     while (ready := core.ready()) is not None:
         send ready.messages           # immediately
         store ready.write             # in a thread, in order; then core.persisted(write.number)
@@ -97,11 +97,6 @@ class Core:
         return self._state.role
 
     @property
-    def term(self) -> int:
-        """The latest term this node has seen."""
-        return self._state.term
-
-    @property
     def leader(self) -> str | None:
         """The ID of the current term's leader, if known. On the leader, this is the node's own ID."""
         return self._state.leader
@@ -115,11 +110,6 @@ class Core:
     def applied_index(self) -> int:
         """The index of the last entry that the driver reported as applied."""
         return self._state.applied
-
-    @property
-    def last_index(self) -> int:
-        """The index of the last entry in the in-memory log, whether or not it is durable."""
-        return self._state.log.last_index
 
     @property
     def membership(self) -> Membership:
@@ -143,22 +133,12 @@ class Core:
         """Process a message from a peer. Invalid messages are ignored and never raise an exception."""
         self._handlers.step(sender, message)
 
-    def propose(self, data: bytes) -> Position | Refusal:
-        """
-        Append a command to the log (leader only). The next :meth:`ready` sends it, batched with other entries.
-
-        :returns: the entry's position, or ``NOT_LEADER``, ``TRANSFERRING``, ``BUSY``, ``TOO_LARGE`` or
-            ``UNWRITABLE``.
-        """
-        result = self.propose_all((data,))
-        return result.refusal or Position(result.term, result.index)
-
     def propose_all(self, commands: Sequence[bytes]) -> ProposeResult:
         """
-        Append commands in order until one is rejected (leader only).
+        Append commands in order until one is rejected (leader only). The next :meth:`ready` sends them.
 
-        :returns: the positions of the accepted commands, and the reason the next one was rejected (see
-            :meth:`propose`).
+        :returns: the positions of the accepted commands, and the reason the next one was rejected: ``NOT_LEADER``,
+            ``TRANSFERRING``, ``BUSY``, ``TOO_LARGE`` or ``UNWRITABLE``.
         """
         state = self._state
         count, refusal = 0, self._write_refusal()
@@ -173,7 +153,7 @@ class Core:
         """
         Propose a single-server membership change (leader only, thesis 4.1).
 
-        :returns: the position of the membership entry, any refusal that :meth:`propose` can return, or ``NOT_YET``,
+        :returns: the position of the membership entry, any refusal of :meth:`propose_all`, or ``NOT_YET``,
             ``CHANGE_PENDING``, ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN``,
             ``LAST_VOTER``, ``TOO_OLD`` or ``WITHOUT_MAJORITY``.
         """

@@ -78,10 +78,6 @@ class Reads:
         """Queue a local read."""
         self._waiting.append(PendingRead(token, self._now))
 
-    def serve(self, token: int, index: int) -> None:
-        """Queue a read that is safe once ``index`` is applied."""
-        self._safe.append((index, [PendingRead(token, self._now)]))
-
     def handle_request(self, peer: str, request: ReadIndexRequest) -> None:
         """Record a follower's request. Only the latest request from each follower is kept."""
         self._requesters[peer] = request.context

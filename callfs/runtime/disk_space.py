@@ -128,11 +128,6 @@ class SpaceReserve:
         except OSError:
             return 0
 
-    @property
-    def is_complete(self) -> bool:
-        """Whether the reserve has its full size."""
-        return self.held_bytes >= self._size_bytes
-
     def refill(self, leave_bytes: int | None = None) -> bool:
         """
         Grow the reserve toward its full size, as far as free space allows.

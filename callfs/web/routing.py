@@ -162,16 +162,3 @@ def route_table(resources: Iterable[object]) -> tuple[RouteEntry, ...]:
     """Return all routes of the given resources or resource classes, sorted by pattern and methods."""
     table = [entry for resource in resources for entry in entries_of(resource).values()]
     return tuple(sorted(table, key=lambda entry: (entry.pattern, entry.methods)))
-
-
-async def call(resource: object, name: str, request: Request) -> Response:
-    """
-    Call a route directly, without a transport. This is used by tests.
-
-    :param name: the name of the route's function.
-    :raises callfs.errors.CallFSError: any error raised by the route.
-    """
-    if name not in entries_of(resource):
-        raise LookupError(f"{type(resource).__name__} has no route {name}")
-    response: Response = await getattr(resource, name)(request)
-    return response

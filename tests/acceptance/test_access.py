@@ -16,6 +16,7 @@ from callfs.runtime.failpoints import no_failpoint
 from callfs.web.routing import Access, RouteEntry
 from tests.support.daemon import Daemon
 from tests.support.http import Answer, Client
+from tests.support.site import routes_of
 
 UNTOUCHED = {"If-Match": '"no-such-content"'}
 """No request of these tests may change anything, whoever sends it."""
@@ -25,7 +26,8 @@ UNTOUCHED = {"If-Match": '"no-such-content"'}
 def table(daemon: Daemon) -> tuple[RouteEntry, ...]:
     """The routes of a node with the running one's configuration."""
     config = load(daemon.config_path, {}, daemon.folder).config
-    return build(config, Clock(), lambda: succeed({}), no_failpoint, lambda _: None, ProcessModel()).site.table
+    node = build(config, Clock(), lambda: succeed({}), no_failpoint, lambda _: None, ProcessModel())
+    return routes_of(node.site)
 
 
 @pytest.fixture

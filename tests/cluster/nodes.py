@@ -25,6 +25,8 @@ from callfs.cluster.settings import ClusterSettings
 from callfs.cluster.transport.link import LinkTiming
 from callfs.cluster.transport.tls import PeerTLS
 from callfs.cluster.transport.transport import PeerTransport
+from callfs.errors import MetadataUnavailable
+from callfs.raft.membership import NO_MEMBERSHIP, Membership
 from callfs.raft.types import Role
 from tests.cluster.transport.proxy import TcpProxy
 from tests.support.ports import free_port
@@ -171,6 +173,13 @@ class Place:
         self.make()
         return self.node.start()
 
+    def membership(self) -> Membership:
+        """Return the membership known to the node, which is empty until the node has started."""
+        try:
+            return self.node.status().raft.membership
+        except MetadataUnavailable:
+            return NO_MEMBERSHIP
+
     @property
     def leads(self) -> bool:
         """Whether it leads."""
@@ -229,7 +238,7 @@ class Cluster:
         """
         await self.leader()
         places = [place for place in self.places.values() if hasattr(place, "node")]
-        await until(lambda: all(place.node.membership().members for place in places), "a membership on all nodes")
+        await until(lambda: all(place.membership().members for place in places), "a membership on all nodes")
         await until(self._all_are_heard, "a word of all nodes")
 
     def _all_are_heard(self) -> bool:

@@ -77,8 +77,7 @@ class JoiningTests(ClusterCase):
             for size, place in enumerate(others, 2):
                 await place.start()
                 await first.node.join(place.node_id, place.address)
-                node = place.node
-                await until(lambda node=node, size=size: len(node.membership().voters) == size, "a voice")
+                await until(lambda place=place, size=size: len(place.membership().voters) == size, "a voice")
                 await place.node.propose(b"joined")
         assert lines == []
         assert [place.observer.refused for place in cluster.places.values()] == [[], [], []]

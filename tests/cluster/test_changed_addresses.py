@@ -26,7 +26,7 @@ def move(place: Place) -> None:
 
 def addresses_known_by(place: Place) -> dict[str, str]:
     """Where the members are by the membership that a node knows."""
-    return {member.node_id: member.raft_address for member in place.node.membership().members}
+    return {member.node_id: member.raft_address for member in place.membership().members}
 
 
 async def all_know(cluster: Cluster) -> None:

@@ -41,7 +41,7 @@ def test_a_quota_that_has_no_room_for_all_of_it(tmp_path: Path) -> None:
     assert room.accepts(needs_space=True)
     clock.advance(REFILL_SECONDS)
     room.check()
-    assert SpaceReserve(tmp_path / "reserve").is_complete
+    assert SpaceReserve(tmp_path / "reserve").held_bytes == 4 << 20
 
 
 def test_one_thread_at_a_time(tmp_path: Path) -> None:

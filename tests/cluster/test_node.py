@@ -145,12 +145,12 @@ class BothWays(ClusterCase):
         await newcomer.start()
         membership = await follower.node.join("n9", newcomer.address, "http://n9")
         assert membership.get("n9") is not None
-        await until(lambda: "n9" in follower.node.membership().voters, "a voter")
+        await until(lambda: "n9" in follower.membership().voters, "a voter")
         await newcomer.node.read_barrier()
         assert newcomer.state.values == ["early"]
         again = await follower.node.join("n9", newcomer.address, "http://n9")
-        assert again == follower.node.membership()
-        member = newcomer.node.membership().get("n1")
+        assert again == follower.membership()
+        member = newcomer.membership().get("n1")
         assert member is not None
         assert member.api_endpoint == "http://n1"
 
@@ -164,7 +164,7 @@ class BothWays(ClusterCase):
         newcomer = cluster.place("n9")
         await newcomer.start()
         await leader.node.join("n9", newcomer.address)
-        await until(lambda: "n9" in leader.node.membership().voters, "a voter")
+        await until(lambda: "n9" in leader.membership().voters, "a voter")
         await newcomer.node.read_barrier()
         assert newcomer.state.values == leader.state.values
         assert newcomer.state.installed == 1
@@ -190,7 +190,7 @@ class BothWays(ClusterCase):
         leader, follower = await cluster.leader_and_follower()
         await leader.node.remove(follower.node_id)
         await until(lambda: follower.node.status().raft.removed, "the news of the removal")
-        assert await leader.node.remove(follower.node_id) == leader.node.membership()
+        assert await leader.node.remove(follower.node_id) == leader.membership()
         await leader.node.propose(b"without it")
         assert isinstance(await failure(leader.node.transfer(follower.node_id)), ChangeRefused)
 
@@ -295,7 +295,7 @@ class BothWays(ClusterCase):
         cluster = await self.formed()
         follower = await cluster.follower()
         await follower.node.read_barrier()
-        before = follower.node.membership()
+        before = follower.membership()
         stranger = cluster.place("n9")
         await stranger.start()
         expected = {
@@ -308,7 +308,7 @@ class BothWays(ClusterCase):
             error = await failure(follower.node.join(node_id, address))
             assert isinstance(error, ChangeRefused), error
             assert error.reason == reason, (node_id, error)
-        assert follower.node.membership() == before
+        assert follower.membership() == before
 
     async def test_a_node_of_another_cluster_cannot_join(self) -> None:
         """A node that belongs to a cluster isn't let into another one."""
@@ -364,7 +364,7 @@ class BothWays(ClusterCase):
         assert isinstance(await failure(leader.node.join(follower.node_id, follower.address)), ChangeRefused)
         await leader.node.remove(follower.node_id)
         await leader.node.join(follower.node_id, follower.address)
-        await until(lambda: follower.node_id in leader.node.membership().voters, "a voter again")
+        await until(lambda: follower.node_id in leader.membership().voters, "a voter again")
 
     async def test_a_newer_command_waits_for_all_members(self) -> None:
         """A newer kind of command is refused until every member has announced that it knows it."""
@@ -377,9 +377,7 @@ class BothWays(ClusterCase):
             place.options = {**place.options, "bootstrap": False}
             await place.start()
         leader = await cluster.leader()
-        await until(
-            lambda: {member.version for member in leader.node.membership().members} == {2}, "announced versions"
-        )
+        await until(lambda: {member.version for member in leader.membership().members} == {2}, "announced versions")
         await leader.node.propose(b"new", 2)
 
     async def test_a_node_with_new_addresses_announces_them(self) -> None:
@@ -391,7 +389,7 @@ class BothWays(ClusterCase):
         await follower.start()
 
         def told() -> bool:
-            members = [place.node.membership().get(follower.node_id) for place in cluster.places.values()]
+            members = [place.membership().get(follower.node_id) for place in cluster.places.values()]
             return all(member is not None and member.api_endpoint == "http://moved" for member in members)
 
         await until(told, "the new address on all nodes")
@@ -505,7 +503,7 @@ class BothWays(ClusterCase):
         follower.state.failure = InsufficientStorage("full")
         await leader.node.propose(b"one")
         await until(lambda: follower.node.status().disk_obstacle, "the full disk")
-        membership = leader.node.membership()
+        membership = leader.membership()
         state = KeptState(SnapshotMeta(1000, leader.node.status().raft.term, membership), [], {})
         data = msgspec.msgpack.encode(state)
         digest = hashlib.sha256(data).digest()

@@ -203,7 +203,7 @@ class ProxiedTests(ClusterCase):
         before = received()
         await turns(0.1)
         assert received() >= before
-        await until(lambda: "n9" in leader.node.membership().voters, "a voter")
+        await until(lambda: "n9" in leader.membership().voters, "a voter")
         await newcomer.node.read_barrier()
         assert newcomer.state.values == leader.state.values
         assert newcomer.state.installed == 1

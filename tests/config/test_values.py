@@ -18,7 +18,6 @@ from callfs.config.scalars import bytes_from_text, seconds_from_text, text_from_
 from callfs.config.schema import (
     VALUE_TYPES,
     Config,
-    ErasureConfig,
     InstanceDiscoveryConfig,
     RaftConfig,
     ServerConfig,
@@ -368,10 +367,11 @@ class TestDerived:
         )
         assert (config.raft_node_id, config.raft_advertise_addr, config.raft_metadata) == ("n1", "h:1", False)
 
-    def test_shard_path(self) -> None:
-        """Shards are in the local root unless told otherwise."""
-        assert Config().shard_path == Path("/var/lib/callfs/shards")
-        assert Config(erasure=ErasureConfig(shard_path=Path("/s"))).shard_path == Path("/s")
+    def test_shard_path(self, folder: Folder) -> None:
+        """The obsolete setting is accepted with a warning."""
+        loaded = folder.load("erasure: {shard_path: /s}")
+        assert loaded.config.erasure.shard_path == Path("/s")
+        assert any(warning.startswith("erasure.shard_path: has no effect") for warning in loaded.warnings)
 
     @pytest.mark.parametrize(
         ("configured", "m", "parity"), [(None, 2, 1), (None, 3, 2), (None, 1, 1), (2, 4, 2), (5, 3, 3)]

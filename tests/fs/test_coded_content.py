@@ -184,7 +184,7 @@ class TestCodedFiles(CodedCase):
     async def test_a_link(self) -> None:
         """A file that can't be read just now doesn't cost it."""
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
-        link = await self.filesystem.issue_link(ALICE, "/f", 60)
+        link = await self.filesystem.links.issue(ALICE, "/f", 60)
         self.network.down = {SECOND, THIRD}
         await self.refused(InsufficientShards, self.filesystem.redeem_link(link.token))
         self.network.down = set()

@@ -103,13 +103,13 @@ class LinkCase(EngineCase):
 
     async def issue(self, path: str = "/f", seconds: int = 60) -> str:
         """A token."""
-        return (await self.filesystem.issue_link(ALICE, path, seconds)).token
+        return (await self.filesystem.links.issue(ALICE, path, seconds)).token
 
 
 class TestIssue(LinkCase):
     async def test_issue(self) -> None:
         """Everybody who may read may issue; it lasts as long as asked; the store doesn't know the token."""
-        issued = await self.filesystem.issue_link(BOB, "/f", 60)
+        issued = await self.filesystem.links.issue(BOB, "/f", 60)
         assert issued.expires_at == START_AT + 60_000_000
         random, _ = parse_token(issued.token)
         stored = await self.store.get_link(token_hash(random))
@@ -119,12 +119,12 @@ class TestIssue(LinkCase):
 
     async def test_refusals(self) -> None:
         """Nothing there, a directory, an expiry that isn't allowed."""
-        await self.refused(FileNotFound, self.filesystem.issue_link(ALICE, "/x", 60))
-        await self.refused(NotAFile, self.filesystem.issue_link(ALICE, "/", 60))
+        await self.refused(FileNotFound, self.filesystem.links.issue(ALICE, "/x", 60))
+        await self.refused(NotAFile, self.filesystem.links.issue(ALICE, "/", 60))
         for seconds in (-1, 0, 86_401):
-            await self.refused(BadRequest, self.filesystem.issue_link(ALICE, "/f", seconds))
+            await self.refused(BadRequest, self.filesystem.links.issue(ALICE, "/f", seconds))
         for seconds in (1, 86_400):
-            await self.filesystem.issue_link(ALICE, "/f", seconds)
+            await self.filesystem.links.issue(ALICE, "/f", seconds)
 
 
 class TestRedeem(LinkCase):
@@ -152,7 +152,7 @@ class TestRedeem(LinkCase):
         """Looking a link up doesn't use it."""
         token = await self.issue()
         for _ in range(3):
-            assert (await self.filesystem.links.find(token)).path == "/f"
+            assert (await self.filesystem.links.find(token)).inode.path == "/f"
         assert await read_all(await self.filesystem.redeem_link(token)) == b"content"
 
     async def test_expired(self) -> None:
@@ -214,14 +214,14 @@ class TestRedeem(LinkCase):
         """Once its owner closes a file, or a folder above it, only links of those who may still read it work."""
         await self.put("/d/f", b"secret")
         links = {
-            who: (await self.filesystem.issue_link(who, "/d/f", 60)).token for who in (ALICE, BOB, ADMIN, CAROL)
+            who: (await self.filesystem.links.issue(who, "/d/f", 60)).token for who in (ALICE, BOB, ADMIN, CAROL)
         }
         for closed, opened in (("/d/f", 0o644), ("/d", 0o755)):
             await self.change(closed, mode=0o600)
             await self.refused(LinkNotFound, self.filesystem.links.find(links[BOB]))
             await self.refused(LinkNotFound, self.filesystem.redeem_link(links[BOB]))
             for who in (ALICE, ADMIN, CAROL):
-                assert (await self.filesystem.links.find(links[who])).path == "/d/f"
+                assert (await self.filesystem.links.find(links[who])).inode.path == "/d/f"
             await self.change(closed, mode=opened)
         assert await read_all(await self.filesystem.redeem_link(links[BOB])) == b"secret"
 

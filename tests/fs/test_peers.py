@@ -490,7 +490,7 @@ class TestLinks(NodesCase):
     async def test_one_winner(self) -> None:
         """A link made on one node and redeemed on all at once has one winner."""
         await self.put_at(SECOND, "/f")
-        link = await self.filesystem.issue_link(ALICE, "/f", 60)
+        link = await self.filesystem.links.issue(ALICE, "/f", 60)
         outcomes = [await outcome(work) for work in [started(self.redeem(name, link.token)) for name in NODES * 5]]
         winners = [each for each in outcomes if isinstance(each, OpenFile)]
         assert [type(each) for each in outcomes if not isinstance(each, OpenFile)] == [LinkUsed] * 14
@@ -500,7 +500,7 @@ class TestLinks(NodesCase):
     async def test_holder_is_down(self) -> None:
         """A link to a file that can't be read just now isn't used up."""
         await self.put_at(SECOND, "/f")
-        link = await self.filesystem.issue_link(ALICE, "/f", 60)
+        link = await self.filesystem.links.issue(ALICE, "/f", 60)
         self.network.down.add(SECOND)
         await self.refused(PeerUnavailable, self.redeem(THIRD, link.token))
         self.network.down.clear()

@@ -267,7 +267,7 @@ class TestReading(SmallContentCase):
     async def test_replaced_before_the_first_byte(self) -> None:
         """Content that went while it was looked up: the new one is served."""
         for new in (b"new", LARGE):
-            link = await self.filesystem.issue_link(ALICE, "/f", 60)
+            link = await self.filesystem.links.issue(ALICE, "/f", 60)
             self.store.steps.hold("get_content")
             arrival = self.store.steps.arrival("get_content")
             opening = started(self.filesystem.redeem_link(link.token))
@@ -290,7 +290,7 @@ class TestReading(SmallContentCase):
 
     async def test_links(self) -> None:
         """A link brings the bytes, once."""
-        link = await self.filesystem.issue_link(ALICE, "/f", 60)
+        link = await self.filesystem.links.issue(ALICE, "/f", 60)
         assert await read_all(await self.filesystem.redeem_link(link.token)) == b"old"
 
 

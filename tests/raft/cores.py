@@ -9,6 +9,7 @@ from random import Random
 import msgspec
 
 from callfs.raft.core import Core
+from callfs.raft.errors import Refusal
 from callfs.raft.membership import NO_MEMBERSHIP, Member, Membership, decode_membership
 from callfs.raft.messages import AppendResponse, Entry, EntryKind, Message, Sender, VoteResponse
 from callfs.raft.types import (
@@ -174,6 +175,11 @@ class Node:
         self.core.step(sender(node_id), message)
         return self.run()
 
+    def propose(self, data: bytes) -> Position | Refusal:
+        """Propose one command without running the core, and return its position or the refusal."""
+        result = self.core.propose_all((data,))
+        return result.refusal or Position(result.term, result.index)
+
     def tick(self, count: int = 1) -> list[tuple[str, Message]]:
         """Time passes; what goes out by it."""
         sent = []
@@ -226,7 +232,7 @@ def candidate_wins(node: Node, *voters: str) -> None:
     node.run()
     for pre_vote in (True, False):
         for voter in voters:
-            term = node.core.term + 1 if pre_vote else node.core.term
+            term = node.core.status().term + 1 if pre_vote else node.core.status().term
             if node.core.role is not Role.LEADER:
                 node.hear(voter, VoteResponse(term, True, pre_vote))
     assert node.core.role is Role.LEADER
@@ -268,7 +274,7 @@ class Network:
     def leader(self) -> Node:
         """The one leader of the newest term."""
         leaders = [node for node in self.nodes.values() if node.core.role is Role.LEADER]
-        return max(leaders, key=lambda node: node.core.term)
+        return max(leaders, key=lambda node: node.core.status().term)
 
     def isolate(self, *node_ids: str) -> None:
         """From now on these hear nobody and nobody hears them."""
@@ -303,7 +309,7 @@ class Network:
         """The leader takes commands, and everybody applies them."""
         positions = []
         for one in data:
-            position = self.leader.core.propose(one)
+            position = self.leader.propose(one)
             assert isinstance(position, Position)
             positions.append(position)
         self.settle()

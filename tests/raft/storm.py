@@ -118,7 +118,7 @@ class Storm:
             if node.core.role is Role.LEADER:
                 for _ in range(self.random.randrange(1, 4)):
                     self.count += 1
-                    node.core.propose(f"{self.count}".encode() * self.random.randrange(1, 20))
+                    node.propose(f"{self.count}".encode() * self.random.randrange(1, 20))
 
     def _change(self) -> None:
         node_id = self.random.choice("abcde")
@@ -200,7 +200,7 @@ class Storm:
     def _check(self) -> None:
         for node in self.nodes.values():
             if node.core.role is Role.LEADER:
-                assert self.leaders.setdefault(node.core.term, node.node_id) == node.node_id, (
+                assert self.leaders.setdefault(node.core.status().term, node.node_id) == node.node_id, (
                     "two leaders in a term"
                 )
             assert node.core.status().refused_conflicts == 0

@@ -20,8 +20,8 @@ def test_a_leader_without_a_majority_steps_down_within_an_election_timeout() -> 
     node.tick(SETTINGS.election_ticks - 1)
     assert node.core.role is Role.LEADER
     node.tick()
-    assert (node.core.role, node.core.leader, node.core.term) == (Role.FOLLOWER, None, 2)
-    assert node.core.propose(b"x") is Refusal.NOT_LEADER
+    assert (node.core.role, node.core.leader, node.core.status().term) == (Role.FOLLOWER, None, 2)
+    assert node.propose(b"x") is Refusal.NOT_LEADER
 
 
 def test_its_waiting_reads_fail() -> None:
@@ -62,7 +62,7 @@ def test_a_leader_ignores_requests_for_votes() -> None:
     """While it is heard, a newer term doesn't depose it (4.2.3)."""
     node = leader()
     assert node.hear("c", VoteRequest(9, 9, 9, False, False)) == []
-    assert (node.core.role, node.core.term) == (Role.LEADER, 2)
+    assert (node.core.role, node.core.status().term) == (Role.LEADER, 2)
 
 
 def test_one_way_deafness_deposes_nobody() -> None:
@@ -71,7 +71,7 @@ def test_one_way_deafness_deposes_nobody() -> None:
     network.elect("a")
     network.cut = {("a", "c"), ("b", "c")}
     network.tick(10 * SETTINGS.election_ticks)
-    assert (network["a"].core.role, network["a"].core.term) == (Role.LEADER, 2)
+    assert (network["a"].core.role, network["a"].core.status().term) == (Role.LEADER, 2)
 
 
 def test_a_leader_that_nobody_hears_steps_down() -> None:

@@ -43,7 +43,7 @@ def leader_with_an_old_entry(core_type: type[Core] = Core) -> Node:
     node.hear("b", Append(3, 1, 1, 1, entries(2)))
     node.tick(2 * SETTINGS.election_ticks)
     candidate_wins(node, "b", "c")
-    assert node.core.term == 4
+    assert node.core.status().term == 4
     for peer in ("b", "c"):
         node.hear(peer, AppendResponse(4, 2))
     return node
@@ -73,7 +73,7 @@ def leader_with_a_slow_disk(core_type: type[Core] = Core) -> Node:
     candidate_wins(node, "b")
     node.hear("b", AppendResponse(2, 2))
     node.holds_writes = True
-    node.core.propose(b"x")
+    node.propose(b"x")
     node.run()
     node.hear("b", AppendResponse(2, 3))
     return node
@@ -134,7 +134,7 @@ def test_a_replaced_entry_is_not_durable_though_its_write_is() -> None:
 def test_writes_are_reported_in_one_go() -> None:
     """Several writes of one transaction are durable together."""
     node = leader_with_a_slow_disk()
-    node.core.propose(b"y")
+    node.propose(b"y")
     node.run()
     newest: Write = node.writes[-1]
     node.core.persisted(newest.number)
@@ -160,7 +160,7 @@ def test_an_unacknowledged_entry_may_be_replaced() -> None:
     network = Network("a", "b", "c")
     network.elect("a")
     network.isolate("a")
-    network["a"].core.propose(b"lost")
+    network["a"].propose(b"lost")
     network.tick(10 * SETTINGS.election_ticks)
     network.propose(b"kept")
     network.heal()

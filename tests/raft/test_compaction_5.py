@@ -18,7 +18,7 @@ def long_leader() -> Node:
     node = Node("a", THREE)
     candidate_wins(node, "b")
     for _ in range(10):
-        node.core.propose(b"x")
+        node.propose(b"x")
     node.run()
     node.hear("b", AppendResponse(2, 12))
     assert node.applied == 12
@@ -58,7 +58,7 @@ def test_a_log_that_is_too_large_spares_nothing() -> None:
     node.core.campaign()
     node.run()
     for _ in range(5):
-        node.core.propose(b"x" * 100)
+        node.propose(b"x" * 100)
     node.run()
     node.core.compact(node.applied)
     node.run()
@@ -82,7 +82,7 @@ def test_a_follower_behind_the_cut_gets_the_state() -> None:
     node.core.compact(node.applied)
     node.hear("c", HeartbeatResponse(2, 1))
     assert node.snapshots == ["c"]
-    node.core.propose(b"x")
+    node.propose(b"x")
     node.hear("c", AppendRejection(2, 1, 0, 1))
     assert not [
         sent for to, sent in node.hear("c", HeartbeatResponse(2, 1)) if isinstance(sent, Append) and to == "c"
@@ -97,7 +97,7 @@ def test_after_the_state_come_the_entries_after_it() -> None:
     node.core.compact(node.applied)
     node.hear("c", AppendRejection(2, 1, 0, 1))
     node.core.snapshot_sent("c", 12)
-    node.core.propose(b"x")
+    node.propose(b"x")
     (append,) = [sent for to, sent in node.run() if to == "c" and isinstance(sent, Append)]
     assert append.previous_index == 12
 
@@ -160,7 +160,7 @@ def test_entries_under_way_that_were_cut() -> None:
     node.hear("b", AppendResponse(2, 2))
     node.hear("c", AppendResponse(2, 2))
     for index in range(3, 9):
-        node.core.propose(b"x")
+        node.propose(b"x")
         node.run()
         node.hear("b", AppendResponse(2, index))
     node.core.compact(node.applied)
@@ -264,7 +264,7 @@ def test_a_state_of_a_newer_term_moves_the_term() -> None:
     node = Node("c", THREE)
     assert installing(node, SnapshotMeta(50, 7, ALL))
     node.run()
-    assert node.core.term == 7
+    assert node.core.status().term == 7
 
 
 def test_a_new_node_joins_a_cluster_that_has_cut_its_log() -> None:

@@ -42,9 +42,12 @@ def test_a_storm_breaks_no_safety(seed: int) -> None:
     storm.run(1500)
     storm.calm()
     leader = max(
-        (node for node in storm.nodes.values() if node.core.role is Role.LEADER), key=lambda node: node.core.term
+        (node for node in storm.nodes.values() if node.core.role is Role.LEADER),
+        key=lambda node: node.core.status().term,
     )
-    assert {storm.nodes[one.node_id].applied for one in leader.core.membership.members} == {leader.core.last_index}
+    assert {storm.nodes[one.node_id].applied for one in leader.core.membership.members} == {
+        leader.core.status().last_index
+    }
 
 
 def wire_values() -> st.SearchStrategy[list[object]]:
@@ -77,4 +80,4 @@ def test_no_message_breaks_anything(role: Role, said: list[tuple[str, list[objec
         node.tick()
         node.core.compact(node.applied)
         assert node.state[: len(committed)] == committed
-        assert node.core.commit_index <= node.core.last_index
+        assert node.core.commit_index <= node.core.status().last_index

@@ -132,7 +132,7 @@ def test_a_disk_that_was_set_back_is_noticed() -> None:
         network.tick(10 * SETTINGS.heartbeat_ticks)
         assert [peer.other_disk for peer in network.leader.core.status().peers] == [False, True]
         network.propose(b"further")
-    assert restored.core.last_index < network.leader.core.commit_index
+    assert restored.core.status().last_index < network.leader.core.commit_index
 
 
 def test_a_disk_that_was_set_back_stays_refused() -> None:
@@ -156,7 +156,7 @@ def test_a_disk_that_was_set_back_stays_refused() -> None:
         ("a", False),
         ("c", True),
     ]
-    assert restored.core.last_index < network.leader.core.commit_index
+    assert restored.core.status().last_index < network.leader.core.commit_index
     known = Member("c", restored.disk_id, "c:7000", "https://c", True)
     assert network.leader.core.propose_membership(AddLearner(known)) is Refusal.OTHER_DISK
     address = UpdateMember("c", restored.disk_id, raft_address="c:7001")

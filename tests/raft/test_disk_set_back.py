@@ -62,9 +62,9 @@ def behind_the_cut() -> Node:
     """A leader whose follower c has acknowledged 5, and got no more since; 12 is committed, and cut up to 10."""
     node = leader(max_inflight=_WINDOW)
     for _ in range(10):
-        node.core.propose(b"x")
+        node.propose(b"x")
         node.run()
-        node.hear("b", AppendResponse(2, node.core.last_index))
+        node.hear("b", AppendResponse(2, node.core.status().last_index))
     node.hear("c", AppendResponse(2, 5))
     node.hear("b", AppendResponse(2, 12))
     assert node.applied == 12

@@ -36,7 +36,7 @@ def node_as(role: Role) -> Node:
         node.run()
         if role is Role.CANDIDATE:
             node.hear("b", VoteResponse(5, True, True))
-    assert (node.core.role, node.core.term) == (role, 5)
+    assert (node.core.role, node.core.status().term) == (role, 5)
     return node
 
 
@@ -118,10 +118,10 @@ def test_a_newer_term_makes_a_follower(role: Role, message: Message) -> None:
         case _:
             stays = False
     if stays:
-        assert node.core.term == 5
+        assert node.core.status().term == 5
         assert node.core.role is role
     elif isinstance(message, TimeoutNow):
-        assert (node.core.role, node.core.term) == (Role.CANDIDATE, 8)
+        assert (node.core.role, node.core.status().term) == (Role.CANDIDATE, 8)
     else:
-        assert (node.core.role, node.core.term) == (Role.FOLLOWER, 7)
+        assert (node.core.role, node.core.status().term) == (Role.FOLLOWER, 7)
         assert node.core.leader == ("c" if isinstance(message, Append | Heartbeat) else None)

@@ -63,7 +63,7 @@ def test_a_candidate_that_wins_leads() -> None:
     """With a majority's votes it becomes leader, and puts an entry of its own term into the log (6.4)."""
     node = Node("a", THREE)
     candidate_wins(node, "b")
-    assert (node.core.leader, node.core.term) == ("a", 2)
+    assert (node.core.leader, node.core.status().term) == ("a", 2)
     assert node.disk.entries[2].kind is EntryKind.NOOP
 
 
@@ -76,7 +76,7 @@ def test_a_candidate_that_loses_follows() -> None:
     assert node.core.role is Role.CANDIDATE
     node.hear("b", VoteResponse(2, False, False))
     node.hear("c", VoteResponse(2, False, False))
-    assert (node.core.role, node.core.term) == (Role.FOLLOWER, 2)
+    assert (node.core.role, node.core.status().term) == (Role.FOLLOWER, 2)
 
 
 def test_a_candidate_without_answers_tries_again() -> None:
@@ -87,7 +87,7 @@ def test_a_candidate_without_answers_tries_again() -> None:
     node.hear("b", VoteResponse(2, True, True))
     node.tick(2 * SETTINGS.election_ticks)
     node.hear("b", VoteResponse(3, True, True))
-    assert (node.core.role, node.core.term) == (Role.CANDIDATE, 3)
+    assert (node.core.role, node.core.status().term) == (Role.CANDIDATE, 3)
 
 
 def test_a_candidate_yields_to_a_leader() -> None:
@@ -114,7 +114,7 @@ def test_a_vote_survives_a_restart() -> None:
     node = follower_with(2)
     node.hear("b", VoteRequest(5, 2, 2, False, False))
     node.start()
-    assert node.core.term == 5
+    assert node.core.status().term == 5
     assert node.hear("c", VoteRequest(5, 9, 4, False, False)) == [("c", VoteResponse(5, False, False))]
 
 
@@ -175,7 +175,7 @@ def test_a_fresh_node_votes_but_never_campaigns() -> None:
     """A node without a membership may be needed for a majority (4.2.2), but isn't told to lead anything."""
     node = Node("a")
     assert node.tick(20 * SETTINGS.election_ticks) == []
-    assert (node.core.role, node.core.term) == (Role.FOLLOWER, 0)
+    assert (node.core.role, node.core.status().term) == (Role.FOLLOWER, 0)
     assert node.hear("b", VoteRequest(2, 1, 1, False, False)) == [("b", VoteResponse(2, True, False))]
     node.core.campaign()
     assert node.core.role is Role.FOLLOWER
@@ -213,4 +213,4 @@ def test_a_leader_ignores_entries_of_its_own_term() -> None:
     node = Node("a", THREE)
     candidate_wins(node, "b")
     assert node.hear("b", Append(2, 2, 2, 2, (command(3, 2),))) == []
-    assert node.core.last_index == 2
+    assert node.core.status().last_index == 2

@@ -11,31 +11,31 @@ from tests.raft.cores import SETTINGS, THREE, Network, Node, entries, leader, me
 
 def test_a_follower_takes_no_proposals() -> None:
     """Only a leader does."""
-    assert Node("b", THREE).core.propose(b"x") is Refusal.NOT_LEADER
+    assert Node("b", THREE).propose(b"x") is Refusal.NOT_LEADER
 
 
 def test_uncommitted_proposals_are_bounded() -> None:
     """A leader that can't commit refuses; one that can again takes them."""
     node = leader(max_uncommitted_bytes=300)
-    assert isinstance(node.core.propose(b"x" * 200), Position)
-    assert node.core.propose(b"x" * 200) is Refusal.BUSY
+    assert isinstance(node.propose(b"x" * 200), Position)
+    assert node.propose(b"x" * 200) is Refusal.BUSY
     node.run()
     node.hear("b", AppendResponse(2, 3))
-    assert isinstance(node.core.propose(b"x" * 200), Position)
+    assert isinstance(node.propose(b"x" * 200), Position)
 
 
 def test_one_large_proposal_is_taken() -> None:
     """When nothing else is under way; a limit isn't a maximum for one."""
-    assert isinstance(leader(max_uncommitted_bytes=300).core.propose(b"x" * 1000), Position)
+    assert isinstance(leader(max_uncommitted_bytes=300).propose(b"x" * 1000), Position)
 
 
 def test_several_proposals_are_taken_up_to_the_first_that_is_refused() -> None:
     """Those are in the log one after the other, and it is said why the next one isn't."""
     node = leader(max_uncommitted_bytes=400, max_entry_bytes=300)
-    index = node.core.last_index + 1
+    index = node.core.status().last_index + 1
     assert node.core.propose_all([b"1", b"2", b"x" * 301, b"3"]) == ProposeResult(2, index, 2, Refusal.TOO_LARGE)
     assert node.core.propose_all([b"3" * 200, b"4" * 200]) == ProposeResult(2, index + 2, 1, Refusal.BUSY)
-    assert node.core.last_index == index + 2
+    assert node.core.status().last_index == index + 2
     node.run()
     node.hear("b", AppendResponse(2, index + 2))
     assert node.commands() == [b"1", b"2", b"3" * 200]
@@ -47,37 +47,37 @@ def test_proposals_together_have_the_limits_that_they_have_one_by_one() -> None:
         together, alone = leader(**limits), leader(**limits)
         commands = [b"x" * size for size in (10, 20, 30, 40, 50, 60, 70, 80, 90, 10)]
         taken = together.core.propose_all(commands)
-        one_by_one = [alone.core.propose(command) for command in commands[: taken.count + 1]]
+        one_by_one = [alone.propose(command) for command in commands[: taken.count + 1]]
         assert all(isinstance(each, Position) for each in one_by_one[:-1])
         assert one_by_one[-1] is taken.refusal
         assert 0 < taken.count < len(commands)
-        assert together.core.last_index == alone.core.last_index
+        assert together.core.status().last_index == alone.core.status().last_index
 
 
 def test_a_follower_takes_none_of_several_proposals() -> None:
     """Nothing gets into its log."""
     core = Node("b", THREE).core
     taken = core.propose_all([b"x", b"y"])
-    assert (taken.count, taken.refusal, core.last_index) == (0, Refusal.NOT_LEADER, 1)
+    assert (taken.count, taken.refusal, core.status().last_index) == (0, Refusal.NOT_LEADER, 1)
 
 
 def test_what_no_message_can_carry_is_refused() -> None:
     """Else it would stand in the way of everything after it for ever."""
     node = leader(max_entry_bytes=1000)
-    assert isinstance(node.core.propose(b"x" * 1000), Position)
-    assert node.core.propose(b"x" * 1001) is Refusal.TOO_LARGE
+    assert isinstance(node.propose(b"x" * 1000), Position)
+    assert node.propose(b"x" * 1001) is Refusal.TOO_LARGE
 
 
 def test_a_leaders_log_is_bounded() -> None:
     """Twice the limit without a cut: no more proposals until there was one."""
     node = leader(max_log_bytes=500)
-    while isinstance(node.core.propose(b"x" * 100), Position):
+    while isinstance(node.propose(b"x" * 100), Position):
         node.run()
-        node.hear("b", AppendResponse(2, node.core.last_index))
-    assert node.core.propose(b"") is Refusal.BUSY
+        node.hear("b", AppendResponse(2, node.core.status().last_index))
+    assert node.propose(b"") is Refusal.BUSY
     assert 1000 < node.core.status().log_bytes < 1200
     node.core.compact(node.applied)
-    assert isinstance(node.core.propose(b"x"), Position)
+    assert isinstance(node.propose(b"x"), Position)
 
 
 def test_a_followers_log_is_bounded() -> None:
@@ -102,7 +102,7 @@ def test_a_follower_without_room_does_not_ask_for_more_at_once() -> None:
     taken = entries(*[2] * 40)
     node.hear("a", Append(2, 1, 1, 1, taken))
     assert node.core.status().log_bytes > 1000
-    last = node.core.last_index
+    last = node.core.status().last_index
     assert node.hear("a", Append(2, last, 2, last, entries(2, after=last))) == []
     assert node.core.commit_index == last
     assert node.hear("a", Append(2, last, 2, last, ())) == [("a", AppendResponse(2, last))]
@@ -130,7 +130,7 @@ def test_a_full_disk_hands_the_leadership_over() -> None:
     """Whoever can write should lead; until then reads go on here, and writes are refused."""
     node = leader()
     node.core.set_writable(False)
-    assert node.core.propose(b"x") is Refusal.UNWRITABLE
+    assert node.propose(b"x") is Refusal.UNWRITABLE
     node.hear("b", HeartbeatResponse(2, 1))
     assert ("b", TimeoutNow(2)) in node.tick()
     assert node.core.role is Role.LEADER

@@ -186,7 +186,7 @@ def test_one_change_at_a_time() -> None:
 def test_a_removal_is_told_once_it_is_committed() -> None:
     """Not when only an entry before it is: until then it may be taken back."""
     node = leader()
-    node.core.propose(b"x")
+    node.propose(b"x")
     node.core.propose_membership(RemoveMember("c"))
     node.run()
     assert ("c", Removed(2, 4)) not in node.hear("b", AppendResponse(2, 3))
@@ -219,7 +219,7 @@ def test_joining_twice_changes_nothing() -> None:
     """No entry is made for it."""
     node = leader()
     assert node.core.propose_membership(AddLearner(member("b"))) is Refusal.UNCHANGED
-    assert node.core.last_index == 2
+    assert node.core.status().last_index == 2
 
 
 def test_a_learner_becomes_a_voter_once_it_is_near() -> None:
@@ -227,9 +227,9 @@ def test_a_learner_becomes_a_voter_once_it_is_near() -> None:
     node = leader()
     node.core.propose_membership(AddLearner(member("d")))
     for _ in range(SETTINGS.promotion_lag + 10):
-        node.core.propose(b"x")
+        node.propose(b"x")
     node.run()
-    last = node.core.last_index
+    last = node.core.status().last_index
     node.hear("b", AppendResponse(2, last))
     node.hear("d", AppendResponse(2, 5))
     assert "d" not in node.core.membership.voters
@@ -319,7 +319,7 @@ def test_it_does_not_count_itself() -> None:
     network = removing_itself()
     network.tick(10 * SETTINGS.election_ticks)
     assert network["a"].core.role is not Role.LEADER
-    assert network["a"].core.term == 2
+    assert network["a"].core.status().term == 2
 
 
 def test_a_removed_node_with_its_removal_in_the_log_is_told_too() -> None:
@@ -381,7 +381,7 @@ def test_a_leader_does_not_listen_to_strangers() -> None:
     for message in (AppendResponse(9, 9), VoteRequest(9, 9, 9, False, True)):
         node.core.step(sender("x"), message)
         assert node.run() == [("x", Removed(2, 1))]
-    assert (node.core.role, node.core.term) == (Role.LEADER, 2)
+    assert (node.core.role, node.core.status().term) == (Role.LEADER, 2)
 
 
 def test_from_three_to_one_and_back() -> None:

@@ -14,9 +14,9 @@ def test_a_rehearsal_changes_no_term() -> None:
     node = Node("a", THREE)
     node.core.campaign()
     assert node.run() == [("b", VoteRequest(2, 1, 1, True, False)), ("c", VoteRequest(2, 1, 1, True, False))]
-    assert (node.core.role, node.core.term) == (Role.PRE_CANDIDATE, 1)
+    assert (node.core.role, node.core.status().term) == (Role.PRE_CANDIDATE, 1)
     node.tick(20 * SETTINGS.election_ticks)
-    assert node.core.term == 1
+    assert node.core.status().term == 1
 
 
 def test_answering_a_rehearsal_changes_nothing() -> None:
@@ -25,7 +25,7 @@ def test_answering_a_rehearsal_changes_nothing() -> None:
     request = VoteRequest(7, 1, 1, True, False)
     assert node.hear("b", request) == [("b", VoteResponse(7, True, True))]
     assert node.hear("c", request) == [("c", VoteResponse(7, True, True))]
-    assert (node.core.term, node.disk.hard_state.vote) == (1, None)
+    assert (node.core.status().term, node.disk.hard_state.vote) == (1, None)
 
 
 def test_who_hears_a_leader_grants_no_rehearsal() -> None:
@@ -43,7 +43,7 @@ def test_an_answer_to_an_older_rehearsal_does_not_count() -> None:
     node.core.campaign()
     node.run()
     node.hear("b", VoteResponse(9, True, True))
-    assert (node.core.role, node.core.term) == (Role.PRE_CANDIDATE, 1)
+    assert (node.core.role, node.core.status().term) == (Role.PRE_CANDIDATE, 1)
 
 
 def test_a_vote_is_no_answer_to_a_rehearsal() -> None:
@@ -75,7 +75,7 @@ def back_from_a_partition(core_type: type[Core]) -> Network:
 def test_a_node_back_from_a_partition_deposes_nobody() -> None:
     """The leader leads on, in its term."""
     network = back_from_a_partition(Core)
-    assert [(node.core.leader, node.core.term) for node in network.nodes.values()] == [("a", 2)] * 3
+    assert [(node.core.leader, node.core.status().term) for node in network.nodes.values()] == [("a", 2)] * 3
 
 
 def test_without_rehearsals_it_would() -> None:
@@ -88,7 +88,7 @@ def test_without_rehearsals_it_would() -> None:
     class Broken(Core):
         election_type = Hasty
 
-    assert back_from_a_partition(Broken).leader.core.term > 2
+    assert back_from_a_partition(Broken).leader.core.status().term > 2
 
 
 def test_a_node_with_a_newer_term_is_not_stuck() -> None:
@@ -98,4 +98,4 @@ def test_a_node_with_a_newer_term_is_not_stuck() -> None:
     network["c"].core.step(sender("b"), VoteRequest(9, 9, 9, False, True))
     network.tick(8 * SETTINGS.election_ticks)
     assert {node.core.leader for node in network.nodes.values()} == {network.leader.node_id}
-    assert network.leader.core.term >= 9
+    assert network.leader.core.status().term >= 9

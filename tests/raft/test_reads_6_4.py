@@ -5,7 +5,7 @@ from __future__ import annotations
 from callfs.raft.core import Core
 from callfs.raft.membership import RemoveMember
 from callfs.raft.messages import AppendResponse, Heartbeat, HeartbeatResponse, ReadIndexRequest, ReadIndexResponse
-from callfs.raft.read_index import Reads
+from callfs.raft.read_index import PendingRead, Reads
 from callfs.raft.types import SafeRead, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, leader, membership, sender
 
@@ -125,7 +125,7 @@ def test_a_read_waits_for_the_state() -> None:
     """The index must be applied on the node that serves."""
     node = leader()
     node.holds_applying = True
-    node.core.propose(b"x")
+    node.propose(b"x")
     node.run()
     node.hear("b", AppendResponse(2, 3))
     node.core.read(7)
@@ -236,7 +236,7 @@ def test_the_seam_breaks_exactly_that() -> None:
 
     class Careless(Reads):
         def request(self, token: int) -> None:
-            self.serve(token, 0)
+            self._safe.append((0, [PendingRead(token, 0)]))
 
     class Broken(Core):
         reads_type = Careless

@@ -39,7 +39,7 @@ def test_proposals_of_one_turn_go_out_together() -> None:
     """The leader appends to its log and sends one batch to each follower; it doesn't wait for its disk (10.2.1)."""
     node = leader()
     node.holds_writes = True
-    assert [node.core.propose(data) for data in (b"1", b"2")] == [Position(2, 3), Position(2, 4)]
+    assert [node.propose(data) for data in (b"1", b"2")] == [Position(2, 3), Position(2, 4)]
     batch = Append(2, 2, 2, 2, (command(3, 2, b"1"), command(4, 2, b"2")))
     assert node.run() == [("b", batch), ("c", batch)]
     assert [write.entries for write in node.writes] == [batch.entries]
@@ -53,7 +53,7 @@ def test_followers_that_lack_the_same_get_the_same() -> None:
         node.hear(follower, AppendResponse(2, 2))
     node.hear("d", AppendRejection(2, 1, 0, 1))
     node.hear("d", AppendResponse(2, 1))
-    node.core.propose(b"x")
+    node.propose(b"x")
     sent = node.run()
     (to_b,), (to_c,) = appends(sent, "b"), appends(sent, "c")
     assert to_b is to_c
@@ -63,13 +63,13 @@ def test_followers_that_lack_the_same_get_the_same() -> None:
 def test_a_commit_index_goes_with_what_the_results_bring_about() -> None:
     """What is proposed while entries are applied tells how far the log is committed; otherwise a heartbeat does."""
     node = leader()
-    node.core.propose(b"1")
+    node.propose(b"1")
     node.run()
     node.core.step(sender("b"), AppendResponse(2, 3))
     ready = node.core.ready()
     assert ready is not None
     assert ([entry.index for entry in ready.committed], ready.messages) == ([3], ())
-    node.core.propose(b"2")
+    node.propose(b"2")
     assert node.run() == [(to, Append(2, 3, 2, 3, (command(4, 2, b"2"),))) for to in ("b", "c")]
     node.core.step(sender("b"), AppendResponse(2, 4))
     ready = node.core.ready()
@@ -82,7 +82,7 @@ def test_appends_are_pipelined() -> None:
     """The next batch goes out before the last is answered (10.2.2)."""
     node = leader()
     for index in (3, 4, 5):
-        node.core.propose(b"x")
+        node.propose(b"x")
         assert [append.previous_index for append in appends(node.run(), "b")] == [index - 1]
 
 
@@ -91,7 +91,7 @@ def test_the_window_is_bounded() -> None:
     node = leader(msgspec.structs.replace(SETTINGS, max_inflight=2))
     sent = []
     for _ in range(5):
-        node.core.propose(b"x")
+        node.propose(b"x")
         sent += appends(node.run(), "b")
     assert len(sent) == 2
     (append,) = appends(node.hear("b", AppendResponse(2, 3)), "b")
@@ -103,7 +103,7 @@ def test_the_window_is_bounded_in_bytes() -> None:
     node = leader(msgspec.structs.replace(SETTINGS, max_inflight_bytes=1000))
     sent = []
     for _ in range(5):
-        node.core.propose(b"x" * 600)
+        node.propose(b"x" * 600)
         sent += appends(node.run(), "b")
     assert len(sent) == 2
 
@@ -112,7 +112,7 @@ def test_a_batch_is_bounded_in_bytes() -> None:
     """What doesn't fit goes with the next append; a single entry always fits."""
     node = leader(msgspec.structs.replace(SETTINGS, max_batch_bytes=100))
     for size in (10, 10, 10, 500, 10):
-        node.core.propose(b"x" * size)
+        node.propose(b"x" * size)
     assert [len(append.entries) for append in appends(node.run(), "b")] == [2, 1, 1, 1]
 
 
@@ -149,7 +149,7 @@ def test_a_gap_is_refused() -> None:
     """If there is no entry at the previous index, the follower refuses, and says where its log ends."""
     node = Node("b", THREE)
     assert node.hear("a", Append(2, 9, 2, 1, entries(2, after=9))) == [("a", AppendRejection(2, 9, 0, 2))]
-    assert node.core.last_index == 1
+    assert node.core.status().last_index == 1
 
 
 def test_a_conflict_is_refused_with_a_hint() -> None:
@@ -172,7 +172,7 @@ def test_an_old_append_takes_nothing_back() -> None:
     node = Node("b", THREE)
     node.hear("a", Append(2, 1, 1, 1, entries(2, 2, 2)))
     assert node.hear("a", Append(2, 1, 1, 1, entries(2))) == [("a", AppendResponse(2, 2))]
-    assert node.core.last_index == 4
+    assert node.core.status().last_index == 4
 
 
 @pytest.mark.parametrize(
@@ -225,7 +225,7 @@ def test_nonsense_is_ignored(wrong: tuple[Entry, ...]) -> None:
     """Entries with gaps, impossible terms or unreadable memberships change nothing and aren't acknowledged."""
     node = Node("b", THREE)
     assert node.hear("a", Append(2, 1, 1, 1, wrong)) == []
-    assert node.core.last_index == 1
+    assert node.core.status().last_index == 1
 
 
 def test_the_commit_index_holds_for_the_leaders_entries_only() -> None:
@@ -244,7 +244,7 @@ def test_a_probe_goes_out_one_at_a_time() -> None:
     candidate_wins(node, "b")
     sent = []
     for _ in range(3):
-        node.core.propose(b"x")
+        node.propose(b"x")
         sent += appends(node.run(), "c")
     assert sent == []
     assert len(appends(node.hear("c", HeartbeatResponse(2, 1)), "c")) == 1
@@ -288,7 +288,7 @@ def test_a_match_beyond_the_log_is_nothing(match: int) -> None:
     """Nobody has more of a leader's log than the leader: the next entry is sent all the same, and awaited."""
     node = leader()
     node.hear("b", AppendResponse(2, match))
-    node.core.propose(b"1")
+    node.propose(b"1")
     (append,) = appends(node.run(), "b")
     assert [entry.index for entry in append.entries] == [3]
     assert node.core.commit_index == 2

@@ -24,7 +24,7 @@ def test_one_that_is_up_to_date_is_told_at_once() -> None:
     assert ("b", TimeoutNow(2)) in node.run()
     heir = Node("b", THREE)
     heir.hear("a", TimeoutNow(2))
-    assert (heir.core.role, heir.core.term) == (Role.CANDIDATE, 3)
+    assert (heir.core.role, heir.core.status().term) == (Role.CANDIDATE, 3)
 
 
 def test_one_that_lacks_entries_gets_them_first() -> None:
@@ -47,7 +47,7 @@ def test_no_proposals_meanwhile() -> None:
     """Else the heir might never be up to date."""
     node = leader()
     node.core.transfer_leadership("c")
-    assert node.core.propose(b"x") is Refusal.TRANSFERRING
+    assert node.propose(b"x") is Refusal.TRANSFERRING
     assert node.core.status().transferring_to == "c"
 
 
@@ -56,10 +56,10 @@ def test_it_is_given_up_after_an_election_timeout() -> None:
     node = leader()
     node.core.transfer_leadership("c")
     for _ in range(SETTINGS.election_ticks):
-        assert node.core.propose(b"x") is Refusal.TRANSFERRING
+        assert node.propose(b"x") is Refusal.TRANSFERRING
         node.hear("b", HeartbeatResponse(2, 1))
         node.tick()
-    assert isinstance(node.core.propose(b"x"), Position)
+    assert isinstance(node.propose(b"x"), Position)
 
 
 def test_a_wished_for_candidate_is_not_held_off_by_the_lease() -> None:
@@ -99,7 +99,7 @@ def test_to_itself_is_done_already() -> None:
     """Nothing is held up by it."""
     node = leader()
     assert node.core.transfer_leadership("a") is None
-    assert isinstance(node.core.propose(b"x"), Position)
+    assert isinstance(node.propose(b"x"), Position)
 
 
 def test_a_learner_does_not_take_over() -> None:

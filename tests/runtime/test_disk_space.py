@@ -72,7 +72,7 @@ def test_the_reserve_is_given_back_in_steps(disk: SmallDisk) -> None:
     """On a full disk each step makes room for a step's bytes, until nothing is left; then it is taken again."""
     reserve = SpaceReserve(disk.inside / "reserve", size_bytes=2 * MIB, step_bytes=MIB)
     assert reserve.refill()
-    assert reserve.is_complete
+    assert reserve.held_bytes == 2 * MIB
     disk.fill()
     assert reserve.release()
     assert free_bytes(disk.inside) == MIB

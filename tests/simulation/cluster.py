@@ -95,7 +95,9 @@ class Cluster:
 
     def leader(self) -> str | None:
         """The node that leads the newest term that is led."""
-        leaders = [(node.core.term, name) for name, node in self._nodes.items() if node.core and node.leads]
+        leaders = [
+            (node.core.status().term, name) for name, node in self._nodes.items() if node.core and node.leads
+        ]
         return max(leaders)[1] if leaders else None
 
     def crash(self, node: str, power: bool) -> None:
@@ -210,7 +212,7 @@ class Cluster:
 
         members = core.membership.members
         commit = self.world.invariants.commit
-        return core.commit_index == core.last_index == commit and all(
+        return core.commit_index == core.status().last_index == commit and all(
             member.voter and self._nodes[member.node_id].machine.index == commit for member in members
         )
 
@@ -231,7 +233,7 @@ class Cluster:
         if healed == self.network.healed and node.has_run_since(since) and node.leads:
             voters = set(node.core.membership.voters) - {name}
             if voters:
-                raise Violation("an isolated leader resigns", f"{name} still leads term {node.core.term}")
+                raise Violation("an isolated leader resigns", f"{name} still leads term {node.core.status().term}")
 
     # the operator
 

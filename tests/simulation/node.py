@@ -35,6 +35,11 @@ PROMISES = (AppendResponse, VoteResponse, VoteRequest)
 WIRE = msgspec.msgpack.Decoder(Message)
 
 
+def _term(core: Core) -> int:
+    """Return a core's term. ``Core.status`` is too expensive to call after every simulated event."""
+    return core._state.term
+
+
 class Node(Process):
     """
     One node, up or down.
@@ -172,12 +177,19 @@ class Node(Process):
 
     def _take(self, content: bytes | MembershipChange) -> None:
         core = self.core
-        outcome = core.propose(content) if isinstance(content, bytes) else core.propose_membership(content)
-        if not isinstance(content, bytes):
+        if isinstance(content, bytes):
+            result = core.propose_all((content,))
+            outcome = result.refusal or Position(result.term, result.index)
+        else:
+            outcome = core.propose_membership(content)
             said = outcome.value if isinstance(outcome, Refusal) else f"at {outcome.index}"
             self.world.note(self.name, f"is to {content}: {said}")
-        if isinstance(outcome, Position) and (outcome.term, outcome.index) != (core.term, core.last_index):
-            raise Violation("proposals", f"{self.name} took {outcome} as {core.last_index} of term {core.term}")
+        if isinstance(outcome, Position):
+            status = core.status()
+            if outcome != Position(status.term, status.last_index):
+                raise Violation(
+                    "proposals", f"{self.name} took {outcome} as {status.last_index} of term {status.term}"
+                )
 
     def _read(self, request: Request, answered: Answered) -> None:
         self._token += 1
@@ -208,7 +220,7 @@ class Node(Process):
             if core.commit_index != self._commit:
                 self._committed(core)
             self._act(ready)
-        self._led_term = core.term if core.role is Role.LEADER else 0
+        self._led_term = _term(core) if core.role is Role.LEADER else 0
 
     def send(self, to: str, message: object) -> None:
         """Send something to another node."""
@@ -263,8 +275,8 @@ class Node(Process):
         """
         first = self._commit + 1
         if core.role is Role.LEADER:
-            self._led_term = core.term
-        elif core.term != self._led_term:
+            self._led_term = _term(core)
+        elif _term(core) != self._led_term:
             first = max(first, self.world.invariants.commit + 1)
         if self._led_term:
             new = [self._shadow.entry_at(index) for index in range(first, core.commit_index + 1)]

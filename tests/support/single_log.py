@@ -177,10 +177,6 @@ class SingleLog:
         )
         return ClusterStatus("cluster-1", "disk-1", raft, "", "", (), {})
 
-    def membership(self) -> Membership:
-        """See :class:`IReplicator`."""
-        return self._members
-
     def join(self, node_id: str, raft_address: str, api_endpoint: str = "") -> Deferred[Membership]:
         """Nobody joins."""
         raise NotImplementedError

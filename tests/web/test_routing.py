@@ -12,7 +12,7 @@ from callfs.web.http.headers import header_lines, static_block, status_line
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.system import MetricsResource, PublicMetricsResource
-from callfs.web.routing import Access, RouteEntry, call, entries_of, route, route_table
+from callfs.web.routing import Access, RouteEntry, entries_of, route, route_table
 from tests.support.site import Health, Routes, hello
 
 
@@ -123,10 +123,10 @@ def test_open_before_ready() -> None:
 
 def test_without_a_socket() -> None:
     """A route can be called without any transport."""
-    answer = Deferred.fromCoroutine(call(routes(), "files", None))  # type: ignore[arg-type]
+    match = Application([routes()]).match("GET", "/v1/files/a")
+    answer = Deferred.fromCoroutine(match.call(None))  # type: ignore[arg-type]
     assert answer.result.body == b"hello"  # type: ignore[union-attr]
-    with pytest.raises(LookupError):
-        call(routes(), "behaviour", None).send(None)  # type: ignore[arg-type]
+    assert "behaviour" not in entries_of(routes())
 
 
 def test_header_lines() -> None:

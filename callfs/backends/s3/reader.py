@@ -54,11 +54,6 @@ class SequentialRead:
         """Whether no read is in flight."""
         return self._position == self.next_offset
 
-    @property
-    def buffered_bytes(self) -> int:
-        """The number of bytes received but not yet read."""
-        return 0 if self._opened is None else self._opened.body.buffered_bytes
-
     @returns_deferred
     async def read(self, length: int) -> bytes:
         """
@@ -162,11 +157,6 @@ class S3BlobReader:
         self._parallel = DeferredSemaphore(_MAX_PARALLEL_READS)
         self._parallel_runs: set[SequentialRead] = set()
         self._closed = False
-
-    @property
-    def buffered_bytes(self) -> int:
-        """The number of bytes received but not yet read."""
-        return sum(run.buffered_bytes for run in {self._run, *self._parallel_runs} if run is not None)
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
         if self._closed:

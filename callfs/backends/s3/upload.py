@@ -64,11 +64,6 @@ class S3StagedBlob:
         self._finished = False
         self._finished_signal = Signal()
 
-    @property
-    def buffered_bytes(self) -> int:
-        """The number of bytes in memory, either buffered or being uploaded."""
-        return self._buffer.size + self._uploader.bytes_in_flight
-
     def write(self, data: bytes) -> Deferred[None]:
         """See :meth:`IStagedBlob.write`. An upload error is reported by the next call."""
         if (

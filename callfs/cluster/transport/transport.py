@@ -76,13 +76,6 @@ class PeerTransport:
         self._all_closed = Signal()
         self._running = False
 
-    @property
-    def port(self) -> int:
-        """The TCP port that this node listens on."""
-        assert self._port is not None
-        number: int = self._port.getHost().port  # type: ignore[attr-defined]
-        return number
-
     @returns_deferred
     async def start(self, identity: Callable[[], PeerIdentity], receiver: Receiver) -> None:
         """

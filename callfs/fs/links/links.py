@@ -28,7 +28,7 @@ async def issue(
     principal: Principal,
     path: str,
     expiry_seconds: int,
-    terms: LinkTerms = DEFAULT_LINK_TERMS,
+    terms: LinkTerms,
 ) -> IssuedLink:
     if not MIN_EXPIRY_SECONDS <= expiry_seconds <= MAX_EXPIRY_SECONDS:
         raise BadRequest(f"expiry_seconds must be from {MIN_EXPIRY_SECONDS} to {MAX_EXPIRY_SECONDS}")

@@ -222,11 +222,6 @@ class ConnectionPool:
         """Mark all idle connections for replacement, because another connection has just stopped responding."""
         self._stale_before = self._clock.seconds()
 
-    @property
-    def is_connected(self) -> bool:
-        """Whether any connection is open."""
-        return bool(self._open)
-
     def _on_finished(self, result: T, done: Deferred[Any]) -> T:
         self._in_flight.discard(done)
         return result

@@ -22,7 +22,6 @@ from callfs.web.http.context import Authenticate, Context, SiteSettings, Upgrade
 from callfs.web.http.refusal import RefusedConnection, too_many_connections, wrong_scheme
 from callfs.web.http.tls_negotiator import HTTP_2, ApplicationProtocol, SiteConnection, TLSLayer, TLSNegotiator
 from callfs.web.http2.connection import HTTP2Connection
-from callfs.web.routing import RouteEntry
 
 if TYPE_CHECKING:
     from callfs.web.http3.endpoint import Admission
@@ -106,11 +105,6 @@ class CallFSSite(Factory):
         self.connection_ended: Callable[[Any], object] = _ignore_close
 
     @property
-    def table(self) -> tuple[RouteEntry, ...]:
-        """All routes."""
-        return self._context.application.table
-
-    @property
     def settings(self) -> SiteSettings:
         """The limits. A new timeout takes effect the next time its timer starts."""
         return self._context.settings
@@ -129,11 +123,6 @@ class CallFSSite(Factory):
         self._context.ready = ready
         if ready:
             self._context.starting.fire()
-
-    @property
-    def connections(self) -> int:
-        """The number of open connections."""
-        return len(self._open)
 
     def buildProtocol(self, addr: IAddress | None) -> IProtocol | None:  # type: ignore[override]
         """Build the protocol that serves or refuses a new connection."""

@@ -97,13 +97,6 @@ def _malformed() -> BadRequest:
     return BadRequest('the If header is malformed; the expected form is (<token> ["etag"])')
 
 
-def tokens(lists: Iterable[ConditionList]) -> tuple[str, ...]:
-    """Return all lock tokens in the header. Mentioning a token counts as submitting it."""
-    return tuple(
-        dict.fromkeys(each.token for condition_list in lists for each in condition_list.conditions if each.token)
-    )
-
-
 def holds(lists: Iterable[ConditionList], states: Mapping[str, ResourceState]) -> bool:
     """
     Return whether at least one list is true.

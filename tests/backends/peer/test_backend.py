@@ -18,6 +18,7 @@ from callfs.telemetry.tracing import Origin
 from tests.backends.peer.support import THERE, Holder, make_client, make_peers, moment
 from tests.backends.support import make_local
 from tests.contract.backends import MIB, BlobBackendContract, content, get, listed, new_id, put
+from tests.support.site import open_connections
 
 
 class PeerBlobsTests(BlobBackendContract, TestCase):
@@ -184,7 +185,7 @@ class ConnectionTests(TestCase):
             reader_ends = blobs.open(blob_id)
             reader_ends.addErrback(lambda failure: failure.trap(BlobMissing))
             await reader_ends
-        assert holder.site.connections <= 2
+        assert open_connections(holder.site) <= 2
 
     async def test_many_at_once(self) -> None:
         """Many simultaneous calls leave no more connections than are kept, and closing ends these."""
@@ -194,8 +195,8 @@ class ConnectionTests(TestCase):
         blob_id = await put(blobs, content(100_000))
         found = await gatherResults([Deferred.fromCoroutine(get(blobs, blob_id)) for _ in range(100)])
         assert found == [content(100_000)] * 100
-        while holder.site.connections > MAX_IDLE_CONNECTIONS:
+        while open_connections(holder.site) > MAX_IDLE_CONNECTIONS:
             await moment()
         await peers.close()
-        while holder.site.connections:
+        while open_connections(holder.site):
             await moment()

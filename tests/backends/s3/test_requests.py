@@ -11,7 +11,7 @@ from twisted.internet.defer import succeed
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.s3.settings import S3Keys
-from tests.backends.s3.support import FaultyServer, names_nothing
+from tests.backends.s3.support import FaultyServer, names_nothing, unread_bytes, unsent_bytes
 from tests.contract.backends import MIB, content, get, listed, new_id, put
 from tests.support.faulty_s3 import Held
 from tests.support.signatures import is_signed
@@ -117,7 +117,7 @@ class UploadTests(FaultyServer, TestCase):
             writing = staged.write(data[start : start + MIB])
             while not writing.called:
                 if len(held.waiting) == 4:
-                    most = max(most, staged.buffered_bytes)
+                    most = max(most, unsent_bytes(staged))
                     rounds += 1
                     held.let_go()
                 assert len(held.waiting) <= 4
@@ -130,7 +130,7 @@ class UploadTests(FaultyServer, TestCase):
             held.let_go()
             await _turn()
         assert (await committing).sha256 == hashlib.sha256(data).digest()
-        assert staged.buffered_bytes == 0
+        assert unsent_bytes(staged) == 0
         assert await get(backend, blob_id) == data
 
     async def test_tiny_writes(self) -> None:
@@ -141,7 +141,7 @@ class UploadTests(FaultyServer, TestCase):
         staged = await backend.stage(blob_id)
         for start in range(0, len(data), 3):
             await staged.write(data[start : start + 3])
-        assert staged.buffered_bytes == len(data)
+        assert unsent_bytes(staged) == len(data)
         await staged.commit()
         assert await get(backend, blob_id) == data
 
@@ -187,7 +187,7 @@ class ReadingTests(FaultyServer, TestCase):
         most = 0
         for _ in range(200):
             await _turn()
-            most = max(most, reader.buffered_bytes)
+            most = max(most, unread_bytes(reader))
         assert most < MIB
         assert await reader.read(MIB + 1, len(data)) == data[MIB + 1 :]
 
@@ -207,7 +207,7 @@ class ReadingTests(FaultyServer, TestCase):
         await reader.read(0, 2 * MIB)
         before = self.faulty.open_connections
         reader.close()
-        assert reader.buffered_bytes == 0
+        assert unread_bytes(reader) == 0
         while self.faulty.open_connections >= before:
             await _turn()
 

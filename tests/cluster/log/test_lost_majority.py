@@ -59,7 +59,7 @@ class RecoveredClusterTests(ClusterCase):
         await self.cluster.leader()
         await survivor.node.propose(b"new")
         assert survivor.state.values == [*values, "new"]
-        assert survivor.node.membership() == membership
+        assert survivor.membership() == membership
         assert survivor.node.status().cluster_id == membership.cluster_id
 
     async def test_the_same_after_the_log_was_cut(self) -> None:
@@ -87,7 +87,7 @@ class RecoveredClusterTests(ClusterCase):
         refused = await failure(survivor.node.join("n2", second.address))
         assert isinstance(refused, ChangeRefused)
         assert refused.reason == "cluster"
-        assert survivor.node.membership().voters == ("n1",)
+        assert survivor.membership().voters == ("n1",)
         await second.node.stop()
         for path in second.folder.iterdir():
             path.unlink()

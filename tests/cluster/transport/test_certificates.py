@@ -113,7 +113,7 @@ def test_a_refusal_is_told_once(authority: Authority) -> None:
 
 def test_a_node_whose_own_certificate_names_another_does_not_start(authority: Authority) -> None:
     """It says so itself rather than that nobody lets it in; when certificates are reread the old ones stay."""
-    with pytest.raises(TLSUnusable, match=r"is for DNS:n2: .* DNS:n1 or URI:callfs:n1 or IP:127\.0\.0\.1"):
+    with pytest.raises(TLSUnusable, match=r"is for DNS:n2, .* DNS:n1 or URI:callfs:n1 or IP:127\.0\.0\.1"):
         authority.tls("n1", "DNS:n2")
     tls = authority.tls("n1", "DNS:n1")
     authority.certificate("n1", "DNS:n2")
@@ -256,7 +256,7 @@ class ClusterTests(ClusterCase):
         await other.start()
         await cluster.leader()
         await first.node.join("n2", other.address)
-        await until(lambda: all(len(each.node.membership().voters) == 2 for each in (first, other)), "its voice")
+        await until(lambda: all(len(each.membership().voters) == 2 for each in (first, other)), "its voice")
         await other.node.propose(b"joined")
         return cluster
 
@@ -308,4 +308,4 @@ class ClusterTests(ClusterCase):
         with pytest.raises(ChangeRefused, match=r"its certificate .* matches neither its ID nor the host") as said:
             await leader.node.join("n3", third.address)
         assert said.value.reason == "certificate"
-        assert len(leader.node.membership().members) == 2
+        assert len(leader.membership().members) == 2

@@ -48,7 +48,8 @@ class Peer:
         self.name = name
         self.secrets = secrets_ or [SECRET]
         self.cluster_id = "c1"
-        self.address = f"127.0.0.1:{free_port()}"
+        self.port = free_port()
+        self.address = f"127.0.0.1:{self.port}"
         self.observer = Recording()
         self.messages: list[tuple[str, bytes]] = []
         self.reached: list[str] = []
@@ -117,7 +118,7 @@ class PeerCase(TestCase):
 
     def proxy(self, to: Peer) -> TcpProxy:
         """A way to a peer that can be disturbed."""
-        proxy = TcpProxy(reactor, to.transport.port)
+        proxy = TcpProxy(reactor, to.port)
         self.addCleanup(lambda: Deferred.fromCoroutine(proxy.close()))
         return proxy
 
@@ -286,7 +287,7 @@ class StrangersTests(PeerCase):
         """Send bytes to a peer, and read until it closes the connection."""
 
         def talk() -> bytes:
-            with socket.create_connection(("127.0.0.1", peer.transport.port), timeout=10) as connection:
+            with socket.create_connection(("127.0.0.1", peer.port), timeout=10) as connection:
                 received = b""
                 with contextlib.suppress(ConnectionError):
                     connection.sendall(data)
@@ -321,7 +322,7 @@ class StrangersTests(PeerCase):
         """Only so many connections may be unproven at a time; peers that are in stay."""
         a, b = await self.peer("a"), await self.peer("b")
         await a.knows(b)
-        crowd = [socket.create_connection(("127.0.0.1", b.transport.port)) for _ in range(MAX_UNAUTHENTICATED + 5)]
+        crowd = [socket.create_connection(("127.0.0.1", b.port)) for _ in range(MAX_UNAUTHENTICATED + 5)]
         try:
             await until(lambda: b.observer.refused.count("crowded") >= 5, "refusals")
             assert await a.transport.request("b", b"still", 5) == b"answer to still"
@@ -332,7 +333,7 @@ class StrangersTests(PeerCase):
     async def test_a_silent_crowd_does_not_keep_a_peer_out(self) -> None:
         """Whoever has been silent for longest makes room for who comes."""
         a, b = await self.peer("a"), await self.peer("b")
-        crowd = [socket.create_connection(("127.0.0.1", b.transport.port)) for _ in range(MAX_UNAUTHENTICATED)]
+        crowd = [socket.create_connection(("127.0.0.1", b.port)) for _ in range(MAX_UNAUTHENTICATED)]
         try:
             await a.knows(b)
             assert b.observer.refused == ["crowded"]
@@ -347,7 +348,7 @@ class StrangersTests(PeerCase):
         def talk() -> None:
             identity = PeerIdentity("a", "c1", "disk of a", 1, "127.0.0.1:1", "")
             dialer = Dialer(identity, "b", [SECRET], bytes(NONCE_BYTES), lambda _: None)
-            with socket.create_connection(("127.0.0.1", b.transport.port), timeout=10) as connection:
+            with socket.create_connection(("127.0.0.1", b.port), timeout=10) as connection:
                 connection.sendall(add_length_prefix(dialer.hello()))
                 proof = dialer.received(_frame(connection))
                 assert proof is not None

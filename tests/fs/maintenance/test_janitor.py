@@ -229,9 +229,9 @@ class TestLinks(JanitorCase):
         """Expired links go at the next turn, used ones a day after their use, others stay."""
         self.janitor = self.make_janitor(used_link_age_seconds=1000)
         await self.put("/f")
-        expired = (await self.filesystem.issue_link(ALICE, "/f", 60)).token
-        used = (await self.filesystem.issue_link(ALICE, "/f", 86_400)).token
-        fresh = (await self.filesystem.issue_link(ALICE, "/f", 86_400)).token
+        expired = (await self.filesystem.links.issue(ALICE, "/f", 60)).token
+        used = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
+        fresh = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
         await read_all(await self.filesystem.redeem_link(used))
         self.janitor.startService()
         await self.advance(299)
@@ -248,7 +248,7 @@ class TestLinks(JanitorCase):
     async def test_store_down(self) -> None:
         """A turn that fails is counted and made up for by the next."""
         await self.put("/f")
-        await self.filesystem.issue_link(ALICE, "/f", 1)
+        await self.filesystem.links.issue(ALICE, "/f", 1)
         self.store.steps.fail("PurgeLinks", MetadataUnavailable("down"))
         self.janitor.startService()
         await self.advance(300)

@@ -20,7 +20,7 @@ from callfs.web.http.request_head import MAX_HEADER_LINE_BYTES, MAX_TARGET_BYTES
 from callfs.web.messages import Request, Response
 from callfs.web.websocket.handshake import ENTRY
 from tests.support.http import Answer, Wire
-from tests.support.site import KEY, SWIFT, FileReader, SiteCase, echo, hello
+from tests.support.site import KEY, SWIFT, FileReader, SiteCase, echo, hello, open_connections
 
 KEY_LINE = b"Authorization: Bearer user\r\n"
 
@@ -135,7 +135,7 @@ class LimitTests(SiteCase):
         """Over the limit a connection gets 503 with Retry-After and ends; with room again it is served."""
         await self.serve(hello, SiteSettings(max_connections=2))
         first = [Wire(self.address) for _ in range(2)]
-        while self.site.connections < 2:
+        while open_connections(self.site) < 2:
             await self.moment()
 
         def client(wire: Wire) -> Answer:
@@ -155,7 +155,7 @@ class LimitTests(SiteCase):
         resumed = await self.talk(lambda wire: (wire.send_request("HEAD", "/v1/uploads/x"), wire.read_answer())[1])
         resumed.refused(423, "RESOURCE_LOCKED")
         first[0].close()
-        while self.site.connections > 1:
+        while open_connections(self.site) > 1:
             await self.moment()
         assert (await self.get("/v1/files/x")).status == 200
         first[1].close()
@@ -337,10 +337,10 @@ class StopTests(SiteCase):
         """Stopping ends idle connections at once."""
         await self.serve(hello)
         wires = [Wire(self.address) for _ in range(3)]
-        while self.site.connections < 3:
+        while open_connections(self.site) < 3:
             await self.moment()
         await self.site.stop(10)
-        assert self.site.connections == 0
+        assert open_connections(self.site) == 0
         for wire in wires:
             assert wire.ends()
             wire.close()

@@ -8,7 +8,7 @@ import time
 from callfs.web.http.context import SiteSettings
 from callfs.web.messages import BlobBody, Request, Response
 from tests.support.http import Answer, Wire
-from tests.support.site import KEY, SWIFT, FileReader, SiteCase, echo, hello
+from tests.support.site import KEY, SWIFT, FileReader, SiteCase, echo, hello, open_connections
 
 MIB = 1024 * 1024
 
@@ -83,10 +83,10 @@ class DoorTests(SiteCase):
         """A connection that hasn't said anything yet doesn't keep the site from stopping."""
         site = await self.serve(hello, secure=True)
         with Wire(self.address):
-            while not site.connections:
+            while not open_connections(site):
                 await self.moment()
             await site.stop(5)
-        assert site.connections == 0
+        assert open_connections(site) == 0
 
     async def test_untrusting_client(self) -> None:
         """A client that doesn't trust the certificate goes away, and nothing is left of it."""

@@ -17,7 +17,7 @@ from tests.support import multiplexed
 from tests.support.http import Answer
 from tests.support.http3 import HTTP3Wire
 from tests.support.multiplexed import FILE
-from tests.support.site import KEY, SWIFT, Behaviour, SiteCase, echo, hello
+from tests.support.site import KEY, SWIFT, Behaviour, SiteCase, echo, hello, open_connections
 
 T = TypeVar("T")
 MIB = 1024 * 1024
@@ -365,7 +365,7 @@ class EndTests(SiteCase):
             wire.flush = lambda: None  # type: ignore[method-assign]
 
         await self.talk_http_3(client)
-        assert site.connections == 1
+        assert open_connections(site) == 1
         await site.stop(1000)
 
 

@@ -11,7 +11,7 @@ from aioquic.quic.packet import QuicHeader, QuicPacketType, pull_quic_header
 
 from callfs.web.http3 import endpoint
 from tests.support.http3 import HTTP3Wire
-from tests.support.site import KEY, SiteCase, hello
+from tests.support.site import KEY, SiteCase, hello, open_connections
 
 FILE = "/v1/files/x"
 UNKNOWN_VERSION = b"\x1a\x2a\x3a\x4a"
@@ -58,7 +58,7 @@ class EndpointTests(SiteCase):
             first_packet(b"\x00\x00\x00\x01", b"x")[:99],
         ]
         assert await self.in_thread(lambda: answers(self.udp_address, noise)) == []
-        assert self.site.connections == 0
+        assert open_connections(self.site) == 0
         assert not self.faults()
 
     async def test_proof_of_address(self) -> None:

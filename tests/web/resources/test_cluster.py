@@ -92,17 +92,13 @@ class Part:
             raise MetadataUnavailable("this node isn't part of a metadata cluster yet")
         return ClusterStatus("c" * 32, "disk-1", self.raft, "", "", ("n2",), {"n3": "it is down"})
 
-    def membership(self) -> Membership:
-        """See :class:`IReplicator`."""
-        return self.raft.membership
-
     def join(self, node_id: str, raft_address: str, api_endpoint: str = "") -> Deferred[Membership]:
         """See :class:`IReplicator`."""
-        return self._answer(self.membership(), "join", node_id, raft_address, api_endpoint)
+        return self._answer(self.raft.membership, "join", node_id, raft_address, api_endpoint)
 
     def remove(self, node_id: str) -> Deferred[Membership]:
         """See :class:`IReplicator`."""
-        return self._answer(self.membership(), "remove", node_id)
+        return self._answer(self.raft.membership, "remove", node_id)
 
     def transfer(self, node_id: str) -> Deferred[None]:
         """See :class:`IReplicator`."""
@@ -150,7 +146,7 @@ class TestRoutes(ClusterRoutesCase):
     async def test_remove(self) -> None:
         """A node is removed."""
         answer = await self.ask_route("POST", REMOVE, {"node_id": "n2"})
-        members = sorted(member.node_id for member in self.part.membership().members)
+        members = sorted(member.node_id for member in self.part.raft.membership.members)
         said = {"status": "removed", "leader_id": "n1", "members": members}
         assert (answer.status, answer.json()) == (200, said)
         assert self.part.asked == [("remove", "n2")]

@@ -21,6 +21,7 @@ from tests.backends.peer.support import API_KEY, BEARER, SECRET, THERE, Holder, 
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, get, listed, new_id, put
 from tests.support.http import Answer, Body, Client, Wire
+from tests.support.site import open_connections, routes_of
 
 
 def blob_target(blob_id: str) -> str:
@@ -130,7 +131,7 @@ class AccessTests(InternalCase):
 
     async def test_not_described(self) -> None:
         """Users aren't told of these routes."""
-        assert document(self.holder.site.table, "http://files.example")["paths"] == {}
+        assert document(routes_of(self.holder.site), "http://files.example")["paths"] == {}
 
     async def test_the_answer_is_signed(self) -> None:
         """Every answer says which node gave it, refusals too."""
@@ -293,7 +294,7 @@ class StoringTests(InternalCase):
 
         for number, speak in enumerate((disconnected, reset, chunk_missing, half_closed, malformed), 1):
             await self.talk(speak)
-            while len(self.holder.ended()) < number or self.holder.site.connections:
+            while len(self.holder.ended()) < number or open_connections(self.holder.site):
                 await moment()
             assert self.files() == []
         assert (await self.ask("PUT", blob_target(blob_id), b"data")).status == 201
@@ -407,7 +408,7 @@ class ServingTests(InternalCase):
             wire.read_exactly(100_000)
 
         await self.talk(leave)
-        while not self.holder.ended() or self.holder.site.connections:
+        while not self.holder.ended() or open_connections(self.holder.site):
             await moment()
         assert self.holder.ended()[0]["aborted"] is True
         assert (await self.ask("DELETE", blob_target(blob_id))).status == 204

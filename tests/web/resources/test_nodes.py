@@ -12,6 +12,7 @@ from callfs.web.semantics.dates import rfc3339
 from tests.support.engine import NODE
 from tests.support.nodes import NODES, S3, SECOND, THIRD
 from tests.support.nodesite import API_KEY, NodeSiteCase
+from tests.support.site import routes_of
 
 DRAIN, FORGET = "/v1/internal/nodes/drain", "/v1/internal/nodes/forget"
 REPLICATION, SCAN = "/v1/internal/replication", "/v1/internal/replication/scan"
@@ -200,4 +201,4 @@ class TestAccess(NodeSiteCase):
                 (await self.ask(method, target, {} if method == "POST" else None, key)).refused(
                     401, "AUTHENTICATION_FAILED"
                 )
-        assert document(self.site.table, "http://files.example")["paths"] == {}
+        assert document(routes_of(self.site), "http://files.example")["paths"] == {}

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
+from callfs.web.application import Application
 from callfs.web.openapi.document import ALL_OPERATIONS, document
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.resource import FileResource
@@ -16,7 +17,7 @@ from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
-from callfs.web.routing import Access, RouteEntry, call, route_table
+from callfs.web.routing import Access, RouteEntry, route_table
 from callfs.web.ui.resource import SessionResource
 from callfs.web.uploads.routes import UploadResource
 from tests.support.routes import RouteCase, made_request
@@ -78,10 +79,8 @@ class TestMetrics(RouteCase):
         assert (row.pattern, row.methods, row.access) == ("/metrics", ("GET", "HEAD"), Access.PUBLIC)
         (own,) = route_table([MetricsResource])
         assert own.access is Access.USER
-        request = made_request("GET")
-        assert (
-            await call(PublicMetricsResource(lambda: ("text/plain", b"x 1\n")), "metrics", request)
-        ).body == b"x 1\n"
+        application = Application([PublicMetricsResource(lambda: ("text/plain", b"x 1\n"))])
+        assert (await application.match("GET", "/metrics").call(made_request("GET"))).body == b"x 1\n"
 
 
 class TestDescription(RouteCase):
@@ -90,7 +89,7 @@ class TestDescription(RouteCase):
     async def described(self) -> dict[str, Any]:
         """The document as it is served."""
         resource = OpenAPIResource(TABLE, URL)
-        response = await call(resource, "describe", made_request("GET"))
+        response = await Application([resource]).match("GET", "/v1/openapi.json").call(made_request("GET"))
         assert response.headers["Content-Type"] == "application/json"
         assert isinstance(response.body, bytes)
         found: dict[str, Any] = json.loads(response.body)
@@ -146,6 +145,6 @@ class TestDescription(RouteCase):
 
 def test_a_route_without_a_description_is_an_error() -> None:
     """Nobody can add a route and forget the description."""
-    row = RouteEntry("/v1/new", ("GET",), Access.USER, "new", "")
+    row = RouteEntry("/v1/new", ("GET",), Access.USER, "new")
     with pytest.raises(LookupError, match="GET /v1/new"):
         document([row], URL)
