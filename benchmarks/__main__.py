@@ -9,7 +9,21 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from benchmarks import cluster, erasure, http3, large, memory, pages, regression, s3, small, tls, webdav, workers
+from benchmarks import (
+    cluster,
+    erasure,
+    http3,
+    large,
+    memory,
+    pages,
+    regression,
+    s3,
+    small,
+    speculation,
+    tls,
+    webdav,
+    workers,
+)
 from benchmarks.figures import FULL, QUICK, Figure, Scale, format_table
 from benchmarks.servers import require_nginx
 from benchmarks.wrk import require_wrk
@@ -28,6 +42,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "erasure": erasure.measure,
     "webdav": webdav.measure,
     "workers": workers.measure,
+    "speculation": speculation.measure,
     "before-large": regression.measure_large,
     "before-raft": regression.measure_raft,
 }
@@ -40,7 +55,7 @@ def main(arguments: Sequence[str]) -> int:
         require_nginx()
     if "http3" in options.only:
         http3.require_client()
-    if {"workers", "before-raft"} & set(options.only):
+    if {"workers", "speculation", "before-raft"} & set(options.only):
         require_wrk()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []

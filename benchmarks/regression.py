@@ -12,19 +12,18 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from benchmarks.clients import download, send_request, upload
 from benchmarks.figures import GIB, Figure, Scale, compare, interleave
 from benchmarks.large import make_source
+from benchmarks.raft_cluster import INLINE, LoadedCluster, raft_cluster
 from benchmarks.released import released_code
 from benchmarks.servers import Server, daemon
 from benchmarks.wrk import LoadGenerator, Run
-from tests.support.raftcluster import RaftCluster, running_raft_cluster
+from tests.support.raftcluster import RaftCluster
 
 _TARGET = "/v1/files/big"
 _RELEASED = "released version"
-_INLINE = {"backend": {"inline_max_size": "16KiB"}}
 
 
 def measure_large(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -64,34 +63,17 @@ def measure_raft(directory: Path, scale: Scale) -> Iterator[Figure]:
     """
     seconds = max(1, round(2 * scale.load_seconds))
     released = {"PYTHONPATH": str(released_code(directory))}
-    with _cluster(directory / "old", {}, released) as old:
-        variants = {"": {}, ", 2 workers": {"server": {"workers": 2}}, " stored inline": _INLINE}
+    with raft_cluster(directory / "old", {}, released) as old:
+        variants = {"": {}, ", 2 workers": {"server": {"workers": 2}}, " stored inline": INLINE}
         for number, (variant, settings) in enumerate(variants.items()):
-            with _cluster(directory / f"new{number}", settings, {}) as new:
+            with raft_cluster(directory / f"new{number}", settings, {}) as new:
                 yield from _raft_puts(variant, new, old, scale.rounds, seconds)
-
-
-@contextlib.contextmanager
-def _cluster(
-    directory: Path, settings: Mapping[str, Any], environment: dict[str, str]
-) -> Iterator[tuple[RaftCluster, dict[str, LoadGenerator]]]:
-    """Start a three-node cluster and yield it with a load generator for each node."""
-
-    def make(*arguments: Any) -> RaftCluster:
-        cluster = RaftCluster(*arguments)
-        for node in cluster.nodes:
-            node.fresh, node.environment = True, environment
-        return cluster
-
-    directory.mkdir()
-    with running_raft_cluster(directory, settings=settings, make=make) as cluster:
-        yield cluster, {node.host: LoadGenerator(node) for node in cluster.nodes}
 
 
 def _raft_puts(
     variant: str,
-    new: tuple[RaftCluster, dict[str, LoadGenerator]],
-    old: tuple[RaftCluster, dict[str, LoadGenerator]],
+    new: LoadedCluster,
+    old: LoadedCluster,
     rounds: int,
     seconds: int,
 ) -> Iterator[Figure]:

@@ -1,0 +1,32 @@
+"""A three-node Raft cluster with a load generator for each node."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from benchmarks.wrk import LoadGenerator
+from tests.support.daemon import SERVER
+from tests.support.raftcluster import RaftCluster, running_raft_cluster
+
+LoadedCluster = tuple[RaftCluster, dict[str, LoadGenerator]]
+INLINE = {"backend": {"inline_max_size": "16KiB"}}
+
+
+@contextlib.contextmanager
+def raft_cluster(
+    directory: Path, settings: Mapping[str, Any], environment: dict[str, str], launcher: Sequence[str] = SERVER
+) -> Iterator[LoadedCluster]:
+    """Start a three-node cluster and yield it with a load generator for each node."""
+
+    def make(*arguments: Any) -> RaftCluster:
+        cluster = RaftCluster(*arguments)
+        for node in cluster.nodes:
+            node.fresh, node.environment, node.launcher = True, environment, tuple(launcher)
+        return cluster
+
+    directory.mkdir()
+    with running_raft_cluster(directory, settings=settings, make=make) as cluster:
+        yield cluster, {node.host: LoadGenerator(node) for node in cluster.nodes}
