@@ -42,10 +42,18 @@ FAST = (
 
 NOT_FAST = (
     "backends/localfs/test_backend.py",
+    "backends/localfs/test_disk_watch.py",
+    "backends/localfs/test_faults.py::SmallDiskTests",
+    "backends/localfs/test_files.py::DescriptorTests",
+    "backends/localfs/test_root.py::test_full",
+    "backends/localfs/test_root.py::test_read_only",
+    "cluster/log/test_writer.py::test_a_full_disk_is_waited_out",
     "config/test_any_configuration.py",
     "config/test_values.py::test_odd_values",
     "fs/maintenance/test_orphans.py",
     "fs/test_whole_tree.py",
+    "runtime/test_disk_space.py",
+    "runtime/test_sqlite_space.py",
     "telemetry/test_dashboards.py",
     "test_debian_scripts.py",
     "test_documentation.py::test_build",
