@@ -7,14 +7,14 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IPullProducer, IPushProducer, ITCPTransport
+from twisted.internet.interfaces import IPullProducer, IPushProducer
 from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.backends.interfaces import DetachedSocket
 from callfs.runtime.deferreds import returns_deferred
-from callfs.runtime.tcp import bytes_acked, underlying_socket, underlying_transport, wait_until_acked
+from callfs.runtime.tcp import bytes_acked, underlying_socket, wait_until_acked
 from callfs.web.http import splice
 from callfs.web.http.context import Context
 from callfs.web.http.forwarded import normalize_address
@@ -109,7 +109,7 @@ class ResponseWriter(Protocol):
         self.peer_host = normalize_address(getattr(self.transport.getPeer(), "host", ""))
         self._plain_socket = plain_tcp_socket(self.transport)
         self._socket = underlying_socket(self.transport)
-        if ITCPTransport.providedBy(underlying_transport(self.transport)):
+        if self._socket is not None:
             self.transport.setTcpNoDelay(True)
         self._register_producer()
 

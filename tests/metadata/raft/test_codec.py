@@ -68,7 +68,8 @@ def wire_format() -> str:
                 name: described(value) for name, value in schema.items() if name not in ("description", "title")
             }
         if isinstance(schema, (list, tuple)):
-            return [described(each) for each in schema]
+            # The position of null among the members of a union depends on the version of msgspec.
+            return [described(each) for each in sorted(schema, key=lambda each: each == {"type": "null"})]
         is_reference = isinstance(schema, str) and schema.startswith("#/$defs/")
         return mentioned.setdefault(schema.rpartition("/")[2], len(mentioned)) if is_reference else schema
 
