@@ -1,5 +1,5 @@
 """
-Commands and decisions that import another store's records into an empty store.
+Decisions that import another store's records into an empty store.
 
 Between :class:`BeginImport` and :class:`FinishImport` the store is marked as having an unfinished import, and
 daemons refuse to open it or register with it. The last step clears the mark and gives the store the ID of the

@@ -1,4 +1,4 @@
-"""Decisions for ``RegisterInstance`` and ``ForgetInstance``."""
+"""Decisions that register nodes, mark them as draining and unregister them."""
 
 from __future__ import annotations
 

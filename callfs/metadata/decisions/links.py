@@ -1,4 +1,4 @@
-"""Decisions for ``IssueLink`` and ``ConsumeLink``."""
+"""Decisions that issue, consume, claim and revoke share links."""
 
 from __future__ import annotations
 

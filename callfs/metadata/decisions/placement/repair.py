@@ -1,4 +1,4 @@
-"""The command and decision that queue a shard repair."""
+"""The decision that queues a shard repair."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """
-Commands and decisions for WebDAV locks, and their enforcement.
+Decisions for WebDAV locks, and their enforcement.
 
 All locks are stored as one value in the root inode's headers. Every decision about a path reads the root anyway, so
 a tree without locks pays nothing for them. Exports, imports and snapshots include them automatically. A lock ends
