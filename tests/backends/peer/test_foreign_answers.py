@@ -103,6 +103,7 @@ class ClosingTests(PeerFaultCase):
         await peers.close()
         await self.assertFailure(asked, PeerUnavailable)
         await self.assertFailure(reader.read(2 * MIB, 1000), PeerUnavailable)
+        assert len(self.peer.connections) == 3, "the reader reconnected after the client was closed"
         reader.close()
         await staged.abort()
         while not all(connection.lost for connection in self.peer.connections):
