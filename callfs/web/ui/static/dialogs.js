@@ -18,16 +18,16 @@ let resolveDialog;
 
 /**
  * Show a dialog and resolve to the value of the chosen button, or null.
- * `buttons` are `[text, value, class]`. The last one is the default.
+ * `buttons` are `[text, value, class]`. The last one is the default. `dismiss` labels the button that chooses none.
  */
-export function showDialog(title, content, buttons) {
+export function showDialog(title, content, buttons, dismiss = "Cancel") {
   const dialog = get("ask");
   // The previous dialog may still be waiting for its close event, and its result is about to be cleared.
   resolveDialog?.();
   dialog.querySelector("h2").textContent = title;
   dialog.querySelector("div").replaceChildren(...content);
   dialog.querySelector(".buttons").replaceChildren(
-    make("button", { value: "", formNoValidate: true }, buttons.length ? "Cancel" : "Close"),
+    make("button", { value: "", formNoValidate: true }, dismiss),
     ...buttons.map(([text, value, className = "main"]) => make("button", { value, className }, text)),
   );
   // Enter in a field triggers the default button, not the first one in the form.

@@ -33,7 +33,7 @@ export async function shareEntry(entry) {
   const link = await (await request("POST", urlOf("/generate", {}, "links"), { json: payload })).json();
   const field = make("input", { value: link.url, readOnly: true, "aria-label": "Link" });
   field.onfocus = () => field.select();
-  if (await showDialog("Link created", [field], [["Copy", "copy"]])) await copy(link.url);
+  if (await showDialog("Link created", [field], [["Copy", "copy"]], "Close")) await copy(link.url);
 }
 
 async function copy(text) {
@@ -51,7 +51,7 @@ export async function showLinks() {
   const { links } = await (await request("GET", urlOf("", {}, "links"))).json();
   const list = make("ul", { className: "links" }, ...links.map(rowOf));
   const none = make("p", {}, "No links. Select a file or folder, then choose Share.");
-  await showDialog("Your links", [links.length ? list : none], []);
+  await showDialog("Your links", [links.length ? list : none], [], "Close");
 }
 
 function rowOf(link) {
