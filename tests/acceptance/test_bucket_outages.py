@@ -153,8 +153,7 @@ class TestStart:
     def test_stopped_meanwhile(self, start_daemon: StartDaemon, bucket: Bucket) -> None:
         """A node that waits for an answer of S3 stops at once when it is told to."""
         with bucket.silence():
-            daemon = start_daemon(bucket.settings(), start=False).launch()
-            eventually(lambda: daemon.health("/health"), what="an answer")
+            daemon = start_daemon(bucket.settings(), start=False).launch().wait_alive()
             began = time.monotonic()
             assert daemon.terminate() == 0
             assert seconds_since(began) < SHUTDOWN_SECONDS + 4

@@ -76,8 +76,7 @@ def test_server_comes_later(start_daemon: StartDaemon, server: MetadataServer) -
     A daemon that is there first waits: alive, not ready, 503 to everybody, until the server is there. (A fresh
     interpreter: what such a server needs is imported where it is chosen.)
     """
-    daemon = start_daemon(settings(server), start=False, fresh=True).launch()
-    eventually(lambda: status_of(daemon, "/health") == 200, what="an answer")
+    daemon = start_daemon(settings(server), start=False, fresh=True).launch().wait_alive()
     still_waits(daemon)
     client = daemon.client()
     client.get("/").refused(503, "SERVICE_UNAVAILABLE")
@@ -93,8 +92,7 @@ def test_server_wakes_up_later(start_daemon: StartDaemon, server: MetadataServer
     """A server that takes connections and answers nothing is waited for all the same."""
     server.start()
     server.pause()
-    daemon = start_daemon(settings(server), start=False).launch()
-    eventually(lambda: status_of(daemon, "/health") == 200, what="an answer")
+    daemon = start_daemon(settings(server), start=False).launch().wait_alive()
     still_waits(daemon)
     server.resume()
     assert daemon.wait_ready(10)
@@ -115,8 +113,7 @@ def test_stop_while_it_waits(start_daemon: StartDaemon, server: MetadataServer, 
     if state == "paused":
         server.start()
         server.pause()
-    daemon = start_daemon(settings(server), start=False).launch()
-    eventually(lambda: status_of(daemon, "/health") == 200, what="an answer")
+    daemon = start_daemon(settings(server), start=False).launch().wait_alive()
     assert daemon.terminate(SHUTDOWN_SECONDS) == 0
     silent_about(daemon, server.password)
 

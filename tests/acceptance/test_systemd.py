@@ -88,10 +88,10 @@ def test_told(start_daemon: StartDaemon, manager: Manager) -> None:
 def test_waiting(tmp_path: Path, manager: Manager) -> None:
     """Without its database server a daemon isn't started; the status says so, without the password."""
     dsn = f"postgresql://callfs:open-sesame@127.0.0.1:{free_port()}/callfs"
-    settings = {"metadata_store": {"type": "postgres", "dsn": dsn}}
+    settings = {"metadata_store": {"type": "postgres", "dsn": dsn}, "server": {"metadata_op_timeout": "1s"}}
     daemon = Daemon(tmp_path, settings, environment={"NOTIFY_SOCKET": manager.address})
     try:
-        daemon.launch()
+        daemon.launch().wait_alive()
         eventually(lambda: manager.hears_part("waiting for the metadata store"), what="what is waited for")
         assert "READY=1" not in manager.heard
         assert "sesame" not in str(manager.heard)

@@ -14,7 +14,7 @@ import pytest
 from callfs.cli.tls import self_signed_pair
 from tests.acceptance.conftest import StartDaemon
 from tests.support.cluster import Cluster, metadata_server
-from tests.support.daemon import Daemon, callfs
+from tests.support.daemon import START_SECONDS, Daemon, callfs
 from tests.support.http import Client, Wire
 from tests.support.http2 import HTTP2Wire
 from tests.support.waiting import eventually
@@ -115,7 +115,7 @@ def test_commands(start_daemon: StartDaemon) -> None:
     ):
         path.write_text(content)
     daemon.launch()
-    eventually(lambda: "is ready at" in daemon.log_text(), what="a ready daemon")
+    eventually(lambda: "is ready at" in daemon.log_text(), within_seconds=START_SECONDS, what="a ready daemon")
     listed = callfs("node", "list", "-c", str(daemon.config_path))
     assert (listed.returncode, "node-1" in listed.stdout) == (0, True), listed.stderr
     daemon.cert_path.write_text(self_signed_pair(["files.example.org"], 30)[0])

@@ -242,6 +242,17 @@ class Daemon:
         )
         return self
 
+    def wait_alive(self) -> Daemon:
+        """Wait until the liveness check succeeds, which can be long before the daemon is ready."""
+
+        def alive() -> bool:
+            assert self.running, self.tail()
+            answer = self.health("/health")
+            return answer is not None and answer.status == 200
+
+        eventually(alive, within_seconds=START_SECONDS, what="a live daemon")
+        return self
+
     def wait_ready(self, within_seconds: float = START_SECONDS) -> bool:
         """Wait until it is ready (True) or has ended (False)."""
 
