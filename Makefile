@@ -1,11 +1,16 @@
 # Development tasks. `make help` lists them.
 
-PYTHON ?= python3
+# Prefer the distribution's interpreter. The Debian package runs on it, and it is about a quarter faster than a
+# default pyenv build, which has no profile-guided optimization.
+USABLE := -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
+PYTHON ?= $(shell /usr/bin/python3 $(USABLE) && echo /usr/bin/python3 || echo python3)
 VENV   ?= .venv
 BIN    := $(VENV)/bin
 DEV    := .dev
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
+# The tests start hundreds of interpreters. Without cached bytecode, each would compile the whole package again.
+unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help run check test test-full test-variant servers lint format types docs hooks bench simulate \
