@@ -15,16 +15,21 @@ use_profile()
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Collect without garbage collection: all the thousands of tests are kept, so that it would find nothing."""
+    """Hide the collected tests from the garbage collector. They stay alive, so scanning them only wastes time."""
     gc.disable()
     try:
         return (yield)
     finally:
+        gc.freeze()
         gc.enable()
 
 
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=tiers.TIERS, help="run only this tier (see tests/tiers.py)")
+
+
+def pytest_configure(config):
+    tiers.selected = config.getoption("tier")
 
 
 _SLOW_FIRST = ("acceptance", "simulation", "cluster", "metadata", "locks", "backends", "cli", "daemon")

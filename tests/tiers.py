@@ -3,7 +3,7 @@ The test tiers. Each tier includes the one before it.
 
 - ``fast`` (``make check``) needs no servers and no root privileges.
 - ``standard`` (``make test``) covers every feature with real servers, clients and a browser.
-- ``full`` (``make test-full``) repeats the cases on every transport, store binding and seed.
+- ``full`` (``make test-full``) repeats the cases on every transport, store binding and seed, and with larger data.
 
 A test is in the standard tier unless a pattern below says otherwise. A pattern matches the start of a node ID below
 ``tests/``, and ``*`` matches any text.
@@ -16,6 +16,9 @@ import zlib
 from functools import cache
 
 TIERS = ("fast", "standard", "full")
+
+selected = None
+"""The tier of this run. It is set before the tests are collected."""
 
 FAST = (
     "backends/localfs/",
@@ -85,14 +88,16 @@ FULL_ONLY = (
     "client/test_large_uploads.py::test_other_content_of_the_same_time[tls-",
     "cluster/test_node.py::InMemoryTests",
     "metadata/raft/test_cluster_in_memory.py",
+    "metadata/redis/test_trees.py::TreeTests::test_a_deep_tree_is_checked_in_little_memory",
 )
-"""Variants of tests whose other variants are in the standard tier, and the soak test."""
+"""Variants of tests whose other variants are in the standard tier, and tests that mean nothing at a small scale."""
 
 SAMPLED = {
     "backends/s3/test_servers.py::RcloneTests": 4,
     "backends/s3/test_servers.py::RestartingProxyTests": 4,
     "cluster/test_node.py::OverSocketsTests": 3,
     "metadata/raft/test_cluster.py": 8,
+    "metadata/raft/test_shared_store.py::SharedReplicatedTests": 4,
     "metadata/sqlite/test_store.py::SqliteOnDiskTests": 4,
     "metadata/test_instrumented.py::MeasuredContractTests": 8,
     "simulation/test_seeds.py::test_seed[": 3,
@@ -103,6 +108,11 @@ The standard tier runs a fixed sample of one test in this many.
 """
 
 PATTERNS = (*FAST, *NOT_FAST, *FULL_ONLY, *SAMPLED)
+
+
+def sized(usual, full):
+    """Return the size of a test's data: ``full`` in the full tier, otherwise ``usual``."""
+    return full if selected == "full" else usual
 
 
 @cache

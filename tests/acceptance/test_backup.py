@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,14 +19,15 @@ import pytest
 
 from callfs.backends.localfs.labels import Label, read_label
 from tests.acceptance.conftest import StartDaemon
-from tests.support.daemon import Daemon, callfs, callfs_begun
-from tests.support.forking import child_environment
+from tests.support.daemon import Daemon, callfs
+from tests.support.forking import child_environment, run
 from tests.support.ports import free_port
 from tests.support.postgres import running
 from tests.support.redis import RedisServer
 from tests.support.waiting import eventually
+from tests.tiers import sized
 
-MANY = 10_000
+MANY = sized(1_000, 10_000)
 OTHER_USER = 54321
 GUIDE = Path(__file__).parents[2] / "docs" / "backup.rst"
 AS_HERE = f"""
@@ -35,6 +37,15 @@ install() {{ mkdir -p "${{@: -1}}"; }}
 callfs() {{ {sys.executable} -m callfs "$@"; }}
 """
 """What a test has no part of: the service and its user."""
+KILLED_PARTWAY = """
+import itertools, os, runpy, signal, sys
+directory, links = sys.argv.pop(1), itertools.count()
+def audit(event, arguments):
+    if event == "os.link" and os.fspath(arguments[1]).startswith(directory) and next(links) == 100:
+        os.kill(os.getpid(), signal.SIGKILL)
+sys.addaudithook(audit)
+runpy.run_module("callfs", run_name="__main__")
+"""
 
 
 def command(daemon: Daemon, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -55,7 +66,7 @@ def test_the_guide(start_daemon: StartDaemon, tmp_path: Path) -> None:
     backups.mkdir()
     daemon = start_daemon()
 
-    def run(script: str) -> None:
+    def run_script(script: str) -> None:
         placed = re.sub(r"^ {4}", "", script, flags=re.MULTILINE)
         placed = placed.replace("/etc/callfs/config.yaml", str(daemon.config_path))
         for here in (daemon.database, daemon.root):
@@ -70,8 +81,8 @@ def test_the_guide(start_daemon: StartDaemon, tmp_path: Path) -> None:
     for path, content in contents.items():
         alice.stored(path, content)
         if path == "/d/10":
-            run(back_up)
-    run(back_up)
+            run_script(back_up)
+    run_script(back_up)
     assert len(list(backups.iterdir())) == 2
     alice.delete("/d/3")
     alice.put("/d/4", b"changed")
@@ -79,7 +90,7 @@ def test_the_guide(start_daemon: StartDaemon, tmp_path: Path) -> None:
     daemon.kill()
     daemon.database.unlink()
     shutil.rmtree(daemon.root)
-    run(restore)
+    run_script(restore)
     assert list(daemon.database.parent.glob("*-wal.*")), "the last changes of a database that was only moved"
     daemon.start()
     assert {path: daemon.client().content(path) for path in contents} == contents
@@ -213,7 +224,7 @@ def test_damaged_file(start_daemon: StartDaemon, tmp_path: Path) -> None:
 
 @pytest.mark.timeout(300)
 def test_killed(tmp_path: Path) -> None:
-    """With 10,000 files a backup and a restore are killed in the middle; called again, each does all of it."""
+    """With many files a backup and a restore are killed in the middle; called again, each does all of it."""
     daemon, backups = Daemon(tmp_path), tmp_path / "backups"
     try:
         daemon.start()
@@ -245,7 +256,7 @@ def test_killed(tmp_path: Path) -> None:
         client = daemon.start().client()
         names = {f"d{n}/{name}" for n in range(10) for name in client.names(f"/d{n}")}
         assert len(names) == MANY - MANY // 100
-        for number in (0, 108, 9999):
+        for number in (0, 108, MANY - 1):
             name = f"renamed-{number}" if number % 100 == 8 else number
             assert client.content(f"/d{number % 10}/{name}") == b"%d" % number
         assert daemon.fsck("--deep").returncode == 0
@@ -253,7 +264,7 @@ def test_killed(tmp_path: Path) -> None:
         daemon.database.unlink()
         done = daemon.fsck("--rebuild-metadata")
         assert (done.returncode, done.stdout) == (0, f"Rebuilt the metadata of {len(names)} files.\n")
-        assert daemon.start().client().content("/d9/9999") == b"9999"
+        assert daemon.start().client().content(f"/d9/{MANY - 1}") == b"%d" % (MANY - 1)
     finally:
         daemon.close()
 
@@ -376,12 +387,11 @@ def _rebuilt_in_vain(daemon: Daemon) -> str:
 
 
 def _killed(daemon: Daemon, name: str, backups: Path, growing: Path) -> None:
-    """Kill a command as soon as it has put some blobs into a folder."""
-    with callfs_begun(name, str(backups), "-c", str(daemon.config_path)) as process:
-        eventually(lambda: next(growing.glob("**/??/*"), None), what="the first blobs")
-        assert process.poll() is None, f"{sys.argv[0]}: {name} was too quick to be killed"
-        process.kill()
-        process.wait(10)
+    """Kill a command when it has linked some, but not all, of the blobs into a directory."""
+    arguments = [str(growing), name, str(backups), "-c", str(daemon.config_path)]
+    done = run([sys.executable, "-c", KILLED_PARTWAY, *arguments], folder=daemon.folder)
+    assert done.returncode == -signal.SIGKILL, done.stderr
+    assert 0 < len(list(growing.glob("**/??/*"))) < MANY // 2
 
 
 def _made(folder: Path) -> Path:

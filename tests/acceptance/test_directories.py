@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
+from tests.acceptance.conftest import WORKERS
 from tests.acceptance.test_files import ENTRY_FIELDS
-from tests.support.daemon import Daemon
+from tests.support.daemon import callfs
+from tests.support.exports import large_export
 from tests.support.http import Client
 
 NDJSON = {"Accept": "application/x-ndjson"}
@@ -209,21 +210,14 @@ class TestNdjson:
         alice.directory(f"{home}/missing", NDJSON).refused(404, "FILE_NOT_FOUND")
 
 
-def test_large_directory(daemon: Daemon, alice: Client, home: str) -> None:
+def test_large_directory(start_daemon, tmp_path):
     """Over 10,000 entries: the listing has 10,000 and a cursor, the array and ndjson have all, in order."""
-    names = [f"{number:05}" for number in range(10_050)]
-
-    def make(part: int) -> None:
-        client = daemon.client()
-        for batch_start in range(part, len(names), 2 * 50):
-            batch = names[batch_start : batch_start + 2 * 50 : 2]
-            with client.connect() as wire:
-                for name in batch:
-                    wire.send_request("POST", f"/v1/files{home}/{name}/", client.authorization())
-                assert all(wire.read_answer().status == 201 for _ in batch)
-
-    with ThreadPoolExecutor(2) as pool:
-        list(pool.map(make, range(2)))
+    names = [f"{number:05}" for number in range(1, 10_051)]
+    daemon = start_daemon({"server": {"workers": WORKERS}}, start=False)
+    (tmp_path / "export").write_bytes(large_export(len(names)))
+    done = callfs("metadata", "import", "-c", str(daemon.config_path), str(tmp_path / "export"))
+    assert done.returncode == 0, done.stderr
+    alice, home = daemon.start().client(), "/large"
     page = alice.directory(home).json()
     assert (page["count"], len(page["items"])) == (10_000, 10_000)
     rest = alice.directory(home, cursor=page["next_cursor"]).json()

@@ -9,10 +9,11 @@ import pytest
 
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon
+from tests.tiers import sized
 
 MIB = 1 << 20
 TRANSFERS = 8
-EACH_MIB = 128
+EACH_MIB = sized(48, 128)
 PIECE = bytes(range(256)) * 4096
 
 
@@ -42,7 +43,7 @@ def download(daemon: Daemon, number: int) -> str:
 @pytest.mark.parametrize("coded", [False, True])
 def test_large_transfers_at_once(start_daemon: StartDaemon, coded: bool) -> None:
     """
-    Eight uploads and then eight downloads of 128 MiB at once cost less than 100 MiB of resident memory (of a fresh
+    Eight large uploads and then eight downloads at once cost less than 100 MiB of resident memory (of a fresh
     interpreter: all its pages are its own), also when the files are kept in shards.
     """
     daemon = start_daemon({"erasure": {"enabled": coded, "automatic": coded}}, fresh=True)

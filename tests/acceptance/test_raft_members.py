@@ -12,14 +12,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
-from callfs.metadata.export.format import ExportWriter, Header, InodeRecord
-from callfs.model import ROOT_INODE, Inode, InodeType
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.support.cluster import instance_of
 from tests.support.daemon import Daemon, callfs, merged
+from tests.support.exports import large_export
 from tests.support.http import Wire, file_target
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.userload import listed
@@ -179,28 +177,6 @@ def test_new_node(cluster: RaftCluster, request: pytest.FixtureRequest) -> None:
     assert new.client().exists(f"{home}/{ENTRIES - 1:05}")
 
 
-def large_export() -> bytes:
-    """An export of a store with a large directory."""
-    home = Inode(
-        id="e" * 32,
-        path="/large",
-        parent_id=ROOT_INODE.id,
-        type=InodeType.DIRECTORY,
-        mode=0o755,
-        owner="alice",
-        mtime=1,
-        ctime=1,
-        created_at=1,
-    )
-    inodes = [
-        msgspec.structs.replace(home, id=f"{number:032x}", path=f"/large/{number:05}", parent_id=home.id)
-        for number in range(1, LARGE + 1)
-    ]
-    writing = ExportWriter(Header(store_id="5" * 32, at=1))
-    records = [InodeRecord(inode=inode) for inode in (ROOT_INODE, home, *inodes)]
-    return b"".join((writing.begin(), writing.records(records), writing.end()))
-
-
 def test_new_node_of_a_large_store(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """
     A store of ten thousand entries is brought into a cluster of one, and another node joins: it gets the state, has
@@ -209,7 +185,7 @@ def test_new_node_of_a_large_store(tmp_path: Path, request: pytest.FixtureReques
     cluster = RaftCluster(tmp_path, merged(SETTINGS, {"raft": {"snapshot_threshold": 5}}), nodes=1)
     (first,) = cluster.nodes
     shown_on_failure(request, first)
-    (tmp_path / "export").write_bytes(large_export())
+    (tmp_path / "export").write_bytes(large_export(LARGE))
     try:
         path = str(first.config_path)
         done = callfs("metadata", "import", "-c", path, str(tmp_path / "export"), timeout_seconds=90)

@@ -35,9 +35,9 @@ from tests.support.daemon import Daemon, callfs
 from tests.support.forking import child_environment, run
 from tests.support.postgres import running
 from tests.support.redis import RedisServer
+from tests.tiers import sized
 
-FILES = 20_000
-LINKS = 20_000
+FILES = LINKS = sized(2_500, 20_000)
 ODD_NAMES = ("*", "%", "_", "[a]", "'", '"', "A", "a", "a!", "a0", "é", "e\u0301", "007", "\u2028", "😀", "x" * 255)
 STORE_ID = "5" * 32
 CONTENT = b"the only copy"
@@ -172,7 +172,7 @@ def redis() -> Iterator[RedisServer]:
 
 @pytest.mark.timeout(600)
 def test_round_the_circle(shell: Shell, redis: RedisServer) -> None:
-    """20,000 files and as many links go through every kind of store and come back, record by record."""
+    """Thousands of files and as many links go through every kind of store and come back, record by record."""
     records = everything()
     writing = ExportWriter(Header(store_id=STORE_ID, at=1))
     export = shell.written("0.jsonl", [writing.begin(), writing.records(records), writing.end()])

@@ -10,8 +10,9 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Preconditions, S3Placement
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import TO_S3
+from tests.tiers import sized
 
-TREE_SIZE = 5000
+TREE_SIZE = sized(1500, 5000)
 
 
 class RaceContract(StoreTests):
@@ -164,7 +165,7 @@ class RaceContract(StoreTests):
         assert isinstance(results[-1], FileNotFound)
 
     async def test_a_tree_is_seen_whole_at_one_place(self) -> None:
-        """Readers on another connection see all of a tree of 5,000 at the old place or all at the new."""
+        """Readers on another connection see all of a large tree at the old place or all at the new."""
         other = await self.open_other()
         for start in range(0, TREE_SIZE, 500):
             await self.apply_all(*(self.make.create(f"/old/{n % 50}/{n}") for n in range(start, start + 500)))

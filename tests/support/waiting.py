@@ -11,6 +11,7 @@ from tests.support.stopwatch import seconds_since
 T = TypeVar("T")
 
 _POLL_SECONDS = 0.02
+_MAX_POLL_SECONDS = 0.25
 
 
 def eventually(probe: Callable[[], T], *, within_seconds: float = 10.0, what: str = "the condition") -> T:
@@ -30,7 +31,8 @@ def eventually(probe: Callable[[], T], *, within_seconds: float = 10.0, what: st
             return answer
         if seconds_since(began) > within_seconds:
             raise AssertionError(f"{what} didn't come within {within_seconds} s; the last answer was {answer!r}")
-        time.sleep(_POLL_SECONDS)
+        # Many probes are requests to a daemon. Back off, so that a long wait does not keep a core busy.
+        time.sleep(min(max(_POLL_SECONDS, (time.monotonic() - began) / 20), _MAX_POLL_SECONDS))
 
 
 def stays(probe: Callable[[], bool], *, for_seconds: float = 0.5) -> bool:
