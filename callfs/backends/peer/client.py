@@ -11,6 +11,7 @@ from callfs.config.secret import Secret
 from callfs.runtime import written_file
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.client import HttpClient
+from callfs.runtime.http.errors import ClientClosed
 from callfs.runtime.http.request_body import RequestBody
 from callfs.telemetry import tracing
 
@@ -31,6 +32,7 @@ class PeerClient:
         self, reactor: Any, *, secrets: Sequence[Secret], policy: IPolicyForHTTPS, connect_seconds: float
     ) -> None:
         self._secrets = tuple(secrets)
+        self._closed = False
         self._client = HttpClient(
             reactor,
             reactor,
@@ -55,6 +57,8 @@ class PeerClient:
         inactivity_seconds: float | None = None,
     ) -> IResponse:
         """See :meth:`callfs.runtime.http.client.HttpClient.request`."""
+        if self._closed:
+            raise ClientClosed
         secret = f"Bearer {self._secrets[0].reveal()}"
         path_headers = written_file.headers() if method == "PUT" else {}
         request_headers = {**headers, **tracing.headers(), **path_headers, "Authorization": secret}
@@ -62,5 +66,6 @@ class PeerClient:
 
     @returns_deferred
     async def close(self) -> None:
-        """Close all connections. In-flight requests fail."""
+        """Close all connections. In-flight and future requests fail."""
+        self._closed = True
         await self._client.close()

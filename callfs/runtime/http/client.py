@@ -80,7 +80,6 @@ class HttpClient:
         self._connections = Connections(reactor, policy, connect_seconds)
         self._agent = Agent.usingEndpointFactory(reactor, self._connections, self._pool)
         self._pending: set[Deferred[IResponse]] = set()
-        self._closed = False
 
     async def request(
         self,
@@ -98,10 +97,8 @@ class HttpClient:
             must enforce a timeout.
         :return: the response, as soon as its headers have arrived. The caller must consume the body.
         :raises RequestFailed: no response arrived.
-        :raises ClientClosed: the client was closed before or during the request.
+        :raises ClientClosed: the client was closed during the request.
         """
-        if self._closed:
-            raise ClientClosed
         request_headers = Headers({name: [value] for name, value in headers.items()})
         request_headers.setRawHeaders("Accept-Encoding", ["identity"])
         try:
@@ -145,8 +142,7 @@ class HttpClient:
         self._connections.close()
 
     async def close(self) -> None:
-        """Abort all connections, wait until they are closed, and reject further requests."""
-        self._closed = True
+        """Abort all connections, and wait until they are closed."""
         self.abort()
         # A connection whose response has just ended returns to the pool in this reactor iteration.
         await deferLater(self._reactor, 0)
