@@ -22,6 +22,7 @@ from packaging.utils import canonicalize_name
 import callfs
 from callfs.cli import main
 from callfs.web.openapi.document import document
+from tests.support.archives import unpack
 from tests.support.daemon import Daemon
 
 SOURCE = Path(callfs.__file__).resolve().parents[1]
@@ -63,8 +64,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Built]:
     shutil.copytree(SOURCE, source, ignore=NOT_SOURCE)
     target.mkdir()
     sdist, sdist_output = build("sdist", source, target)
-    with tarfile.open(sdist) as archive:
-        archive.extractall(folder, filter="data")
+    unpack(sdist, folder)
     unpacked = folder / sdist.name.removesuffix(".tar.gz")
     left_over = unpacked / "build" / "lib" / LEFT_BY_ANOTHER_VERSION
     left_over.parent.mkdir(parents=True)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 from tests.acceptance.conftest import StartDaemon
+from tests.support.archives import unpack
 from tests.support.daemon import Daemon
 from tests.support.forking import child_environment
 
@@ -58,8 +58,7 @@ def test_there_and_back(start_daemon: StartDaemon) -> None:
     """All files are there after the upgrade; the way back has the names from before, and no later one."""
     there, back = re.split(r"^Rollback\n-+\n", PAGE.read_text(), flags=re.MULTILINE)
     daemon = start_daemon(start=False)
-    with tarfile.open(RELEASED / "sqlite.tar.xz") as archive:
-        archive.extractall(daemon.folder, filter="data")
+    unpack(RELEASED / "sqlite.tar.xz", daemon.folder)
     (daemon.folder / "old").mkdir()
     (daemon.folder / "callfs.service").touch()
 

@@ -6,11 +6,9 @@ Each folder below ``tests/data`` has the stores of one format; its ``make.py`` s
 
 from __future__ import annotations
 
-import io
 import json
 import lzma
 import sqlite3
-import tarfile
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -32,6 +30,7 @@ from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.raft.cluster import MetadataCluster
 from tests.metadata.redis.binding import RedisBinding
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
+from tests.support.archives import unpack
 from tests.support.commands import Commands
 from tests.support.daemon import Daemon
 from tests.support.raft import Network
@@ -58,8 +57,7 @@ DIRECTORIES = 7
 
 def unpacked(name: str, folder: Path) -> None:
     """Put the files of an archive into a folder."""
-    with tarfile.open(fileobj=io.BytesIO(lzma.decompress((FORMAT_1 / name).read_bytes()))) as archive:
-        archive.extractall(folder, filter="data")
+    unpack(FORMAT_1 / name, folder)
 
 
 def expected() -> list[bytes]:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import io
-import lzma
 import os
 import shutil
 import signal
 import sqlite3
 import stat
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -20,6 +17,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile, schema
 from callfs.metadata.sqlite.upgrade import upgrade
 from tests.metadata.processes import run, run_store
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
+from tests.support.archives import unpack
 from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 
@@ -49,8 +47,7 @@ class UpgradeTests(SqliteBinding, TestCase):
 
     def old_store(self, folder: Path) -> Path:
         """A database of the first format, whose last changes are in its write-ahead log."""
-        with tarfile.open(fileobj=io.BytesIO(lzma.decompress(ARCHIVE.read_bytes()))) as archive:
-            archive.extractall(folder, filter="data")
+        unpack(ARCHIVE, folder)
         return folder / "callfs.sqlite3"
 
     async def contents(self, path: Path) -> list[str]:
