@@ -22,7 +22,20 @@ from tests.support.daemon import Daemon, callfs
 from tests.support.http import Client
 from tests.support.tcpswitch import TcpSwitch
 
-QUIET = ("--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update")
+DISABLED_FEATURES = (
+    # This list replaces Playwright's, so it repeats the entries that prevent background traffic and input delays.
+    "AimEnabled,HttpsFirstBalancedModeAutoEnable,HttpsUpgrades,LensOverlay,MediaRouter,NetworkTimeServiceQuerying",
+    "OptimizationHints,PaintHolding,PreconnectToSearch",
+    # Preloading the address bar's pop-ups and a spare renderer costs a second of CPU time for every window.
+    "SpareRendererForSitePerProcess,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,WebUIOmniboxPopup",
+)
+QUIET = (
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    f"--disable-features={','.join(DISABLED_FEATURES)}",
+)
 WAIT_MS = 20_000
 
 
@@ -563,7 +576,7 @@ def test_links_for_folders(page: Page, alice: Client, nobody: Client, home: str)
     page.click("text=Create link")
     page.wait_for_selector("text=Link created")
     target = urlsplit(page.input_value("#ask input")).path
-    page.click("#ask >> text=Cancel")
+    page.click("#ask >> text=Close")
     assert nobody.request("HEAD", target)["Content-Type"] == "application/zip"
     page.click("#links")
     page.click(f"li:has-text('{home}/box') >> text=Revoke")
