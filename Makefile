@@ -32,6 +32,8 @@ check: $(VENV)/.test-installed ## lint, types and the fast tests; needs no root 
 
 test: $(VENV)/.test-installed servers ## lint, types and every feature on real servers; CI runs this
 	@$(MAKE) --no-print-directory -j2 lint types
+	@# Compile the tests once, instead of in every worker. The next command reports any collection error.
+	@$(PYTEST) --collect-only >/dev/null || true
 	$(PYTEST) -n $(WORKERS) --tier standard --durations 20
 
 OTHER_PYTHONS ?= 3.12 3.13

@@ -70,13 +70,20 @@ NOT_FAST = (
 
 FULL_ONLY = (
     "acceptance/test_bucket_outages.py::TestStart::*[1]",
+    "acceptance/test_cluster_outages.py::test_outage[postgres-killed]",
+    "acceptance/test_cluster_outages.py::test_outage[redis-paused]",
     "acceptance/test_cluster_start.py::test_server_comes_later[redis]",
     "acceptance/test_cluster_start.py::test_stop_without_server[*-paused]",
     "acceptance/test_erasure.py::test_a_node_is_lost[postgres-True]",
+    "acceptance/test_erasure_cluster.py::test_every_pair_of_shards",
     "acceptance/test_files.py::TestGet::test_every_size[http-",
+    "acceptance/test_files.py::TestGet::test_every_size[http3-20000003]",
     "acceptance/test_files.py::TestPut::test_never_a_mixture[http",
     "acceptance/test_faults.py::TestFullDisk::test_start[1]",
     "acceptance/test_faults.py::TestFullDisk::test_everything_on_one_disk[1]",
+    "acceptance/test_raft_faults.py::Test*::test_follower",
+    "acceptance/test_raft_members.py::test_new_node_of_a_large_store",
+    "acceptance/test_raft_partitions.py::test_follower_cut_off",
     "acceptance/test_raft_partitions.py::test_leader_cut_off[*wards]",
     "acceptance/test_soak.py",
     "acceptance/test_state_machine.py::test_small_files_against_the_model[postgres]",
@@ -87,23 +94,28 @@ FULL_ONLY = (
     "client/test_interruptions.py::test_pipe[tls-",
     "client/test_large_uploads.py::test_other_content_of_the_same_time[tls-",
     "cluster/test_node.py::InMemoryTests",
+    "metadata/postgres/test_store.py::*::test_a_file_far_below",
     "metadata/raft/test_cluster_in_memory.py",
     "metadata/redis/test_trees.py::TreeTests::test_a_deep_tree_is_checked_in_little_memory",
 )
 """Variants of tests whose other variants are in the standard tier, and tests that mean nothing at a small scale."""
 
 SAMPLED = {
+    "acceptance/test_cluster_sharing.py::*[postgres": 2,
+    "acceptance/test_cluster_sharing.py::*[redis": 2,
+    "backends/s3/test_servers.py::GarageTests": 2,
     "backends/s3/test_servers.py::RcloneTests": 4,
     "backends/s3/test_servers.py::RestartingProxyTests": 4,
     "cluster/test_node.py::OverSocketsTests": 3,
     "metadata/raft/test_cluster.py": 8,
     "metadata/raft/test_shared_store.py::SharedReplicatedTests": 4,
+    "metadata/raft/test_store.py::OlderClusterTests": 2,
     "metadata/sqlite/test_store.py::SqliteOnDiskTests": 4,
     "metadata/test_instrumented.py::MeasuredContractTests": 8,
-    "simulation/test_seeds.py::test_seed[": 3,
+    "simulation/test_seeds.py::test_seed[": 6,
 }
 """
-Further seeds, and further bindings of a contract suite that already runs in full against the same implementation.
+Further seeds, and further bindings of a suite that already runs in full on another binding.
 The standard tier runs a fixed sample of one test in this many.
 """
 

@@ -20,13 +20,14 @@ from hypothesis.stateful import initialize, precondition, rule, run_state_machin
 
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.acceptance.test_ranges import parts_of
-from tests.acceptance.test_state_machine import IN_CI, FilesystemMachine
+from tests.acceptance.test_state_machine import FilesystemMachine
 from tests.support import tus
 from tests.support.cluster import KINDS, Cluster, SpreadClient, at_once, running_cluster
 from tests.support.http import Answer, Client
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
+from tests.tiers import sized
 
 RAFT = "raft"
 CONTENT = random.Random(4).randbytes(300_001)
@@ -629,10 +630,9 @@ def test_against_the_model(cluster: Cluster) -> None:
     """Whatever several users do, in any order, through any node, the API and a plain dict agree."""
     SpreadMachine.daemon = cluster
     bounded = settings(
-        max_examples=8,
+        max_examples=sized(4, 8),
         stateful_step_count=30,
         deadline=None,
-        derandomize=IN_CI,
         suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
     )
     run_state_machine_as_test(SpreadMachine, settings=bounded)

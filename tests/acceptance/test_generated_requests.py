@@ -11,6 +11,7 @@ import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS, StartDaemon
 from tests.support.examples import TIMES
+from tests.tiers import sized
 
 NOT_CHECKED = {
     "positive_data_acceptance": "what follows the description can be refused for what is there, or isn't",
@@ -51,7 +52,7 @@ def test_description_holds(start_daemon: StartDaemon) -> None:
         "--exclude-path": WEBSOCKETS,
         "--exclude-checks": ",".join(NOT_CHECKED),
         "--phases": "examples,coverage,fuzzing" + (",stateful" if TIMES else ""),
-        "--max-examples": str(5 * max(TIMES, 1)),
+        "--max-examples": str(sized(2, 5) * max(TIMES, 1)),
         "--seed": str(random.randrange(2**32) if TIMES else 1),
         "--request-timeout": "60",
         "--suppress-health-check": "all",

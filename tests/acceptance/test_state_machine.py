@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
 import secrets
 from collections.abc import Iterator
 from typing import Any, ClassVar, Protocol
@@ -18,7 +17,6 @@ from tests.support.daemon import Daemon
 from tests.support.http import Answer, Client, quoted
 from tests.support.model import Tree, joined
 
-IN_CI = bool(os.environ.get("CI"))
 USERS = ("alice", "bob", "carol")
 ADMINS = frozenset({"carol"})
 NAMES = ["a", "A", "b", "a.", "a b", "a0", "%", "_", "ä", "😀"]
@@ -255,7 +253,6 @@ def run_against(daemon: Daemon, examples: int) -> None:
         max_examples=examples,
         stateful_step_count=40,
         deadline=None,
-        derandomize=IN_CI,
         suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
     )
     run_state_machine_as_test(FilesystemMachine, settings=bounded)

@@ -40,6 +40,7 @@ from callfs.model import (
 from tests.contract.metadata_base import StoreTests
 from tests.contract.metadata_model import MetadataModel
 from tests.support.commands import Commands
+from tests.tiers import sized
 
 T = TypeVar("T")
 
@@ -331,7 +332,7 @@ class MachineContract(StoreTests):
             open_store = staticmethod(lambda: Deferred.fromCoroutine(self.open_store()))
 
         budget = settings(
-            max_examples=self.machine_examples,
+            max_examples=sized(self.machine_examples // 2, self.machine_examples),
             stateful_step_count=30,
             deadline=None,
             derandomize=True,
