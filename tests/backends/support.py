@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import tempfile
 from collections.abc import Callable
@@ -15,11 +14,6 @@ from twisted.trial.unittest import TestCase
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.runtime.failpoints import no_failpoint
 from tests.contract.backends import Instant
-
-
-def open_descriptors() -> int:
-    """How many file descriptors this process has open."""
-    return len(os.listdir("/proc/self/fd"))
 
 
 def new_folder(case: TestCase) -> Path:

@@ -18,8 +18,9 @@ from callfs.backends.interfaces import BlobMissing
 from callfs.errors import InsufficientStorage, InternalError, PayloadTooLarge
 from callfs.runtime.deferreds import returns_deferred
 from tests.backends.localfs.test_files import files
-from tests.backends.support import make_local, new_folder, open_descriptors
+from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, get, listed, new_id, put
+from tests.support.descriptors import open_descriptors
 from tests.support.logged import Log
 from tests.support.mounts import SmallDisk
 
@@ -59,7 +60,7 @@ class SmallDiskTests(TestCase):
         await self.assertFailure(write_until(backend, new_id(), 80 * MIB), InsufficientStorage)
         assert files(self.root) == [f"blobs/{kept[-2:]}/{kept}"]
         assert self.disk.free_bytes() > 60 * MIB
-        assert open_descriptors() == before
+        assert open_descriptors() <= before
         assert await get(backend, kept) == content(MIB)
 
     async def test_full_by_others(self) -> None:
@@ -267,7 +268,7 @@ class CallerGoesTests(TestCase):
         self.go_on.set()
         await ended
         assert files(self.root) == []
-        assert open_descriptors() == self.before
+        assert open_descriptors() <= self.before
 
     async def test_cancelled_write(self) -> None:
         """A write may be cancelled; the abort after it tidies up."""
@@ -291,7 +292,7 @@ class CallerGoesTests(TestCase):
         self.go_on.set()
         await self.backend.close()
         assert files(self.root) == []
-        assert open_descriptors() == self.before
+        assert open_descriptors() <= self.before
 
     async def test_cancelled_commit(self) -> None:
         """A commit that somebody cancels all the same is either done whole or not at all; here it is done."""

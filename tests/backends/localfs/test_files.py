@@ -13,8 +13,9 @@ from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import InternalError, PeerUnavailable
-from tests.backends.support import make_local, new_folder, open_descriptors
+from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, Instant, content, get, listed, new_id, put
+from tests.support.descriptors import open_descriptors
 from tests.support.mounts import SmallDisk
 
 
@@ -304,7 +305,7 @@ class DescriptorTests(TestCase):
                 await reader.read(0, 1)
                 reader.close()
                 await self.assertFailure(backend.open(new_id()), BlobMissing)
-            assert open_descriptors() == before
+            assert open_descriptors() <= before
 
     async def test_the_descriptor_outlives_reads_only(self) -> None:
         """A reader that is closed while threads read keeps its descriptor until the last has finished."""
@@ -316,7 +317,7 @@ class DescriptorTests(TestCase):
         reads = [reader.read(0, len(data)) for _ in range(8)]
         reader.close()
         assert await gatherResults(reads) == [data] * 8
-        assert open_descriptors() == before
+        assert open_descriptors() <= before
 
     async def test_cancelled_opens(self) -> None:
         """A file that is opened for somebody who has gone is closed again."""
@@ -328,7 +329,7 @@ class DescriptorTests(TestCase):
             opening.addErrback(lambda failure: None)
             opening.cancel()
         await backend.stat(blob_id)
-        assert open_descriptors() == before
+        assert open_descriptors() <= before
 
     async def test_cancelled_reads(self) -> None:
         """A read that is cancelled doesn't disturb the next, and the descriptor goes with the close."""
@@ -342,4 +343,4 @@ class DescriptorTests(TestCase):
             reading.cancel()
         assert await reader.read(0, len(data)) == data
         reader.close()
-        assert open_descriptors() == before
+        assert open_descriptors() <= before

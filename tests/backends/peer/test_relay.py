@@ -39,6 +39,7 @@ from tests.backends.peer.support import (
 from tests.backends.s3.support import wall_clock
 from tests.backends.support import make_local
 from tests.contract.backends import MIB, content, new_id, put
+from tests.support.descriptors import open_descriptors
 from tests.support.engine import Counts
 from tests.support.http import Wire
 from tests.support.memory_backend import MemoryBackend
@@ -65,11 +66,6 @@ def get(address: tuple[str, int], blob_id: str, more: str = "") -> Deferred[tupl
         return head, body
 
     return deferToThread(run)
-
-
-def descriptors() -> int:
-    """How many this process has."""
-    return len(os.listdir("/proc/self/fd"))
 
 
 class _Case(TestCase):
@@ -106,12 +102,12 @@ class RelayTests(_Case):
         """It arrives byte for byte, and nothing stays open behind it."""
         blob_id, address = await self.start()
         await get(address, blob_id)
-        before = descriptors()
+        before = len(open_descriptors())
         for _ in range(3):
             head, body = await get(address, blob_id)
             assert head.startswith(b"HTTP/1.1 200 ")
             assert body == DATA
-        while descriptors() > before:
+        while len(open_descriptors()) > before:
             await moment()
         assert self.observed.failures == []
 
@@ -155,7 +151,7 @@ class RelayTests(_Case):
     async def test_a_client_that_goes_away(self) -> None:
         """When the client goes in the middle, the transfer from the other node ends, too."""
         blob_id, address = await self.start()
-        before = descriptors()
+        before = len(open_descriptors())
         with socket.create_connection(address) as connection:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
             lines = f"Host: x\r\nAuthorization: {BEARER['Authorization']}\r\n"
@@ -164,7 +160,7 @@ class RelayTests(_Case):
             await moment(0.1)
         while len(self.holder.ended()) < 2 or not self.front.ended():
             await moment()
-        while descriptors() > before + 2:  # what is kept for the next request, at either end
+        while len(open_descriptors()) > before + 2:  # what is kept for the next request, at either end
             await moment()
 
     async def test_a_reader_alone(self) -> None:

@@ -13,6 +13,7 @@ from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
 from callfs.web.http.context import SiteSettings
 from callfs.web.messages import BlobBody, Request, Response
+from tests.support.descriptors import open_descriptors
 from tests.support.http import Answer, Wire
 from tests.support.site import KEY, SWIFT, FileReader, SiteCase, hello
 
@@ -181,7 +182,7 @@ class DownloadTests(BlobCase):
             return Response(body=FileReader(CONTENT).whole())
 
         await self.serve(behaviour, sendfile=self.sendfile)
-        before = -1
+        before = None
         for _ in range(5):
             await self.get("/v1/files/x")
             with Wire(self.address, receive_buffer_bytes=65536) as wire:
@@ -189,9 +190,9 @@ class DownloadTests(BlobCase):
                 await self.moment(0.05)
                 wire.reset()
             await self.settled()
-            now = len(os.listdir("/proc/self/fd"))
-            before = now if before < 0 else before
-        assert now == before
+            now = open_descriptors()
+            before = before or now
+        assert now <= before
 
 
 class CopiedDownloadTests(DownloadTests):

@@ -17,6 +17,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.runtime.tcp import bytes_acked
 from callfs.web.http.sendfile import FileFlow, Sender, StopReason, plain_tcp_socket, send_file
+from tests.support.descriptors import open_descriptors
 
 CONTENT = os.urandom(1 << 20) * 24
 
@@ -103,7 +104,7 @@ class SenderTests(TestCase):
     async def test_cancelled(self) -> None:
         """A cancelled sender stops, and its duplicates are closed."""
         await self.moment()  # a reactor that runs has descriptors of its own
-        before = len(os.listdir("/proc/self/fd"))
+        before = open_descriptors()
         sending = self.send(0, len(CONTENT))
         await self.until_waiting()
         sending.cancel()
@@ -113,7 +114,7 @@ class SenderTests(TestCase):
             pass
         else:
             raise AssertionError("it wasn't cancelled")
-        assert len(os.listdir("/proc/self/fd")) == before
+        assert open_descriptors() <= before
 
     async def test_connection_gone(self) -> None:
         """A connection that ends is an error of the connection."""
