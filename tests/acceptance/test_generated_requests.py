@@ -52,7 +52,7 @@ def test_description_holds(start_daemon: StartDaemon) -> None:
         "--exclude-path": WEBSOCKETS,
         "--exclude-checks": ",".join(NOT_CHECKED),
         "--phases": "examples,coverage,fuzzing" + (",stateful" if TIMES else ""),
-        "--max-examples": str(sized(2, 5) * max(TIMES, 1)),
+        "--max-examples": str(5 * TIMES if TIMES else sized(2, 5)),
         "--seed": str(random.randrange(2**32) if TIMES else 1),
         "--request-timeout": "60",
         "--suppress-health-check": "all",
