@@ -5,6 +5,7 @@ The REST API, with one resource class for each group of routes.
 - ``links/``: ``/v1/links`` and ``/download``
 - ``internal/``: ``/v1/internal``, for peers and node commands
 - ``system``: ``/health``, ``/metrics`` and ``/v1/openapi.json``
+- ``users``: ``/v1/whoami`` and ``/v1/users``
 - ``parameters``: parsers for query parameters and option headers
 - ``bodies``: JSON body decoding and rejection of unexpected bodies
 - ``responses``: helpers that build small responses
