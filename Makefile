@@ -22,8 +22,8 @@ help: ## list the targets
 run: $(VENV)/.run-installed ## install CallFS, start a development node and print a curl command
 	@exec $(BIN)/callfs serve $(DEV)
 
-# Three processes per core, because most integration tests wait for fsync, an election or a daemon.
-WORKERS ?= $(shell expr 3 '*' $$(nproc))
+# Two processes per core, because most integration tests wait for fsync, an election or a daemon.
+WORKERS ?= $(shell expr 2 '*' $$(nproc))
 PYTEST  := $(BIN)/python -m pytest --dist loadfile
 
 check: $(VENV)/.test-installed ## lint, types and the fast tests; needs no root privileges or servers
