@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -16,7 +17,7 @@ from callfs.daemon.http3 import alternative_service
 from callfs.daemon.links import link_resources
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
 from callfs.daemon.process import random_source, wall_clock
-from callfs.daemon.settings import encode_secrets, engine_settings, load_keys
+from callfs.daemon.settings import configured_users, encode_secrets, engine_settings, load_keys
 from callfs.daemon.shards import ShardServices, build_shard_services
 from callfs.daemon.storage import (
     LocalDisk,
@@ -39,7 +40,7 @@ from callfs.fs.settings import JanitorSettings
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.failpoints import Failpoint
-from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 from callfs.telemetry.metrics import Metrics
 from callfs.web.access.auth import PEPPER_BYTES, ApiKeys, Authenticator
 from callfs.web.access.cors import CorsPolicy
@@ -54,6 +55,7 @@ from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.internal.cluster import ClusterResource
 from callfs.web.resources.internal.nodes import NodeResource
+from callfs.web.resources.links.guard import LinkLimits
 from callfs.web.resources.system import (
     HealthResource,
     MetricsResource,
@@ -62,6 +64,7 @@ from callfs.web.resources.system import (
     Readiness,
     Render,
 )
+from callfs.web.resources.users import UserResource
 from callfs.web.routing import route_table
 from callfs.web.ui import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
@@ -175,10 +178,10 @@ def build(
     metrics = Metrics()
     metrics.build_info(__version__, instance_id)
     pools = Pools(
-        disk=ThreadPool(0, _DISK_THREADS, "callfs-disk"),
-        queries=ThreadPool(0, _QUERY_THREADS, "callfs-queries"),
-        sendfile=ThreadPool(0, _SENDFILE_THREADS, "callfs-sendfile"),
-        cluster=ThreadPool(0, _CLUSTER_THREADS, "callfs-cluster"),
+        disk=ResilientThreadPool(_DISK_THREADS, "callfs-disk"),
+        queries=ResilientThreadPool(_QUERY_THREADS, "callfs-queries"),
+        sendfile=ResilientThreadPool(_SENDFILE_THREADS, "callfs-sendfile"),
+        cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
     disk = build_local_disk(config, reactor, pools.disk, pools.queries, metrics, wall_clock, failpoint)
     on_bucket_recovered = processes.notifier("bucket_back", lambda: replicator.retry_now())
@@ -246,6 +249,7 @@ def build(
         token_bytes=random_source(),
         metrics=metrics,
         link_secrets=encode_secrets(config.auth.single_use_link_secret),
+        users=configured_users(config),
         peers=peer_clients.peers,
         on_garbage_queued=processes.notifier("garbage", janitor.kick),
         on_replication_queued=processes.notifier("replication", replicator.kick),
@@ -286,7 +290,7 @@ def build(
         peer_clients,
         tuple(backends),
         keys,
-        limits,
+        LinkLimits(limits.generate, limits.download, processes.limiter, time.monotonic, metrics),
         metrics,
         readiness,
         render,
@@ -355,7 +359,7 @@ def _resources(
     peer_clients: PeerClients,
     backends: tuple[str, ...],
     keys: ApiKeys,
-    limits: RateLimits,
+    link_limits: LinkLimits,
     metrics: Metrics,
     readiness: Readiness,
     render: Render,
@@ -371,8 +375,9 @@ def _resources(
         *upload_resources(config, filesystem, placements, peer_clients),
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),
-        *link_resources(config, filesystem, limits.generate, limits.download, metrics),
+        *link_resources(config, filesystem, link_limits, metrics),
         SessionResource(keys.sessions, wall_clock, base_path),
+        UserResource(filesystem.users.with_api_keys),
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(None if disk is None else disk.blobs, instance_id),

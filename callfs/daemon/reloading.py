@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from callfs.config.schema import Config
 from callfs.daemon.node import Node, site_settings
-from callfs.daemon.settings import encode_secrets, load_keys
+from callfs.daemon.settings import configured_users, encode_secrets, load_keys
 
 
 def apply_config(node: Node, config: Config) -> None:
     """Apply the keys, secrets, certificates, limits and log settings of this configuration."""
     load_keys(node.keys, config)
+    node.filesystem.replace_users(configured_users(config), clean_up=not node.processes.is_worker)
     node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)
     node.internal_secrets[:] = encode_secrets(config.auth.internal_proxy_secret)
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))

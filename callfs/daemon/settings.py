@@ -5,7 +5,8 @@ from __future__ import annotations
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.fs.settings import EngineSettings, ErasureSettings
-from callfs.web.access.auth import ApiKeys
+from callfs.model import ROOT_USER, Principal
+from callfs.web.access.auth import INTERNAL, ApiKeys
 
 
 def engine_settings(config: Config) -> EngineSettings:
@@ -36,6 +37,13 @@ def _erasure_settings(config: Config) -> ErasureSettings:
         automatic=erasure.automatic,
         min_file_size=erasure.min_file_size,
     )
+
+
+def configured_users(config: Config) -> list[Principal]:
+    """Return every user who can authenticate."""
+    auth = config.auth
+    users = [Principal(user, user == ROOT_USER or user in auth.admins) for user in auth.keys_by_user()]
+    return [*users, INTERNAL] if auth.internal_proxy_secret else users
 
 
 def load_keys(keys: ApiKeys, config: Config) -> None:

@@ -7,7 +7,10 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``types``: its arguments and results
 - ``context``, ``settings``: the dependencies and settings of every operation
 - ``namespace``: directories, listings, removal, moves and locks
+- ``replace``: replaces files and keeps their mode, owner and links
+- ``users``: the configured users
 - ``tree_walk``: traverses trees of any depth
+- ``tree_reader``: reads a tree's files while other clients change it
 - ``content/``: reads and writes file content
 - ``placement/``: placement of content, and relocation to another backend or node
 - ``copies/``: server-side copies

@@ -19,6 +19,7 @@ from callfs.fs.erasure.damage_reports import DamageReports
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.placement.rules import backend_of
 from callfs.fs.settings import EngineSettings
+from callfs.fs.users import Users
 from callfs.ids import TokenBytes, new_inode_id, new_inode_ids
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.metadata.interfaces import IMetadataStore
@@ -158,11 +159,13 @@ class FileContext(StorageContext):
     """
     The dependencies of every file operation.
 
+    :param users: the users on whose behalf links and unfinished uploads exist.
     :param on_garbage_queued: called when a command may have queued garbage for this node.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
     """
 
     locks: ILockService
+    users: Users = field(default_factory=Users)
     on_garbage_queued: Callable[[], None]
     has_inline_space: Callable[[], bool] = always_true
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from twisted.internet.defer import Deferred, DeferredSemaphore, fail, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -25,9 +25,12 @@ from callfs.fs.maintenance.drain import DrainProgress
 from callfs.fs.maintenance.replication import ReplicaScan
 from callfs.fs.maintenance.shard_scan import ShardScan
 from callfs.fs.placement import drain_state
+from callfs.fs.replace import Replacements
 from callfs.fs.settings import EngineSettings
+from callfs.fs.tree_reader import TreeReader
 from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, MoveRequest, OpenFile, Page, Upload
 from callfs.fs.uploads.unfinished import UnfinishedUploads
+from callfs.fs.users import Users
 from callfs.ids import TokenBytes
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import Locked, WriteLock, Written
@@ -89,6 +92,7 @@ class Filesystem:
     :param clock: the clock used for timeouts.
     :param token_bytes: the source of randomness for IDs and tokens.
     :param link_secrets: the link secrets. The first signs new links, and all are accepted for verification.
+    :param users: the configured users. Only their links work and only their unfinished uploads are kept.
     :param peers: the other nodes, or ``None`` for a standalone node.
     :param on_garbage_queued: called when a command may have queued garbage. Normally the janitor's ``kick``.
     :param on_replication_queued: called when a command may have queued a replica. Normally the replicator's
@@ -103,6 +107,7 @@ class Filesystem:
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
     :ivar copies: the factory of temporary directories for copies in progress.
+    :ivar replacements: the writes, moves and copies that keep the identity of the file that they replace.
     """
 
     def __init__(
@@ -117,6 +122,7 @@ class Filesystem:
         token_bytes: TokenBytes,
         metrics: Metrics,
         link_secrets: Sequence[bytes],
+        users: Iterable[Principal] = (),
         peers: IPeers | None = None,
         on_garbage_queued: Callable[[], None] = do_nothing,
         on_replication_queued: Callable[[], None] = do_nothing,
@@ -133,6 +139,7 @@ class Filesystem:
             backends=backends,
             peers=peers or NoPeers(settings.instance_id),
             locks=locks,
+            users=Users(users),
             settings=settings,
             now=now,
             clock=clock,
@@ -145,9 +152,11 @@ class Filesystem:
             jobs=jobs or SynchronousRunner(),
             s3_upload_slots=s3_upload_slots or DeferredSemaphore(MAX_S3_CODED_UPLOADS),
         )
+        self.users = self._context.users
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
         self.links = SharedLinks(self._context, tokens)
         self.copies = UnfinishedCopies(self._context)
+        self.replacements = Replacements(self._context)
 
     async def wait_for_background_tasks(self) -> None:
         """
@@ -165,6 +174,18 @@ class Filesystem:
             Links signed with any other secret become unknown.
         """
         self._tokens.replace_secrets(link_secrets)
+
+    def replace_users(self, users: Iterable[Principal], clean_up: bool) -> None:
+        """
+        Replace the configured users. The links of a removed user stop working immediately.
+
+        :param clean_up: whether to also revoke those links and delete the user's unfinished uploads, so that a new
+            user with the same ID does not inherit them. One process per node does this.
+        """
+        removed = self.users.replace(users)
+        if removed and clean_up:
+            self.uploads.remove_expired_soon()
+            self._context.background.shield(self.links.revoke_all(removed))
 
     async def api_endpoint(self, instance_id: str) -> str | None:
         """
@@ -232,7 +253,7 @@ class Filesystem:
         """
         Copy a file's content and content type to a new file, on the server.
 
-        If the source's own mode denies other users read access, so does the copy's.
+        If other users cannot read the source, because of its mode or an ancestor's, they cannot read the copy.
 
         :param replace: whether to overwrite an existing file, as :meth:`put_file` does. That file keeps its mode.
         :param coding: the erasure coding options for a new file. See :class:`Upload`.
@@ -290,6 +311,10 @@ class Filesystem:
         :raises callfs.errors.NotADirectory: the path is a file.
         """
         return await namespace.list_page(self._context, principal, path, recursive, max_depth, after, limit)
+
+    def read_tree(self, principal: Principal, path: str) -> TreeReader:
+        """Return an iterator over a directory and its descendants. It raises the errors of :meth:`list_page`."""
+        return TreeReader(self._context, principal, path)
 
     async def lock(
         self,

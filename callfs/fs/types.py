@@ -9,7 +9,7 @@ import msgspec
 
 from callfs.backends.interfaces import IBlobReader
 from callfs.metadata.commands import AttributeChanges
-from callfs.model import NO_PRECONDITIONS, Inode, Link, Preconditions
+from callfs.model import NO_PRECONDITIONS, Inode, Link, Preconditions, Principal
 
 
 @dataclass(frozen=True)
@@ -53,6 +53,7 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     :param backend: the backend for a new file, or ``None`` for the configured default.
     :param mode: the mode of a new file, or ``None`` for the default.
     :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
+    :param stores_checksums: whether to compute and store the checksums of :mod:`callfs.fs.content.checksums`.
     """
 
     body: bytes | AsyncIterator[bytes]
@@ -65,6 +66,7 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     backend: str | None = None
     coding: Coding | None = None
     mode: int | None = None
+    stores_checksums: bool = False
 
     @property
     def requests_coding(self) -> bool:
@@ -138,8 +140,10 @@ class FoundLink:
 
     :param inode: the link's target, with its current path.
     :param random: the random part of the link's token.
+    :param creator: the principal whose permissions apply to requests through the link.
     """
 
     link: Link
     inode: Inode
     random: bytes
+    creator: Principal

@@ -16,6 +16,9 @@ from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Rep
 
 R = TypeVar("R")
 
+ANY_CREATOR = ""
+"""Selects the links of all users in :meth:`IMetadataStore.list_links`."""
+
 
 class StoreStatistics(msgspec.Struct, frozen=True):
     """
@@ -192,6 +195,7 @@ class IMetadataStore(Interface):
         """
         Return a page of a user's links, sorted by expiry.
 
+        :param created_by: the user, or :data:`ANY_CREATOR`.
         :param after: the expiry and token hash of the last link on the previous page.
         """
 

@@ -7,6 +7,7 @@ from typing import Any
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked
 from callfs.metadata.commands import ClaimLink, RevokeLink, SettleClaim
 from callfs.metadata.export.format import LinkRecord, Record
+from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkKind, LinkTerms, Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR
@@ -138,7 +139,9 @@ class LinkTermsContract(StoreTests):
         inode = (await self.apply(self.make.create("/f"))).inode
         ends = [self.make.now + HOUR + number // 2 for number in range(7)]
         made = [await self.apply(self.make.issue_link(inode, expires_at=end)) for end in ends]
-        await self.apply(self.make.issue_link(inode, "bob"))
+        other = await self.apply(self.make.issue_link(inode, "bob"))
+        everyone = sorted([*made, other], key=lambda link: (link.expires_at, link.token_hash))
+        assert await self.store.list_links(ANY_CREATOR) == everyone
         expected = sorted(made, key=lambda link: (link.expires_at, link.token_hash))
         assert await self.store.list_links("alice") == expected
         found: list[Link] = []

@@ -36,6 +36,7 @@ NODE = "node-1"
 ALICE = Principal("alice")
 BOB = Principal("bob")
 ADMIN = Principal("root", is_admin=True)
+USERS = (ALICE, BOB, ADMIN, Principal("carol", is_admin=True))
 START_AT = 1_700_000_000_000_000
 SECOND = 1_000_000
 HOUR_SECONDS = 3600.0
@@ -510,6 +511,7 @@ class EngineCase(TestCase):
             "token_bytes": secrets.token_bytes,
             "metrics": self.metrics,
             "link_secrets": (b"a secret of the links",),
+            "users": USERS,
             "on_garbage_queued": self._kicked,
             "failpoint": self._reached,
         }

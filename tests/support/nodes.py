@@ -26,7 +26,7 @@ from callfs.fs.maintenance.replication import Replicator
 from callfs.fs.settings import EngineSettings
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
-from tests.support.engine import ALICE, NODE, Counts, EngineCase, SteppedBackend, read_all, upload
+from tests.support.engine import ALICE, NODE, USERS, Counts, EngineCase, SteppedBackend, read_all, upload
 from tests.support.memory_backend import MemoryBackend
 
 SECOND = "node-2"
@@ -215,6 +215,7 @@ class NodesCase(EngineCase):
             "metrics": self.counts[name],
             "locks": self.locks,
             "link_secrets": (b"a secret of the links",),
+            "users": USERS,
             "on_garbage_queued": self._kicked,
             "on_replication_queued": self._ordered,
         }

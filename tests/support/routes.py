@@ -22,6 +22,7 @@ from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.links.download import DownloadResource
+from callfs.web.resources.links.guard import LinkLimits
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.system import HealthResource, MetricsResource
@@ -123,6 +124,7 @@ class RouteCase(EngineCase):
         self.parts: dict[str, dict[str, object]] = {"metadata_store": {"ok": True}}
         self.generate_limit = RateLimiter(100, 1)
         self.download_limit = RateLimiter(10, 5)
+        limits = LinkLimits(self.generate_limit, self.download_limit, RateLimiter, self.clock.seconds, self.counted)
         self.application = Application(
             [
                 FileResource(
@@ -136,21 +138,17 @@ class RouteCase(EngineCase):
                 LinkResource(
                     self.filesystem,
                     external_url="https://files.example/",
-                    limit=self.generate_limit,
-                    seconds=self.clock.seconds,
+                    limits=limits,
                     metrics=self.counted,
                 ),
                 DownloadResource(
                     self.filesystem,
-                    instance_id=NODE,
-                    limit=self.download_limit,
-                    seconds=self.clock.seconds,
+                    limits=limits,
                     metrics=self.counted,
                 ),
                 LinkUploadResource(
                     self.filesystem,
-                    limit=self.download_limit,
-                    seconds=self.clock.seconds,
+                    limits=limits,
                     metrics=self.counted,
                     max_upload_bytes=MAX_UPLOAD_BYTES,
                 ),

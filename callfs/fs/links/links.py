@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from callfs.backends.interfaces import ILazyReader
-from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed
+from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.content.read import MAX_LOOKUP_ATTEMPTS, open_with_retry, require_blob, stat
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_hash
@@ -13,9 +13,9 @@ from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import ConsumeLink, IssueLink
 from callfs.metadata.interfaces import StoredFile
-from callfs.model import DEFAULT_LINK_TERMS, ROOT_USER, Inode, Link, LinkKind, LinkTerms, Principal
+from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import ELLIPSIS
-from callfs.permissions import may_read, owns, visible
+from callfs.permissions import may_read
 from callfs.runtime.deferreds import returns_deferred
 
 MIN_EXPIRY_SECONDS = 1
@@ -35,6 +35,12 @@ async def issue(
     inode = await stat(context, principal, path)
     if terms.kind is LinkKind.FILE:
         require_blob(inode)
+    if terms.kind is LinkKind.UPLOAD and await as_seen_by(context, Principal(principal.user), inode) is None:
+        raise PermissionDenied(
+            f"{path} is private to another user, and upload links do not have administrator permissions; ask the "
+            "owner to create the link"
+        )
+    # Only older versions read this term, instead of looking up the creator's current role.
     if principal.is_admin and context.metadata.supports_link_terms and inode.owner != principal.user:
         terms = msgspec.structs.replace(terms, as_admin=True)
     random = tokens.new_random(context.token_bytes)
@@ -67,27 +73,28 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
         raise LinkUsed("the link has been used")
-    await _check_readable(context, link, inode)
-    return FoundLink(link, inode, random)
+    creator = context.users.get(link.created_by)
+    if creator is not None and link.terms.kind is LinkKind.UPLOAD:
+        creator = Principal(creator.user)  # anonymous uploads never use administrator permissions
+    readable = None if creator is None else await as_seen_by(context, creator, inode)
+    if creator is None or readable is None:
+        raise LinkNotFound(NOT_FOUND)
+    return FoundLink(link, readable, random, creator)
 
 
-async def _check_readable(context: FileContext, link: Link, inode: Inode) -> None:
-    """
-    Check that the link's creator can still read the file, because its owner cannot revoke another user's link.
-
-    Directory links need no such check, because their contents are read with the creator's permissions.
-    """
-    creator = Principal(link.created_by, link.terms.as_admin or link.created_by == ROOT_USER)
-    if link.terms.kind is not LinkKind.FILE or not context.metadata.enforces_mode or owns(creator, inode.owner):
-        return
+async def as_seen_by(context: FileContext, principal: Principal, inode: Inode) -> Inode | None:
+    """Return the inode with its current path, or ``None`` if the principal cannot read it or reach it."""
+    if principal.is_admin or not context.metadata.enforces_mode:
+        return inode
+    found: Inode | None = inode
     for _ in range(MAX_LOOKUP_ATTEMPTS):
-        chain = await context.metadata.get_chain(inode.path)
-        if chain[-1].id == inode.id:
-            if visible(creator, chain)[-1] is chain[-1] and may_read(creator, chain[-1]):
-                return
+        if found is None or found.path.startswith(ELLIPSIS):
             break
-        inode = await _link_target(context, link)  # it was renamed between the two lookups
-    raise LinkNotFound(NOT_FOUND)
+        chain = await context.metadata.get_chain(found.path)
+        if chain[-1].id == inode.id:
+            return chain[-1] if all(may_read(principal, each) for each in chain) else None
+        found = await context.metadata.get_by_id(inode.id)  # it was renamed between the two lookups
+    return None
 
 
 async def _link_target(context: FileContext, link: Link) -> Inode:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
 
 import msgspec
+from twisted.internet.defer import DeferredLock
+from twisted.logger import Logger
 
 from callfs.backends.interfaces import ILazyReader
-from callfs.errors import LinkNotFound, LinkUsed, ServiceUnavailable
+from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.links import links, passwords
 from callfs.fs.links.tokens import LinkTokens, parse_token, token_hash
@@ -15,10 +18,26 @@ from callfs.fs.links.use import LinkUse
 from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
-from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkTerms, Principal
+from callfs.metadata.interfaces import ANY_CREATOR
+from callfs.model import DEFAULT_LINK_TERMS, InodeType, Link, LinkTerms, Principal
+from callfs.runtime.deferreds import returns_deferred
 
 PAGE_SIZE = 1000
 _UPGRADE_REQUIRED = "this feature is unavailable until all nodes run the same version of CallFS"
+
+_log = Logger()
+
+
+class ListedLink(msgspec.Struct, frozen=True):
+    """
+    A link in a listing.
+
+    :param path: the path of the target, or ``None`` if the caller can no longer read it.
+    """
+
+    link: Link
+    type: InodeType
+    path: str | None
 
 
 class SharedLinks:
@@ -31,6 +50,8 @@ class SharedLinks:
     def __init__(self, context: FileContext, tokens: LinkTokens) -> None:
         self._context = context
         self._tokens = tokens
+        # Hash one password at a time, so that the other threads stay free for disk I/O.
+        self._hashing = DeferredLock()
 
     @property
     def counts_uses(self) -> bool:
@@ -57,7 +78,7 @@ class SharedLinks:
         context = self._context
         if password is not None:
             salt = passwords.new_salt(context.token_bytes)
-            password_hash = await context.jobs.run(passwords.hash_password, password, salt)
+            password_hash = await self._hashing.run(context.jobs.run, passwords.hash_password, password, salt)
             terms = msgspec.structs.replace(terms, password=password_hash)
         if terms != DEFAULT_LINK_TERMS and not self.counts_uses:
             raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
@@ -67,7 +88,8 @@ class SharedLinks:
         """
         Find a link without consuming it.
 
-        :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its file no longer exists.
+        :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its creator no longer exists or can
+            no longer read its target.
         :raises callfs.errors.LinkExpired: the link has expired.
         :raises callfs.errors.LinkUsed: the link has been redeemed.
         """
@@ -76,8 +98,8 @@ class SharedLinks:
     async def accepts_password(self, found: FoundLink, password: str) -> bool:
         """Return whether the password is correct, or the link has none."""
         password_hash = found.link.terms.password
-        return password_hash is None or await self._context.jobs.run(
-            passwords.verify_password, password, password_hash
+        return password_hash is None or await self._hashing.run(
+            self._context.jobs.run, passwords.verify_password, password, password_hash
         )
 
     def unlock_token(self, found: FoundLink) -> str:
@@ -130,40 +152,77 @@ class SharedLinks:
         context.metrics.file_operation("read", backend_type(opened.inode))
         return opened, use
 
-    async def list_for_user(self, user: str) -> Sequence[tuple[Link, Inode]]:
-        """Return a user's usable links with their targets, ordered by expiry."""
-        found: list[tuple[Link, Inode]] = []
-        metadata, now = self._context.metadata, self._context.now()
-        after = (now, b"")
+    async def usable_links(
+        self, principal: Principal, of_everyone: bool = False, after: tuple[int, bytes] = (0, b"")
+    ) -> AsyncIterator[ListedLink]:
+        """
+        Yield the principal's links that are neither used up nor expired, ordered by expiry.
+
+        :param of_everyone: whether to yield the links of all users.
+        :param after: the expiry and token hash of the last link on the previous page.
+        :raises callfs.errors.PermissionDenied: ``of_everyone`` is set and the principal is not an administrator.
+        """
+        if of_everyone and not principal.is_admin:
+            raise PermissionDenied("only administrators can list the links of all users")
+        context = self._context
+        async for link in self._stored(ANY_CREATOR if of_everyone else principal.user, after):
+            inode = None if link.used_at is not None else await context.metadata.get_by_id(link.inode_id)
+            if inode is not None:
+                readable = await links.as_seen_by(context, principal, inode)
+                yield ListedLink(link, inode.type, None if readable is None else readable.path)
+
+    async def _stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
+        after = max(after, (self._context.now(), b""))
         while True:
-            page = await metadata.list_links(user, after, PAGE_SIZE)
+            page = await self._context.metadata.list_links(user, after, PAGE_SIZE)
             for link in page:
-                inode = None if link.used_at is not None else await metadata.get_by_id(link.inode_id)
-                if inode is not None:
-                    found.append((link, inode))
+                yield link
             if len(page) < PAGE_SIZE:
-                return found
+                return
             after = page[-1].expires_at, page[-1].token_hash
 
-    async def revoke(self, principal: Principal, link_id: str) -> str | None:
+    @returns_deferred
+    async def revoke_all(self, users: Iterable[str]) -> None:
+        """Revoke every link of these users. A failure is only logged."""
+        for user in users:
+            try:
+                async for link in self._stored(user):
+                    with suppress(LinkNotFound):  # another node was faster
+                        await self.revoke(Principal(user), link_id(link))
+            except CallFSError as error:
+                _log.warn(
+                    "the links of the removed user {user} could not be revoked: {reason}. They do not work, but "
+                    "will again if the user is added back before they expire",
+                    event="links_not_revoked",
+                    user=user,
+                    reason=error.message,
+                )
+
+    async def revoke(self, principal: Principal, link_id: str) -> None:
         """
         Revoke a link.
 
         :param link_id: the ID returned by :func:`link_id`.
-        :return: the path of the link's target, if it still exists.
         :raises callfs.errors.LinkNotFound: the user has no link with this ID.
         """
         if not self.counts_uses:
             raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
-        try:
-            token_hash = bytes.fromhex(link_id)
-        except ValueError:
-            raise LinkNotFound("you have no link with this ID") from None
+        command = RevokeLink(at=self._context.now(), principal=principal, token_hash=_token_hash_of(link_id))
+        await self._context.metadata.apply(command)
+
+    async def path_for_log(self, link_id: str) -> str | None:
+        """Return the path of a link's target, if both exist. No permissions are checked."""
         metadata = self._context.metadata
-        link = await metadata.get_link(token_hash)
+        link = await metadata.get_link(_token_hash_of(link_id))
         inode = None if link is None else await metadata.get_by_id(link.inode_id)
-        await metadata.apply(RevokeLink(at=self._context.now(), principal=principal, token_hash=token_hash))
         return None if inode is None else inode.path
+
+
+def _token_hash_of(link_id: str) -> bytes:
+    try:
+        return bytes.fromhex(link_id)
+    except ValueError:
+        raise LinkNotFound("you have no link with this ID") from None
 
 
 def link_id(link: Link) -> str:

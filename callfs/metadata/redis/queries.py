@@ -121,9 +121,10 @@ class RedisQueries:
     async def list_links(self, created_by: str, after: tuple[int, bytes], limit: int) -> Sequence[Link]:
         """Return a page of a user's links."""
         found: list[Link] = []
-        position = b"0"
+        position = b"start"
         while position and len(found) < limit:
-            position, *parts = decode_reply(await self._run_script(POINT, "links_of", created_by, position))
+            reply = await self._run_script(POINT, "links_of", created_by, after[0], position)
+            position, *parts = decode_reply(reply)
             links = (link_from(key, record) for key, record in zip(parts[::2], parts[1::2], strict=True))
             found += [link for link in links if (link.expires_at, link.token_hash) > after]
         return found[:limit]

@@ -15,7 +15,7 @@ from collections.abc import Callable
 LINK = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
     WHERE token_hash = ?"""
 LINKS_OF = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
-    WHERE created_by = ? AND (expires_at, token_hash) > (?, ?) ORDER BY expires_at, token_hash LIMIT ?"""
+    WHERE ? IN ('', created_by) AND (expires_at, token_hash) > (?, ?) ORDER BY expires_at, token_hash LIMIT ?"""
 CONDEMNED = """SELECT blob_id FROM condemned
     WHERE blob_id > ? AND condemned_at < ? ORDER BY blob_id LIMIT ?"""
 INSTANCES = "SELECT id, root_id, api_endpoint, last_seen_at FROM instances ORDER BY id"

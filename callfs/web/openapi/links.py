@@ -22,7 +22,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Create a link that works without credentials",
         description="By default, the link allows one download of a file.",
         results={"201": ("The link. Location is the URL for revoking it with DELETE.", json_content(ref("Link")))},
-        errors=("400", "404", "429"),
+        errors=("400", "403", "404", "429"),
         body=json_body(ref("LinkOrder"), "At most 4 KiB."),
     ),
     (_LINKS, "GET"): Operation(
@@ -30,12 +30,13 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         tag="links",
         summary="List the caller's links that can still be used",
         results={"200": ("The links, sorted by expiry time.", json_content(ref("OwnLinks")))},
+        errors=("400", "403"),
     ),
     (_LINK, "DELETE"): Operation(
         id="revokeLink",
         tag="links",
         summary="Revoke a link",
-        description="Transfers in progress are allowed to finish.",
+        description="Administrators can revoke any user's link. Transfers in progress are allowed to finish.",
         results={"204": ("The link was revoked.", {})},
         errors=("404",),
         path_description="The ID of the link, as returned by GET /v1/links.",

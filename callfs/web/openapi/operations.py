@@ -192,6 +192,13 @@ _APPEND_HEADERS = (
 )
 
 UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
+    (_UPLOADS, "GET"): Operation(
+        id="listUploads",
+        tag="uploads",
+        summary="List the caller's unfinished uploads on this node",
+        results={"200": ("The uploads, oldest first.", json_content(ref("Uploads")))},
+        errors=("400", "403"),
+    ),
     (_UPLOADS, "POST"): Operation(
         id="beginUpload",
         tag="uploads",
@@ -273,6 +280,19 @@ def _get_and_head(pattern: str, get: Operation, head_id: str) -> dict[tuple[str,
 
 
 SYSTEM_OPERATIONS: dict[tuple[str, str], Operation] = {
+    ("/v1/whoami", "GET"): Operation(
+        id="whoami",
+        tag="system",
+        summary="Get the user that the API key belongs to",
+        results={"200": ("The user.", json_content(ref("User")))},
+    ),
+    ("/v1/users", "GET"): Operation(
+        id="listUsers",
+        tag="system",
+        summary="List the users that have an API key, for administrators only",
+        results={"200": ("The users, sorted by ID.", json_content(ref("Users")))},
+        errors=("403",),
+    ),
     **_get_and_head(
         "/health",
         Operation(

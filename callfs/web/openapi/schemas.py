@@ -119,11 +119,15 @@ SCHEMAS: dict[str, Schema] = {
         ("path", "expiry_seconds"),
         additionalProperties=False,
     ),
-    "OwnLinks": object_schema({"links": {"type": "array", "items": ref("OwnLink")}}),
+    "OwnLinks": object_schema(
+        {"links": {"type": "array", "items": ref("OwnLink")}, "next_cursor": text("Present if there are more.")},
+        required=("links",),
+    ),
     "OwnLink": object_schema(
         {
             "id": text("Identifies the link for DELETE. It does not grant access to the link."),
-            "path": text("The current path of the target."),
+            "path": _or_null(text("The current path of the target, or null if the caller cannot read it.")),
+            "created_by": text(),
             "type": text(enum=["file", "directory"]),
             "kind": text(enum=_LINK_KINDS),
             "created_at": _TIME,
@@ -134,6 +138,19 @@ SCHEMAS: dict[str, Schema] = {
         }
     ),
     "Link": object_schema({"url": text(format="uri"), "token": text(), "expires": _TIME, "expires_at": _TIME}),
+    "Uploads": object_schema({"uploads": {"type": "array", "items": ref("Upload")}}),
+    "Upload": object_schema(
+        {
+            "id": text("The last segment of the upload's URL."),
+            "path": _or_null(text("The path of the file, or null for a partial upload.")),
+            "user": text(),
+            "offset": integer("The number of bytes received."),
+            "length": _or_null(integer("The total size in bytes, or null if it is not declared yet.")),
+            "expires": _TIME,
+        }
+    ),
+    "User": object_schema({"user": text(), "is_admin": boolean()}),
+    "Users": object_schema({"users": {"type": "array", "items": ref("User")}}),
     "Health": object_schema({"status": text(const="ok")}),
     "Readiness": object_schema(
         {

@@ -6,9 +6,15 @@ import io
 from urllib.parse import quote, urlencode
 from zipfile import ZipFile
 
+from twisted.trial.unittest import TestCase
+
 from callfs.errors import PeerUnavailable
+from callfs.fs.links import passwords, shared
+from callfs.model import Principal
 from callfs.web.messages import Policy
-from tests.support.engine import ALICE, BOB, outcome
+from callfs.web.resources.links import resource
+from callfs.web.resources.links.guard import HASH_BURST
+from tests.support.engine import ADMIN, ALICE, BOB, outcome
 from tests.support.routes import Answer, RouteCase
 
 HTML = {"Accept": "text/html,application/xhtml+xml;q=0.9,*/*;q=0.8"}
@@ -21,11 +27,11 @@ class TransferCase(RouteCase):
         await super().setUp()
         await self.upload("/d/a <b>.txt", b"content")
 
-    async def token(self, path: str = "/d/a <b>.txt", **terms: object) -> str:
+    async def token(self, path: str = "/d/a <b>.txt", principal: Principal = ALICE, **terms: object) -> str:
         """A new link's token."""
         await self.advance(1)
         order = {"path": path, "expiry_seconds": 3600, **terms}
-        answer = await self.send("POST", "/v1/links/generate", order)
+        answer = await self.send("POST", "/v1/links/generate", order, principal=principal)
         assert answer.status == 201, answer.body
         return str(answer.json()["token"])
 
@@ -283,3 +289,127 @@ class TestOwnLinks(TransferCase):
             await self.advance(1)
             answer = await self.send("POST", "/v1/links/generate", {"expiry_seconds": 60, **order})
             assert answer.status == 400, order
+
+
+class TestCreatorPermissions(TransferCase):
+    async def make_secret(self):
+        await self.send("PUT", "/v1/files/secret/plans", b"x", principal=BOB)
+        await self.send("PATCH", "/v1/files/secret/", {"mode": "0700"}, principal=BOB)
+
+    async def test_links_end_with_their_user(self):
+        tokens = [await self.token(), await self.token("/", kind="download"), await self.token("/d", kind="upload")]
+        other = await self.token(principal=BOB)
+        self.filesystem.replace_users([BOB], clean_up=False)
+        assert [(await self.fetch(token, **HTML)).status for token in tokens] == [404] * 3
+        assert (await self.send("PUT", f"/download/{tokens[2]}/new", b"x")).status == 404
+        assert (await self.fetch(other)).status == 200
+
+    async def test_a_new_user_with_the_same_id_inherits_no_links(self):
+        token, other = await self.token(), await self.token(principal=BOB)
+        self.filesystem.replace_users([BOB], clean_up=True)
+        await self.filesystem.wait_for_background_tasks()
+        self.filesystem.replace_users([ALICE, BOB], clean_up=True)
+        assert [(await self.fetch(each)).status for each in (token, other)] == [404, 200]
+
+    async def test_a_demoted_administrator(self):
+        await self.make_secret()
+        carol = Principal("carol", is_admin=True)
+        file, tree = await self.token("/secret/plans", carol), await self.token("/", carol, kind="download")
+        assert "secret/plans" in ZipFile(io.BytesIO((await self.fetch(tree, taken=False)).body)).namelist()
+        self.filesystem.replace_users([Principal("carol")], clean_up=True)
+        assert (await self.fetch(file)).status == 404
+        assert "secret/plans" not in ZipFile(io.BytesIO((await self.fetch(tree)).body)).namelist()
+
+    async def test_target_moved_into_a_private_directory(self):
+        """The creator still owns it, but can no longer reach it."""
+        await self.make_secret()
+        await self.upload("/d/box/x")
+        tokens = [await self.token(), await self.token("/d/box", kind="download")]
+        tokens.append(await self.token("/d/box", kind="upload"))
+        assert (await self.patch("/d", {"destination": "/secret/d"}, principal=ADMIN)).status == 200
+        assert [(await self.fetch(token, **HTML)).status for token in tokens] == [404] * 3
+        listed = (await self.send("GET", "/v1/links")).json()["links"]
+        assert [link["path"] for link in listed] == [None] * 3
+        assert (await self.send("DELETE", f"/v1/links/{listed[0]['id']}")).status == 204
+
+    async def test_upload_links_never_have_administrator_permissions(self):
+        await self.make_secret()
+        order = {"path": "/secret", "expiry_seconds": 60, "kind": "upload"}
+        assert (await self.send("POST", "/v1/links/generate", order, principal=ADMIN)).status == 403
+        for creator in (ADMIN, ALICE):
+            token = await self.token("/", creator, kind="upload")
+            for name in ("secret/new", "secret/plans", "secret/plans?rename=true"):
+                assert (await self.send("PUT", f"/download/{token}/{name}", b"x")).status == 403
+
+    async def test_recipients_learn_nothing_about_the_storage(self):
+        token = await self.token()
+        for method in ("HEAD", "GET"):
+            headers = (await self.send(method, f"/download/{token}")).headers
+            own = {name for name in headers if name.startswith("X-CallFS-")}
+            assert own == {"X-CallFS-Type", "X-CallFS-Size", "X-CallFS-MTime"}
+
+    async def test_server_errors_name_no_path_or_node(self):
+        file, tree = await self.token(), await self.token("/d", kind="download")
+        inbox = await self.token("/d", kind="upload")
+        self.backend.steps.fail("open", *[PeerUnavailable("node-7 is down")] * 9)
+        self.backend.steps.fail("commit", PeerUnavailable("node-7 is down"))
+        for answer in (await self.fetch(file), await self.send("PUT", f"/download/{inbox}/new", b"x")):
+            assert (answer.status, answer.json()["message"]) == (
+                503,
+                "the server cannot handle this link right now",
+            )
+        assert (await outcome(self.fetch(tree))).message == "the server cannot handle this link right now"
+
+
+class TestListing(TransferCase):
+    async def test_administrators_list_and_revoke_all_links(self):
+        token, _ = await self.token(), await self.token(principal=BOB)
+        assert (await self.send("GET", "/v1/links?all=true")).status == 403
+        assert (await self.send("GET", "/v1/links", principal=ADMIN)).json() == {"links": []}
+        links = (await self.send("GET", "/v1/links?all=true", principal=ADMIN)).json()["links"]
+        assert [link["created_by"] for link in links] == ["alice", "bob"]
+        assert (await self.send("DELETE", f"/v1/links/{links[0]['id']}", principal=ADMIN)).status == 204
+        assert (await self.fetch(token)).status == 404
+
+    async def test_pages(self):
+        """Without a limit, the list is complete, even if it spans several chunks and several reads of the store."""
+        self.patch_module(shared, PAGE_SIZE=4)
+        self.patch_module(resource, _CHUNK_BYTES=1000)
+        for _ in range(9):
+            await self.token()
+        everything = (await self.send("GET", "/v1/links")).json()
+        assert (list(everything), len(everything["links"])) == (["links"], 9)
+        pages, query = [], ""
+        while query is not None:
+            page = (await self.send("GET", f"/v1/links?limit=3{query}")).json()
+            pages.append(page["links"])
+            query = f"&cursor={page['next_cursor']}" if "next_cursor" in page else None
+        assert pages == [everything["links"][start : start + 3] for start in (0, 3, 6)]
+        for query in ("limit=0", "cursor=abcdefghijklmnop", "all=maybe"):
+            assert (await self.send("GET", f"/v1/links?{query}")).status == 400
+
+    def patch_module(self, module, **values):
+        for name, value in values.items():
+            TestCase.patch(self, module, name, value)
+
+
+class TestPasswordCost(TransferCase):
+    async def test_hashing_is_limited_per_user(self):
+        """The limit holds across client addresses, and affects neither other users nor links without a password."""
+        TestCase.patch(self, passwords, "_COST", 2)
+        token = await self.token(password="right", max_uses=100)
+        await self.advance(60)
+
+        async def create(client, principal=ALICE, **terms):
+            order = {"path": "/d/a <b>.txt", "expiry_seconds": 60, **terms}
+            return (await self.send("POST", "/v1/links/generate", order, principal=principal, client=client)).status
+
+        async def unlock(client):
+            return (await self.send("POST", f"/download/{token}", b"password=right", client=client)).status
+
+        clients = [str(number) for number in range(HASH_BURST + 6)]
+        assert [await create(client, password="x") for client in clients] == [201] * HASH_BURST + [429] * 6
+        assert (await create("other"), await create("bob", BOB, password="x")) == (201, 201)
+        assert [await unlock(client) for client in clients] == [200] * HASH_BURST + [429] * 6
+        await self.advance(1)
+        assert await unlock("later") == 200

@@ -26,6 +26,7 @@ from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.resources.links.download import DownloadResource
+from callfs.web.resources.links.guard import LinkLimits
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.routing import route_table
@@ -85,21 +86,19 @@ class HttpCase(EngineCase):
         await super().setUp()
         self.counted = Metrics()
         keys = ApiKeys(b"p" * 32, {"alice": [KEY], "carol": [ADMIN_KEY]}, (), ["carol"], [SECRET])
+        limits = LinkLimits(RateLimiter(100, 1), RateLimiter(10, 5), RateLimiter, self.clock.seconds, self.counted)
         resources: list[object] = [
             FileResource(self.filesystem, PlacementValidator(NODE, ["localfs"]), 1 << 24),
             DirectoryResource(self.filesystem, NODE),
             LinkResource(
                 self.filesystem,
                 external_url="http://files.example",
-                limit=RateLimiter(100, 1),
-                seconds=self.clock.seconds,
+                limits=limits,
                 metrics=self.counted,
             ),
             DownloadResource(
                 self.filesystem,
-                instance_id=NODE,
-                limit=RateLimiter(10, 5),
-                seconds=self.clock.seconds,
+                limits=limits,
                 metrics=self.counted,
             ),
             HealthResource(lambda: succeed({"metadata_store": {"ok": True}})),

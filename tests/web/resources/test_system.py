@@ -17,6 +17,7 @@ from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
+from callfs.web.resources.users import UserResource
 from callfs.web.routing import Access, RouteEntry, route_table
 from callfs.web.ui.resource import SessionResource
 from callfs.web.uploads.routes import UploadResource
@@ -30,6 +31,7 @@ RESOURCES = (
     DownloadResource,
     LinkUploadResource,
     UploadResource,
+    UserResource,
     SessionResource,
     HealthResource,
     MetricsResource,

@@ -52,15 +52,16 @@ function reads.link(hash)
   return frame({redis.call('HGET', LINKS, hash) or ''})
 end
 
--- List a user's links by expiry time. Reply: the next cursor (empty at the end), then alternating hashes and
--- records.
-function reads.links_of(user, first)
+-- List a user's links by expiry time, or everyone's if the user is empty. The cursor `start` begins at the expiry time
+-- `from`. Reply: the next cursor (empty at the end), then alternating hashes and records.
+function reads.links_of(user, from, cursor)
+  local first = tonumber(cursor) or redis.call('ZCOUNT', LINK_EXPIRY, '-inf', '(' .. from)
   local page = redis.call('ZRANGE', LINK_EXPIRY, first, first + CHUNK - 1)
   local reply = {#page == CHUNK and string.format('%.0f', first + CHUNK) or ''}
   for _, hash in ipairs(page) do
     local record = redis.call('HGET', LINKS, hash)
     local _, _, created_by = struct.unpack('>c24Hc0Hc0', record)
-    if created_by == user then
+    if user == '' or created_by == user then
       reply[#reply + 1] = hash
       reply[#reply + 1] = record
     end

@@ -15,6 +15,14 @@ import re
 
 from callfs.errors import BadRequest
 from callfs.paths import MAX_PATH_BYTES, MAX_SEGMENT_BYTES
+from callfs.web.openapi.schemas import integer, text
+from callfs.web.query import Parameter
+
+MAX_LIMIT = 10_000
+PAGE_PARAMETERS = (
+    Parameter("limit", "The maximum number of items in this page.", integer(minimum=1, maximum=MAX_LIMIT)),
+    Parameter("cursor", "The next_cursor value of the previous page.", text(pattern="^[A-Za-z0-9_-]+$")),
+)
 
 _VERSION = b"\x01"
 _CHECKSUM_BYTES = 8

@@ -16,9 +16,9 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem, Page
 from callfs.model import Principal
 from callfs.web.messages import Request, Response
-from callfs.web.openapi.schemas import boolean, integer, text
+from callfs.web.openapi.schemas import boolean, integer
 from callfs.web.query import Parameter
-from callfs.web.resources.files.cursors import decode_cursor, encode_cursor
+from callfs.web.resources.files.cursors import MAX_LIMIT, PAGE_PARAMETERS, decode_cursor, encode_cursor
 from callfs.web.resources.parameters import parse_boolean, parse_integer, parse_integer_or_none
 from callfs.web.routing import route
 from callfs.web.semantics.representation import JSON, NDJSON, encode_entries, prefers
@@ -91,7 +91,6 @@ class Listing:
 
 DEFAULT_DEPTH = 100
 MAX_DEPTH = 1000
-MAX_LIMIT = 10_000
 
 PARAMETERS = (
     Parameter("recursive", "List all descendants instead of only the direct children.", boolean()),
@@ -100,8 +99,7 @@ PARAMETERS = (
         "The deepest level to include; 0 lists only the direct children.",
         integer(minimum=0, maximum=MAX_DEPTH, default=DEFAULT_DEPTH),
     ),
-    Parameter("limit", "The maximum number of items in this page.", integer(minimum=1, maximum=MAX_LIMIT)),
-    Parameter("cursor", "The next_cursor value of the previous page.", text(pattern="^[A-Za-z0-9_-]+$")),
+    *PAGE_PARAMETERS,
 )
 
 

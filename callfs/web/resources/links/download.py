@@ -8,7 +8,8 @@ and only the button consumes a use of the link. An interrupted transfer does not
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
 from urllib.parse import parse_qs
 
 from klein import Klein
@@ -18,26 +19,23 @@ from callfs import paths
 from callfs.errors import (
     BadRequest,
     CallFSError,
-    FileNotFound,
     LinkExpired,
     LinkNotFound,
     LinkUsed,
-    NotADirectory,
     PayloadTooLarge,
     PermissionDenied,
-    RateLimited,
 )
 from callfs.fs.filesystem import Filesystem, OpenFile
 from callfs.fs.links.use import LinkUse
 from callfs.fs.types import FoundLink
-from callfs.model import ByteRange, Inode, LinkKind, Principal
+from callfs.model import ByteRange, Inode, LinkKind
 from callfs.telemetry.metrics import LinkConsumption, Metrics
-from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.resources.files import download as file_download
 from callfs.web.resources.files.directory_archive import archive_name, archive_response
+from callfs.web.resources.links.guard import LinkLimits, masked_errors
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.routing import Access, route
 from callfs.web.semantics import conditional, ranges, representation
@@ -55,7 +53,8 @@ _PREVIEW_BOTS = re.compile(
 """User agents that fetch links in messages automatically without asking for HTML."""
 _NO_STORE = {"Cache-Control": "no-store"}
 _MAX_FORM_BYTES = 16 * 1024
-_MAX_PASSWORD_FAILURES_PER_MINUTE = 5
+_PUBLIC_HEADERS = ("X-CallFS-Type", "X-CallFS-Size", "X-CallFS-MTime")
+"""The ``X-CallFS`` headers that a link reveals. The others describe the owner, mode and storage."""
 _COOKIE = "callfs_link"
 _STATUS: dict[type[CallFSError], LinkConsumption] = {
     LinkNotFound: "not_found",
@@ -68,8 +67,6 @@ class DownloadResource:
     """
     Routes that serve a link's file or directory to anyone who has the token.
 
-    :param limit: the per-client rate limit for link requests.
-    :param seconds: a monotonic clock, used for the rate limits.
     :param base_path: the path of ``server.external_url``, such as ``/store``, which prefixes every URL.
     """
 
@@ -79,20 +76,13 @@ class DownloadResource:
         self,
         filesystem: Filesystem,
         *,
-        instance_id: str,
-        limit: RateLimiter,
-        seconds: Callable[[], float],
+        limits: LinkLimits,
         metrics: Metrics,
         base_path: str = "",
     ) -> None:
         self._filesystem = filesystem
         self._links = filesystem.links
-        self._instance_id = instance_id
-        self._limit = limit
-        self._password_limit = RateLimiter(
-            _MAX_PASSWORD_FAILURES_PER_MINUTE / 60, _MAX_PASSWORD_FAILURES_PER_MINUTE
-        )
-        self._seconds = seconds
+        self._limits = limits
         self._metrics = metrics
         self._base_path = base_path.rstrip("/")
 
@@ -117,18 +107,13 @@ class DownloadResource:
     async def _handle(self, request: Request, handler: Callable[[Request], Awaitable[Response]]) -> Response:
         """Apply the rate limit and run ``handler``. Render errors as an HTML page for browsers."""
         try:
-            self._check_rate_limit(request)
-            return await handler(request)
+            self._limits.check_use(request.client_address)
+            with masked_errors():
+                return await handler(request)
         except CallFSError as error:
             if request.method == "HEAD" or not _is_browser(request):
                 raise
             return _error_page(error)
-
-    def _check_rate_limit(self, request: Request) -> None:
-        wait_seconds = self._limit.take(request.client_address, self._seconds())
-        if wait_seconds > 0:
-            self._metrics.rate_limited("download")
-            raise RateLimited("too many requests from this address", retry_after_seconds=wait_seconds)
 
     async def _download(self, request: Request) -> Response:
         found = await self._find_link(request)
@@ -151,18 +136,14 @@ class DownloadResource:
     async def _unlock(self, request: Request) -> Response:
         password = await _read_password(request)
         found = await self._find_link(request)
+        _log_target(request, found)
         token = request.captured["token"]
-        wait_seconds = self._password_limit.take(token, self._seconds())
-        if wait_seconds > 0:
-            self._metrics.rate_limited("link_password")
-            raise RateLimited(
-                "too many password attempts for this link; retry in a minute", retry_after_seconds=wait_seconds
-            )
+        self._limits.check_guess(token, found.link.created_by)
         if not await self._links.accepts_password(found, password):
             if _is_browser(request):
                 return _html_response(link_page.password_page("Incorrect password."), status=403)
             raise PermissionDenied("incorrect password for this link")
-        self._password_limit.refund(token)
+        self._limits.refund_guess(token)
         is_browser = _is_browser(request)
         if not is_browser and found.link.terms.kind is not LinkKind.UPLOAD:
             return await self._transfer(request, found)
@@ -196,10 +177,11 @@ class DownloadResource:
 
     async def _transfer(self, request: Request, found: FoundLink) -> Response:
         """Send the link's target. The use counts once the client has received the last byte."""
+        _log_target(request, found)
         try:
             if found.link.terms.kind is LinkKind.FOLDER:
                 response = await self._archive(request, found)
-                return self._track_use(response, found, await self._links.begin_use(found), True)
+                return self._track_use(response, await self._links.begin_use(found), True)
             if not self._links.counts_uses:
                 opened = await self._filesystem.redeem_link(request.captured["token"])
                 self._metrics.link_consumed("success")
@@ -215,32 +197,28 @@ class DownloadResource:
             opened.reader.close()
             use.end(completed=False)
             raise
-        return self._track_use(response, found, use, _has_last_byte(response, opened.inode.size))
+        return self._track_use(response, use, _has_last_byte(response, opened.inode.size))
 
     async def _archive(self, request: Request, found: FoundLink) -> Response:
-        """Return an archive of the files that the link's creator may read. Errors do not reveal the path."""
-        try:
-            return await archive_response(self._filesystem, request, _creator(found), found.inode.path)
-        except (FileNotFound, NotADirectory):
-            raise LinkNotFound("link not found") from None
+        """Return an archive of the files that the link's creator may read."""
+        response = await archive_response(self._filesystem, request, found.creator, found.inode.path)
+        if isinstance(response.body, AsyncGenerator):
+            return replace(response, body=_with_masked_errors(response.body))
+        return response
 
-    def _track_use(self, response: Response, found: FoundLink, use: LinkUse, is_last_part: bool) -> Response:
+    def _track_use(self, response: Response, use: LinkUse, is_last_part: bool) -> Response:
         def sent(complete: bool) -> None:
             use.end(completed=complete and is_last_part)
             if complete and is_last_part:
                 self._metrics.link_consumed("success")
 
-        return replace(
-            response, on_start=use.watch, on_finish=sent, path=found.inode.path, link_of=found.link.created_by
-        )
+        return replace(response, on_start=use.watch, on_finish=sent)
 
     def _content(self, request: Request, opened: OpenFile) -> Response:
         """Return the file, or the requested ranges if the client is resuming an interrupted download."""
         inode, headers = opened.inode, self._headers(opened.inode)
         range_header = request.header("range")
-        if range_header and conditional.range_applies(
-            request.headers, inode.etag, representation.modified_at(inode)
-        ):
+        if range_header and conditional.range_applies(request.headers, inode.etag, conditional.strong_date(inode)):
             parts = ranges.select(range_header, inode.size)
             if parts is not None:
                 boundary = f"callfs-{request.request_id}"
@@ -252,12 +230,24 @@ class DownloadResource:
         own = {"Content-Disposition": representation.attachment(paths.name(inode.path))}
         if not self._links.counts_uses:
             own["Accept-Ranges"] = "none"
-        return representation.file_headers(inode, self._instance_id) | _NO_STORE | own
+        public = {
+            name: value
+            for name, value in representation.file_headers(inode, "").items()
+            if name in _PUBLIC_HEADERS or not name.startswith("X-CallFS-")
+        }
+        return public | _NO_STORE | own
 
 
-def _creator(found: FoundLink) -> Principal:
-    """Return the principal whose permissions apply when a linked directory is read."""
-    return Principal(found.link.created_by, found.link.terms.as_admin)
+def _log_target(request: Request, found: FoundLink) -> None:
+    request.audit.path, request.audit.link_of = found.inode.path, found.link.created_by
+
+
+async def _with_masked_errors(body: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    """Mask the errors of a body. An error before its first chunk becomes the response."""
+    async with aclosing(body):
+        with masked_errors():
+            async for chunk in body:
+                yield chunk
 
 
 def _has_last_byte(response: Response, size: int) -> bool:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from klein import Klein
 
 from callfs import paths
@@ -14,22 +12,21 @@ from callfs.errors import (
     ParentNotADirectory,
     PayloadTooLarge,
     PermissionDenied,
-    RateLimited,
     ResourceLocked,
 )
 from callfs.fs.filesystem import ExpectedDigest, Filesystem, Upload
 from callfs.model import LinkKind, Principal
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean
 from callfs.web.query import Parameter
 from callfs.web.resources.bodies import reject_form
 from callfs.web.resources.links.download import link_cookie
+from callfs.web.resources.links.guard import LinkLimits, masked_errors
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.routing import Access, route
 from callfs.web.semantics import digests
-from callfs.web.semantics.representation import storable_content_type
+from callfs.web.semantics.representation import content_type_to_store
 
 _MAX_NAME_SUFFIX = 1000
 
@@ -38,8 +35,6 @@ class LinkUploadResource:
     """
     The route for upload links. New files belong to the link's creator; existing files are never replaced or shown.
 
-    :param limit: the per-client rate limit for link requests.
-    :param seconds: a monotonic clock, used for the rate limit.
     :param max_upload_bytes: the maximum body size. Larger bodies are rejected with 413.
     """
 
@@ -49,15 +44,13 @@ class LinkUploadResource:
         self,
         filesystem: Filesystem,
         *,
-        limit: RateLimiter,
-        seconds: Callable[[], float],
+        limits: LinkLimits,
         metrics: Metrics,
         max_upload_bytes: int,
     ) -> None:
         self._filesystem = filesystem
         self._links = filesystem.links
-        self._limit = limit
-        self._seconds = seconds
+        self._limits = limits
         self._metrics = metrics
         self._max_upload_bytes = max_upload_bytes
 
@@ -72,11 +65,14 @@ class LinkUploadResource:
     )
     async def store(self, request: Request) -> Response:
         """Store a new file under this name in the link's directory."""
-        wait_seconds = self._limit.take(request.client_address, self._seconds())
-        if wait_seconds > 0:
-            self._metrics.rate_limited("download")
-            raise RateLimited("too many requests from this address", retry_after_seconds=wait_seconds)
+        self._limits.check_use(request.client_address)
+        with masked_errors():
+            return await self._store(request)
+
+    async def _store(self, request: Request) -> Response:
         found = await self._links.find(request.captured["token"])
+        directory = "" if found.inode.path == paths.ROOT else found.inode.path
+        request.audit.path, request.audit.link_of = directory + request.path, found.link.created_by
         if found.link.terms.kind is not LinkKind.UPLOAD:
             raise PermissionDenied("this is a download link; it does not accept uploads")
         if not self._links.is_unlocked(found, link_cookie(request)):
@@ -86,15 +82,13 @@ class LinkUploadResource:
         if request.directory_expected:
             raise BadRequest("append a slash and the file name to the link's URL")
         upload = self._upload(request)
-        directory = "" if found.inode.path == paths.ROOT else found.inode.path
         use = await self._links.begin_use(found)
         stored = False
         try:
-            creator = Principal(found.link.created_by)
             path = paths.canonical(directory + request.path)
             if parse_boolean("rename", request.query("rename")):
-                path = await self._unused_path(creator, path)
-            await self._filesystem.create_file(creator, path, upload)
+                path = request.audit.path = await self._unused_path(found.creator, path)
+            await self._filesystem.create_file(found.creator, path, upload)
             stored = True
         except FileAlreadyExists:
             # Omit the details that authenticated users get, so that the file's location is not revealed.
@@ -106,7 +100,7 @@ class LinkUploadResource:
         finally:
             use.end(completed=stored)
         self._metrics.link_consumed("success")
-        return Response(status=201, path=path, link_of=found.link.created_by)
+        return Response(status=201)
 
     async def _unused_path(self, creator: Principal, path: str) -> str:
         """Return ``path``, or a numbered variant of it if it already exists."""
@@ -131,6 +125,6 @@ class LinkUploadResource:
             body=aiter(request.body),
             max_size=self._max_upload_bytes,
             declared_size=declared,
-            content_type=storable_content_type(request.header("content-type")),
+            content_type=content_type_to_store(request.header("content-type")),
             digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
         )

@@ -69,7 +69,7 @@ function rowOf(link) {
   const details = [link.kind === "upload" ? "for uploads" : "for downloads", usesText(link)];
   if (link.has_password) details.push("with a password");
   details.push(`until ${dateText(link.expires_at, true)}`);
-  row.append(make("div", {}, make("strong", {}, link.path), make("small", {}, details.join(" · "))), revoke);
+  row.append(make("div", {}, make("strong", {}, link.path ?? "No longer accessible to you"), make("small", {}, details.join(" · "))), revoke);
   return row;
 }
 
