@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from callfs import paths
-from callfs.errors import BadRequest, FileNotFound, NotADirectory, NotAFile, PeerUnavailable, PermissionDenied
+from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.filesystem import Filesystem, OpenFile
-from callfs.model import Inode, Principal
+from callfs.fs.tree_reader import TreeReader
+from callfs.model import Principal
 from callfs.web.messages import Policy, Request, Response
 from callfs.web.semantics.representation import attachment
 from callfs.web.semantics.zip_stream import ZipStream
@@ -20,11 +21,8 @@ from callfs.web.semantics.zip_stream import ZipStream
 ZIP = "zip"
 CHUNK_BYTES = 256 * 1024
 _ROOT_NAME = "files"
-_PAGE_ENTRIES = 500
 _SECOND = 1_000_000
 _FLUSH_BYTES = 64 * 1024
-_SKIPPED_ERRORS = (FileNotFound, NotAFile, NotADirectory, PermissionDenied)
-"""Errors that skip a file: it was removed while the archive was being built, or the user may not read it."""
 
 
 def archive_name(path: str) -> str:
@@ -70,45 +68,31 @@ async def archive(filesystem: Filesystem, principal: Principal, directory: str) 
     :raises callfs.errors.FileNotFound: the directory does not exist or was removed during the download.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.PeerUnavailable: the content of a file is temporarily unavailable.
+    :raises callfs.errors.CallFSError: as for :class:`callfs.fs.tree_reader.TreeReader`.
     """
-    stream = ZipStream()
+    stream, tree = ZipStream(), filesystem.read_tree(principal, directory)
     # Batch small files into larger writes.
     buffered, buffered_bytes = [], 0
-    async for chunk in _entry_chunks(stream, filesystem, principal, directory):
+    async for chunk in _entry_chunks(stream, tree, directory):
         buffered.append(chunk)
         buffered_bytes += len(chunk)
         if buffered_bytes >= _FLUSH_BYTES:
             yield b"".join(buffered)
             buffered, buffered_bytes = [], 0
     yield b"".join(buffered)
-    for chunk in stream.finish():
+    comment = f"Private files and directories that were left out: {tree.unreadable}" if tree.unreadable else ""
+    for chunk in stream.finish(comment):
         yield chunk
 
 
-async def _entry_chunks(
-    stream: ZipStream, filesystem: Filesystem, principal: Principal, directory: str
-) -> AsyncIterator[bytes]:
+async def _entry_chunks(stream: ZipStream, tree: TreeReader, directory: str) -> AsyncIterator[bytes]:
     prefix_length = 1 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory)))
-    after: str | None = ""
-    while after is not None:
-        page = await filesystem.list_page(principal, directory, recursive=True, after=after, limit=_PAGE_ENTRIES)
-        if not after and directory != paths.ROOT:
-            yield _directory_entry(stream, page.directory, prefix_length)
-        for inode in page.entries:
-            if inode.is_directory:
-                yield _directory_entry(stream, inode, prefix_length)
-                continue
-            try:
-                opened = await filesystem.open(principal, inode.path)
-            except _SKIPPED_ERRORS:
-                continue
-            async for chunk in _file_entry(stream, opened, prefix_length):
+    async for entry in tree:
+        if isinstance(entry, OpenFile):
+            async for chunk in _file_entry(stream, entry, prefix_length):
                 yield chunk
-        after = page.after
-
-
-def _directory_entry(stream: ZipStream, inode: Inode, prefix_length: int) -> bytes:
-    return stream.add_directory(f"{inode.path[prefix_length:]}/", inode.mode, inode.mtime / _SECOND)
+        elif entry.path != paths.ROOT:
+            yield stream.add_directory(f"{entry.path[prefix_length:]}/", entry.mode, entry.mtime / _SECOND)
 
 
 async def _file_entry(stream: ZipStream, opened: OpenFile, prefix_length: int) -> AsyncIterator[bytes]:

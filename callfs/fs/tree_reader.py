@@ -1,0 +1,105 @@
+"""Reading of a whole tree that other clients may be changing, without omitting anything silently."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import AsyncIterator
+
+from callfs.errors import Conflict, FileNotFound, InvalidPath, NotADirectory, NotAFile, PermissionDenied
+from callfs.fs.content.read import open_file
+from callfs.fs.context import FileContext
+from callfs.fs.namespace import list_page
+from callfs.fs.types import OpenFile, Page
+from callfs.model import Inode, Principal
+from callfs.paths import is_too_long, parent
+from callfs.permissions import may_read
+
+_PAGE_ENTRIES = 500
+
+
+class TreeReader:
+    """
+    An iterator over a directory and its descendants, in path order. It yields directories and open files.
+
+    Entries that are created or deleted in the meantime may or may not be included. Paths are not a stable cursor,
+    so the iteration fails with :class:`callfs.errors.Conflict` if a move may have hidden an entry from it. It fails
+    with :class:`callfs.errors.InvalidPath` if entries are too deep to address. The caller closes the readers.
+
+    :ivar unreadable: the number of files and directories whose content the principal may not read.
+    """
+
+    def __init__(self, context: FileContext, principal: Principal, path: str) -> None:
+        self._context = context
+        self._principal = principal
+        self._path = path
+        self._visited = array("q")
+        self.unreadable = 0
+
+    async def __aiter__(self) -> AsyncIterator[Inode | OpenFile]:
+        started_at = self._context.now()
+        top = None
+        async for page in self._pages():
+            if top is None:
+                top = page.directory
+                yield await self._directory(top)
+            for inode in page.entries:
+                entry = await (self._directory(inode) if inode.is_directory else self._open(inode))
+                self._visited.append(_identity(entry.inode if isinstance(entry, OpenFile) else inode))
+                if entry is not None:
+                    yield entry
+            if page.after is not None:
+                await self._check_in_place(page.entries[-1].parent_id, parent(page.after))
+        assert top is not None
+        await self._check_nothing_missed(top, started_at)
+
+    async def _pages(self) -> AsyncIterator[Page]:
+        after: str | None = ""
+        while after is not None:
+            page = await list_page(self._context, self._principal, self._path, True, None, after, _PAGE_ENTRIES)
+            yield page
+            after = page.after
+
+    async def _directory(self, inode: Inode) -> Inode:
+        metadata = self._context.metadata
+        if metadata.enforces_mode and not may_read(self._principal, inode):
+            self.unreadable += 1
+        elif is_too_long(inode.path) and await metadata.walk_below(inode.id, limit=1):
+            raise InvalidPath("the directory contains paths that are too long; move them closer to the root")
+        return inode
+
+    async def _open(self, inode: Inode) -> OpenFile | None:
+        """Open the file at a listed path. Return ``None`` if it is unreadable or has been deleted."""
+        try:
+            return await open_file(self._context, self._principal, inode.path)
+        except PermissionDenied:
+            self.unreadable += 1
+        except (FileNotFound, NotAFile, NotADirectory):
+            if await self._context.metadata.get_by_id(inode.id) is not None:
+                raise _moved() from None
+        return None
+
+    async def _check_in_place(self, inode_id: str, path: str) -> None:
+        inode = await self._context.metadata.get_by_id(inode_id)
+        if inode is not None and inode.path != path:
+            raise _moved()
+
+    async def _check_nothing_missed(self, top: Inode, started_at: int) -> None:
+        """List the tree again to find entries that were moved behind the cursor."""
+        changed: set[int] = set()
+        async for page in self._pages():
+            if page.directory.id != top.id:
+                raise _moved()
+            changed.update(_identity(each) for each in page.entries if each.created_at < started_at <= each.ctime)
+        if changed:
+            changed.difference_update(self._visited)
+        if changed:
+            raise _moved()
+
+
+def _identity(inode: Inode) -> int:
+    """Return a 64-bit key for an entry. A directory's includes its path, because it may have been read in part."""
+    return hash((inode.id, inode.path if inode.is_directory else ""))
+
+
+def _moved() -> Conflict:
+    return Conflict("entries were moved while the directory was being read; try again")
