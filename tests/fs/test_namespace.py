@@ -49,6 +49,14 @@ class TestCopy(EngineCase):
         assert await self.content("/d/copy") == self.data
         assert self.backend.readers == set()
 
+    async def test_private_ancestors_count(self):
+        """Inside the same private directory, the copy needs no protection of its own."""
+        await self.put("/private/inner/file")
+        private = MoveRequest(source="/private", destination="/private", attributes=AttributeChanges(mode=0o750))
+        await self.filesystem.move(ALICE, private)
+        for path, mode in (("/copy", 0o600), ("/private-not/copy", 0o600), ("/private/copy", 0o644)):
+            assert (await self.filesystem.copy_file(ALICE, "/private/inner/file", path)).inode.mode == mode
+
     async def test_empty(self) -> None:
         """An empty file can be copied."""
         await self.put("/empty", b"")

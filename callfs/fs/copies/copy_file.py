@@ -20,7 +20,11 @@ from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal
+from callfs.paths import subtree_start
+from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import returns_deferred
+
+_PRIVATE_MODE = 0o600
 
 
 async def copy_file(
@@ -61,7 +65,8 @@ async def _copy_natively(
     """Copy natively if source and destination share a backend that supports it. Otherwise return ``None``."""
     inode = await stat(context, principal, source)
     blob = require_blob(inode)
-    upload = _make_upload(inode, b"", preconditions, backend, coding)
+    mode = await _mode_of_copy(context, inode, path)
+    upload = _make_upload(inode, b"", mode, preconditions, backend, coding)
     if replace:
         # A replaced file keeps its placement.
         placement = placement_of_content(context, await check_put(context, principal, path, upload), upload)
@@ -108,9 +113,10 @@ async def _copy_by_streaming(
     replace: bool,
 ) -> Written:
     inode = opened.inode
+    mode = await _mode_of_copy(context, inode, path)
     try:
         async with aclosing(iter_chunks(opened.reader)) as body:
-            upload = _make_upload(inode, body, preconditions, backend, coding)
+            upload = _make_upload(inode, body, mode, preconditions, backend, coding)
             write = put_file if replace else create_file
             return await write(context, principal, path, upload, inode.content_id)
     except ChecksumMismatch:
@@ -118,15 +124,25 @@ async def _copy_by_streaming(
         raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
 
 
+async def _mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
+    """Return a mode that denies the copy at ``path`` to the users who cannot read the source."""
+    *ancestors, last = await context.metadata.get_chain(source.path)
+    # A private ancestor that also contains the copy protects it in the same way.
+    is_private = last.id != source.id or any(
+        not each.mode & OTHERS_MAY_READ and not path.startswith(subtree_start(each.path)) for each in ancestors
+    )
+    return source.mode & (_PRIVATE_MODE if is_private else FILE_MODE)
+
+
 def _make_upload(
     inode: Inode,
     body: AsyncGenerator[bytes, None] | bytes,
+    mode: int,
     preconditions: Preconditions,
     backend: str | None,
     coding: Coding | None,
 ) -> Upload:
     blob = require_blob(inode)
-    mode = inode.mode & FILE_MODE
     return Upload(
         body=body,
         max_size=blob.size,
@@ -137,6 +153,5 @@ def _make_upload(
         preconditions=preconditions,
         backend=backend,
         coding=coding,
-        # The copy must not be readable by users who cannot read the source.
         mode=None if mode == FILE_MODE else mode,
     )
