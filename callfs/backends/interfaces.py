@@ -319,6 +319,13 @@ class IPartialUpload(Interface):
     def rollback() -> Deferred[None]:
         """Discard the data written since the last checkpoint."""
 
+    def release_space() -> Deferred[None]:
+        """
+        Release the space that is reserved for the missing data. From then on, space is reserved as data arrives.
+
+        This must not be called during :meth:`append_from`.
+        """
+
     def read(offset: int, length: int) -> Deferred[bytes]:
         """Read ``length`` bytes of durable content, or fewer if the content ends first."""
 

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 
 import pytest
+from msgspec.structs import replace
+from twisted.internet.defer import gatherResults
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.errors import InternalError
+from callfs.errors import ChecksumMismatch, FileNotFound, InternalError, PermissionDenied, RateLimited
+from callfs.fs.types import ExpectedDigest
+from callfs.fs.uploads import unfinished
 from callfs.fs.uploads.concatenation import Part, concatenate
-from callfs.fs.uploads.plan import UploadPlan
-from callfs.fs.uploads.unfinished import UnfinishedUploads
+from callfs.fs.uploads.plan import Progress, UploadPlan
+from callfs.fs.uploads.unfinished import IDLE_SECONDS, UnfinishedUploads
 from callfs.ids import new_blob_id
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
-from tests.support.engine import ALICE, EngineCase
+from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, Feed, outcome, settled, started
+from tests.support.routes import MemoryBody
 
 
 def plan(length: int, path: str = "") -> UploadPlan:
@@ -32,7 +38,8 @@ class TestUploads(EngineCase):
 
     def make_uploads(self) -> UnfinishedUploads:
         """Those on this disk."""
-        return self.make_filesystem(upload_store=self.local.partial_uploads, metrics=Metrics()).uploads
+        self.filesystem = self.make_filesystem(upload_store=self.local.partial_uploads, metrics=Metrics())
+        return self.filesystem.uploads
 
     def unfinished(self) -> set[str]:
         """The uploads that the disk has, by id."""
@@ -47,6 +54,74 @@ class TestUploads(EngineCase):
         assert joined.etag is not None
         assert await self.content("/f") == b""
         assert self.unfinished() == set()
+
+    def allocated(self, upload_id):
+        return (self.root / "uploads" / upload_id).stat().st_blocks * 512
+
+    async def test_idle_upload_releases_its_space_and_can_be_resumed(self):
+        uploads, half = self.make_uploads(), os.urandom(1 << 20)
+        upload = await uploads.create(ALICE, plan(2 * len(half), "/f"))
+        await self.advance(IDLE_SECONDS / 2)
+        await uploads.receive(ALICE, upload.id, 0, MemoryBody(half))
+        for expected in (2 * len(half), len(half)):
+            await self.advance(IDLE_SECONDS)
+            await self.filesystem.wait_for_background_tasks()
+            assert self.allocated(upload.id) == expected
+        await uploads.receive(ALICE, upload.id, len(half), MemoryBody(half))
+        assert await self.content("/f") == half + half
+
+    async def test_a_request_in_progress_keeps_the_space(self):
+        uploads, body = self.make_uploads(), Feed()
+        body.declared_length = None
+        upload = await uploads.create(ALICE, plan(1 << 20, "/f"))
+        receiving = started(uploads.receive(ALICE, upload.id, 0, body))
+        await settled(lambda: body.asked == 1)
+        await self.advance(3 * IDLE_SECONDS)
+        await self.filesystem.wait_for_background_tasks()
+        assert self.allocated(upload.id) == 1 << 20
+        body.give(None)
+        await receiving
+
+    async def test_a_restart_releases_the_space(self):
+        upload = await self.make_uploads().create(ALICE, plan(1 << 20, "/f"))
+        await self.local.partial_uploads.load_unfinished()
+        assert self.allocated(upload.id) == 0
+
+    async def test_administrators_list_and_delete(self):
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, plan(3, "/f"))
+        assert [uploads.unfinished(user) for user in (ALICE, BOB, ADMIN)] == [[upload], [], []]
+        assert uploads.unfinished(ADMIN, of_everyone=True) == [upload]
+        with pytest.raises(PermissionDenied):
+            uploads.unfinished(BOB, of_everyone=True)
+        await self.refused(FileNotFound, uploads.remove(BOB, upload.id))
+        await self.refused(FileNotFound, uploads.receive(ADMIN, upload.id, 0, MemoryBody(b"abc")))
+        await uploads.remove(ADMIN, upload.id)
+        assert self.unfinished() == set()
+
+    async def test_uploads_end_with_their_user(self):
+        uploads = self.make_uploads()
+        await uploads.start()
+        self.addCleanup(uploads.stop)
+        await uploads.create(ALICE, plan(3, "/f"))
+        kept = await uploads.create(BOB, replace(plan(3, "/g"), user=BOB.user))
+        self.filesystem.replace_users([BOB], clean_up=True)
+        await self.advance(1)
+        await settled(lambda: self.unfinished() == {kept.id})
+
+    async def test_concurrent_requests_cannot_exceed_the_limit(self):
+        self.patch(unfinished, "MAX_OPEN_UPLOADS", 2)
+        uploads = self.make_uploads()
+        results = await gatherResults([started(outcome(uploads.create(ALICE, plan(3)))) for _ in range(4)])
+        assert [type(result) for result in results] == [Progress, Progress, RateLimited, RateLimited]
+
+    async def test_wrong_digest_is_refused(self):
+        uploads = self.make_uploads()
+        for algorithm in ("sha256", "sha512"):
+            digest = ExpectedDigest(algorithm, hashlib.new(algorithm, b"other").digest())
+            upload = await uploads.create(ALICE, replace(plan(3, "/f"), digests=(digest,)))
+            await self.refused(ChecksumMismatch, uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc")))
+            assert await self.store.get("/f") is None
 
     async def test_not_joined(self) -> None:
         """When the joined file can't be stored, its parts are left, and no second copy of their bytes."""

@@ -18,7 +18,7 @@ from pathlib import Path
 from callfs.backends.interfaces import CommittedBlob, Hasher
 from callfs.backends.localfs.labels import write_label
 from callfs.backends.localfs.staged_file import Disk
-from callfs.errors import InsufficientStorage, InternalError
+from callfs.errors import InternalError
 from callfs.runtime.durable_files import replace_durably
 
 _CREATE_FLAGS = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -27,7 +27,7 @@ _HASH_STEP_BYTES = 4 * 1024 * 1024
 _CHUNK_BYTES = 1024 * 1024
 _UNKNOWN_LENGTH = b"-"
 _RESERVE_STEP_BYTES = 16 * 1024 * 1024
-"""Space reserved at a time for an upload of unknown length. No chunk is longer than this."""
+"""Space reserved at a time if the full length is not reserved. No chunk is longer than this."""
 
 
 class PartialFile:
@@ -36,6 +36,7 @@ class PartialFile:
 
     :param directory: the directory that contains the files.
     :ivar changed_at: the timestamp of the last change to the log.
+    :ivar reserves_in_steps: whether space is reserved as data arrives, rather than for the full length.
     """
 
     def __init__(self, disk: Disk, directory: str, content_id: str) -> None:
@@ -45,6 +46,7 @@ class PartialFile:
         self.note = b""
         self.durable_bytes = 0
         self.changed_at = 0
+        self.reserves_in_steps = False
         self._disk = disk
         self._length: int | None = 0
         self._written = 0
@@ -62,7 +64,7 @@ class PartialFile:
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         :raises OSError: the disk failed. No files are left behind.
         """
-        self.note, self._length = note, length
+        self.note, self._length, self.reserves_in_steps = note, length, length is None
         self._reserve(length or 0)
         try:
             with _opened(self.path, _CREATE_FLAGS) as fd:
@@ -93,10 +95,7 @@ class PartialFile:
             self.changed_at = status.st_mtime_ns // 1000
             if lines[-1]:
                 os.ftruncate(fd, status.st_size - len(lines[-1]))
-        missing = (self._length or 0) - os.stat(self.path).st_blocks * 512
-        if missing > 0:
-            with contextlib.suppress(InsufficientStorage):
-                self._reserve(missing)
+        self.release_space()
         return True
 
     def set_note(self, note: bytes) -> None:
@@ -111,25 +110,30 @@ class PartialFile:
     def _first_line(self) -> bytes:
         return b"%b %b" % (_UNKNOWN_LENGTH if self._length is None else b"%d" % self._length, self.note)
 
-    @property
-    def is_open_ended(self) -> bool:
-        """Whether the length was unknown when the upload was created."""
-        return self._length is None
+    def release_space(self) -> None:
+        """Release the space that is reserved or preallocated beyond the data."""
+        self.reserves_in_steps = True
+        self._release_unused()
+        if self._length is not None and self._written < self._length:
+            with _opened(self.path, _OPEN_FLAGS) as fd:
+                os.ftruncate(fd, os.fstat(fd).st_size)  # frees the blocks beyond the end
 
     def reserve_ahead(self, wanted_bytes: int = _RESERVE_STEP_BYTES // 2) -> None:
         """
-        Reserve space for the next writes, unless the full length was reserved at creation.
+        Reserve space for the next writes, unless the full length is reserved.
 
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
-        if self._length is None and self._reserved_bytes < wanted_bytes:
-            self._reserve(max(wanted_bytes, _RESERVE_STEP_BYTES))
+        if self.reserves_in_steps and self._reserved_bytes < wanted_bytes:
+            step = max(wanted_bytes, _RESERVE_STEP_BYTES)
+            if self._length is not None:
+                step = min(step, self._length - self._written - self._reserved_bytes)
+            if step > 0:
+                self._reserve(step)
 
     def _release_unused(self) -> None:
-        """
-        Release the reservation of an upload of unknown length, because more data may not arrive for a long time.
-        """
-        if self._length is None:
+        """Release the rest of the current step, because more data may not arrive for a long time."""
+        if self.reserves_in_steps:
             self._release(self._reserved_bytes)
 
     def append(self, data: bytes, hashers: Sequence[Hasher]) -> None:

@@ -187,7 +187,7 @@ class LocalPartialUpload:
     @returns_deferred
     async def append_from(self, write_next: WriteNext, max_bytes: int) -> int:
         """See :meth:`IPartialUpload.append_from`."""
-        if self._file.is_open_ended:
+        if self._file.reserves_in_steps:
             await self.run(self._file.reserve_ahead)
         written = await write_next(self._file.path, self._file.written_bytes, max_bytes)
         if isinstance(written, int):
@@ -209,6 +209,10 @@ class LocalPartialUpload:
     def rollback(self) -> Deferred[None]:
         """See :meth:`IPartialUpload.rollback`."""
         return self.run(self._file.rollback)
+
+    def release_space(self) -> Deferred[None]:
+        """See :meth:`IPartialUpload.release_space`."""
+        return self.run(self._file.release_space)
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
         """See :meth:`IPartialUpload.read`."""

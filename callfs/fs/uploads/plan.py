@@ -15,7 +15,7 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     The parameters that a client specified when it created an upload.
 
-    :param user: the user who created the upload. No other user can see it.
+    :param user: the user who created the upload. No other user can append to it.
     :param length: the total size in bytes, or the maximum size if ``deferred`` is true.
     :param deferred: whether the client has yet to declare the length.
     :param path: the path of the new file, or empty for a part that will be concatenated with others.

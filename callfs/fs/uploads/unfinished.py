@@ -8,8 +8,12 @@ unknown, the next request for the upload's offset resolves it. An upload that is
 
 from __future__ import annotations
 
+from collections import Counter
+from contextlib import suppress
+
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import IPartialUpload, IPartialUploadStore
@@ -22,6 +26,7 @@ from callfs.errors import (
     InternalError,
     OutcomeUnknown,
     PeerUnavailable,
+    PermissionDenied,
     RateLimited,
     ResourceLocked,
     RetryableError,
@@ -47,6 +52,9 @@ from callfs.runtime.periodic_job import PeriodicJob
 MAX_OPEN_UPLOADS = 1000
 """Maximum number of unfinished uploads per user and node."""
 
+IDLE_SECONDS = 30.0
+"""Time without new data after which an upload gives up its reserved space."""
+
 _EXPIRY_INTERVAL_SECONDS = 900.0
 _RESULT_RETENTION_SECONDS = 24 * 3600.0
 """How long the result of a finished upload is kept, for clients that missed the final response."""
@@ -68,6 +76,7 @@ class _Upload:
         self.published = Signal()
         self.stored: StoredFile | None = None
         self.error: CallFSError | None = None
+        self.idle_timer: IDelayedCall | None = None
 
     @property
     def is_complete(self) -> bool:
@@ -82,7 +91,7 @@ class _Upload:
 
 class UnfinishedUploads:
     """
-    The resumable uploads of a node. An upload is visible only to the user who created it.
+    The resumable uploads of a node. Only its creator can use an upload; administrators can list and delete it.
 
     :param contents: the storage for uploads on this node's disk, or ``None`` if the node has no disk.
     :param expiry_seconds: ``server.upload_expiry``, the idle time after which an upload expires.
@@ -93,6 +102,7 @@ class UnfinishedUploads:
         self._contents = contents
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
+        self._being_created: Counter[str] = Counter()
         self._expiry_job = PeriodicJob(
             "uploads",
             self._remove_expired,
@@ -119,8 +129,30 @@ class UnfinishedUploads:
         self._expiry_job.start(immediately=True)
 
     def stop(self) -> Deferred[None]:
-        """Stop the expiry job."""
+        """Stop the expiry job and the idle timers."""
+        for upload in self._open.values():
+            _cancel_idle_timer(upload)
         return self._expiry_job.stop()
+
+    def remove_expired_soon(self) -> None:
+        """Run the expiry job ahead of its schedule, because a user was removed."""
+        self._expiry_job.trigger()
+
+    def path_for_log(self, upload_id: str) -> str | None:
+        """Return the path of an unfinished upload's file. No permissions are checked."""
+        upload = self._open.get(upload_id)
+        return None if upload is None else upload.plan.path or None
+
+    def unfinished(self, principal: Principal, of_everyone: bool = False) -> list[Progress]:
+        """
+        Return the principal's unfinished uploads, oldest first, without interrupting them.
+
+        :raises callfs.errors.PermissionDenied: ``of_everyone`` is set and the principal is not an administrator.
+        """
+        if of_everyone and not principal.is_admin:
+            raise PermissionDenied("only administrators can list the uploads of all users")
+        uploads = (upload for _, upload in sorted(self._open.items()))
+        return [self._progress(upload) for upload in uploads if of_everyone or upload.plan.user == principal.user]
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """
@@ -138,16 +170,19 @@ class UnfinishedUploads:
                 await check_upload(self.context, principal, plan)
             except (Conflict, ResourceLocked) as error:
                 raise to_precondition_failed(error) from error
-        if sum(upload.plan.user == principal.user for upload in self._open.values()) >= MAX_OPEN_UPLOADS:
+        open_count = sum(upload.plan.user == principal.user for upload in self._open.values())
+        if open_count + self._being_created[principal.user] >= MAX_OPEN_UPLOADS:
             raise RateLimited(
                 f"you have {MAX_OPEN_UPLOADS} unfinished uploads on this node; finish or delete some first", 60
             )
         context = self.context
         upload_id = new_blob_id(context.now(), context.token_bytes)
-        content = await self._contents.create(
-            upload_id, msgspec.json.encode(plan), None if plan.deferred else plan.length
-        )
-        created = self._add(content, plan)
+        self._being_created[principal.user] += 1
+        try:
+            # Register the upload even if the client disconnects, or its reserved space would never be released.
+            created = await context.background.shield(self._create(upload_id, plan))
+        finally:
+            self._being_created[principal.user] -= 1
         return (
             self._progress(created)
             if plan.length or plan.is_part
@@ -240,8 +275,11 @@ class UnfinishedUploads:
         if upload is None:
             await self._finished_progress(principal, upload_id)
             return
-        _check_user(principal, upload.plan)
+        if not principal.is_admin:
+            _check_user(principal, upload.plan)
+        await self._terminate(upload)
 
+    async def _terminate(self, upload: _Upload) -> None:
         async def end() -> None:
             if upload.is_publishing:
                 raise not_yet_published()
@@ -287,6 +325,26 @@ class UnfinishedUploads:
         await upload.content.checkpoint()
         return await self._publish_and_wait(principal, upload)
 
+    @returns_deferred
+    async def _create(self, upload_id: str, plan: UploadPlan) -> _Upload:
+        assert self._contents is not None
+        length = None if plan.deferred else plan.length
+        upload = self._add(await self._contents.create(upload_id, msgspec.json.encode(plan), length), plan)
+        self._watch_for_idleness(upload)
+        return upload
+
+    def _watch_for_idleness(self, upload: _Upload) -> None:
+        upload.idle_timer = self.context.clock.callLater(
+            IDLE_SECONDS, self._release_if_idle, upload, upload.content.size
+        )
+
+    def _release_if_idle(self, upload: _Upload, previous_size: int) -> None:
+        if not upload.lock.is_free or upload.content.size != previous_size:
+            self._watch_for_idleness(upload)
+        elif not upload.is_complete:
+            # The backend logs a disk error.
+            self.context.background.shield(upload.content.release_space().addErrback(lambda f: f.trap(CallFSError)))
+
     def _add(self, content: IPartialUpload, plan: UploadPlan) -> _Upload:
         upload = self._open[content.id] = _Upload(content, plan, TakeoverLock(self.context.clock))
         self.context.metrics.unfinished_uploads(len(self._open))
@@ -297,6 +355,7 @@ class UnfinishedUploads:
         await upload.content.remove()
 
     def _unregister(self, upload: _Upload) -> None:
+        _cancel_idle_timer(upload)
         self._open.pop(upload.content.id, None)
         self.context.metrics.unfinished_uploads(len(self._open))
 
@@ -396,7 +455,18 @@ class UnfinishedUploads:
         assert self._contents is not None
         now = self.context.now()
         for upload in list(self._open.values()):
-            if upload.content.changed_at + self._expiry < now and upload.lock.is_free and not upload.is_publishing:
+            if self.context.users.get(upload.plan.user) is None:
+                with suppress(ResourceLocked):  # the next run tries again
+                    await self._terminate(upload)
+                    _log.info(
+                        "an upload of {path} was deleted because its user {user} no longer exists",
+                        event="upload_expired",
+                        path=upload.plan.path,
+                        user=upload.plan.user,
+                    )
+            elif (
+                upload.content.changed_at + self._expiry < now and upload.lock.is_free and not upload.is_publishing
+            ):
                 _log.info("an upload of {path} has expired", event="upload_expired", path=upload.plan.path)
                 await self._delete(upload)
         await self._contents.purge_results(now - microseconds(_RESULT_RETENTION_SECONDS))
@@ -404,6 +474,11 @@ class UnfinishedUploads:
     def _on_expiry_failure(self, error: Exception) -> None:
         self.context.metrics.error("uploads", type(error).__name__)
         _log.failure("expired uploads could not be removed", event="uploads_not_cleared")
+
+
+def _cancel_idle_timer(upload: _Upload) -> None:
+    if upload.idle_timer is not None and upload.idle_timer.active():
+        upload.idle_timer.cancel()
 
 
 def _check_user(principal: Principal, plan: UploadPlan) -> None:

@@ -3,22 +3,32 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import Protocol
 from urllib.parse import quote, urlsplit
 
-from callfs.errors import BadRequest, CallFSError, FileNotFound, PayloadTooLarge, UnsupportedMediaType
+from callfs.errors import (
+    BadRequest,
+    CallFSError,
+    FileNotFound,
+    PayloadTooLarge,
+    PermissionDenied,
+    UnsupportedMediaType,
+)
+from callfs.fs.content.read import stat
 from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import PARTIAL, Progress, UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.ids import TokenBytes, new_content_id
-from callfs.model import Preconditions
+from callfs.model import Preconditions, Principal
 from callfs.web.messages import Request, Response
+from callfs.web.resources.bodies import has_empty_body
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.parameters import parse_boolean
 from callfs.web.semantics import conditional, digests, tus
-from callfs.web.semantics.dates import http_date
-from callfs.web.semantics.representation import storable_content_type
+from callfs.web.semantics.dates import http_date, rfc3339
+from callfs.web.semantics.representation import content_type_to_store
 
 COLLECTION = "/v1/uploads"
 BLOB_HEADER = "X-CallFS-Blob"
@@ -61,6 +71,20 @@ class LocalUploads:
         """Return whether the last segment of an upload's URL names this node."""
         return upload.partition(".")[2] == self._placements.instance_id
 
+    def describe(self, principal: Principal, of_everyone: bool) -> list[dict[str, object]]:
+        """Return the JSON entries of the unfinished uploads."""
+        return [
+            {
+                "id": f"{progress.id}.{self._placements.instance_id}",
+                "path": progress.plan.path or None,
+                "user": progress.plan.user,
+                "offset": progress.offset,
+                "length": None if progress.plan.deferred else progress.plan.length,
+                "expires": rfc3339(progress.expires_at),
+            }
+            for progress in self._uploads.unfinished(principal, of_everyone)
+        ]
+
     async def create(self, request: Request, remote: RemoteParts) -> Response:
         """
         Create an upload, or concatenate partial uploads into a final one.
@@ -72,7 +96,7 @@ class LocalUploads:
             parts = [
                 await self._resolve_part(request, url, remote) for url in concat.removeprefix("final;").split()
             ]
-            plan = self._plan(request, sum(part.size for part in parts), concat)
+            plan = await self._plan(request, sum(part.size for part in parts), concat)
             progress = await concatenate(self._uploads, request.principal, plan, parts)
             for part in parts:
                 if part.instance_id:
@@ -81,10 +105,10 @@ class LocalUploads:
             return self._created_response(progress)
         if concat not in ("", PARTIAL):
             raise BadRequest("Upload-Concat must be partial, or final; followed by the URLs of the partial uploads")
-        plan = self._plan(request, tus.declared_length(request.headers), concat)
-        has_body = request.body.declared_length != 0
-        if has_body:
-            _check_content_type(request)
+        plan = await self._plan(request, tus.declared_length(request.headers), concat)
+        has_body = request.body.declared_length != 0 and _has_upload_data(request)
+        if not has_body and not await has_empty_body(request):
+            raise _wrong_content_type()
         progress = await self._uploads.create(request.principal, plan)
         if has_body:
             progress = await self._receive_initial_body(request, progress.id)
@@ -104,6 +128,7 @@ class LocalUploads:
         if method == "HEAD":
             progress = await self._uploads.progress(request.principal, upload_id)
             return Response(headers={"Cache-Control": "no-store", **_headers(progress, full=True)})
+        request.audit.path = self._uploads.path_for_log(upload_id)
         if method == "PATCH":
             return await self._append(request, upload_id)
         if method == "POST":
@@ -127,7 +152,7 @@ class LocalUploads:
     def _created_response(self, progress: Progress) -> Response:
         location = f"{self._base_path}{COLLECTION}/{progress.id}.{self._placements.instance_id}"
         headers = {"Location": location, **_headers(progress)}
-        return Response(status=201, headers=headers, path=progress.plan.path or None)
+        return Response(status=201, headers=headers)
 
     async def _receive_initial_body(self, request: Request, upload_id: str) -> Progress:
         """Receive the body of the creation request. On failure, delete the upload: the client never got its URL."""
@@ -139,46 +164,62 @@ class LocalUploads:
                 await self._uploads.remove(request.principal, upload_id)
             raise
 
-    def _plan(self, request: Request, length: int | None, concat: str) -> UploadPlan:
-        if length is not None and length > self._max_upload_bytes:
-            raise PayloadTooLarge(f"the upload exceeds the limit of {self._max_upload_bytes} bytes")
+    async def _plan(self, request: Request, length: int | None, concat: str) -> UploadPlan:
         raw_metadata = request.header("upload-metadata") or ""
         metadata = tus.parse_metadata(raw_metadata)
+        path = "" if concat == PARTIAL else tus.destination_path(metadata)
+        request.audit.path = path or None
+        if length is not None and length > self._max_upload_bytes:
+            raise PayloadTooLarge(f"the upload exceeds the limit of {self._max_upload_bytes} bytes")
         backend, coding = self._placements.for_creation(request)
+        given = await conditional.commit_preconditions(
+            request.headers, partial(stat, self._uploads.context, request.principal, path or "/")
+        )
         return UploadPlan(
             user=request.principal.user,
             length=self._max_upload_bytes if length is None else length,
             deferred=length is None,
-            path="" if concat == PARTIAL else tus.destination_path(metadata),
+            path=path,
             content_id=new_content_id(self._token_bytes),
             mtime=tus.parse_mtime(metadata.get("mtime")),
             said=raw_metadata,
             concat=concat,
-            content_type=storable_content_type(metadata.get("filetype") or metadata.get("type")),
+            content_type=content_type_to_store(metadata.get("filetype") or metadata.get("type")),
             digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
-            preconditions=_preconditions(request, metadata),
+            preconditions=_preconditions(given, metadata),
             backend=backend,
             coding=coding,
         )
 
     async def _append(self, request: Request, upload_id: str) -> Response:
-        _check_content_type(request)
+        if await self._is_final(request, upload_id):
+            raise PermissionDenied("a final upload is assembled from its partial uploads and cannot be appended to")
+        if not _has_upload_data(request):
+            raise _wrong_content_type()
         offset = tus.parse_byte_count("Upload-Offset", request.header("upload-offset"))
         checksum = tus.parse_checksum(request.header("upload-checksum"))
         length_header = request.header("upload-length")
         length = None if length_header is None else tus.parse_byte_count("Upload-Length", length_header)
         progress = await self._uploads.receive(request.principal, upload_id, offset, request.body, checksum, length)
-        return Response(status=204, headers=_headers(progress), path=progress.plan.path or None)
+        return Response(status=204, headers=_headers(progress))
+
+    async def _is_final(self, request: Request, upload_id: str) -> bool:
+        """Return whether an upload is a concatenation, without interrupting a request that appends to it."""
+        found = next((each for each in self._uploads.unfinished(request.principal) if each.id == upload_id), None)
+        progress = found or await self._uploads.progress(request.principal, upload_id)
+        return progress.plan.concat.startswith("final;")
 
 
-def _check_content_type(request: Request) -> None:
-    if (request.header("content-type") or "").strip(" \t").lower() != tus.CONTENT_TYPE:
-        raise UnsupportedMediaType(f"upload data must have the Content-Type {tus.CONTENT_TYPE}")
+def _has_upload_data(request: Request) -> bool:
+    return (request.header("content-type") or "").strip(" \t").lower() == tus.CONTENT_TYPE
 
 
-def _preconditions(request: Request, metadata: dict[str, str]) -> Preconditions:
+def _wrong_content_type() -> UnsupportedMediaType:
+    return UnsupportedMediaType(f"upload data must have the Content-Type {tus.CONTENT_TYPE}")
+
+
+def _preconditions(given: Preconditions, metadata: dict[str, str]) -> Preconditions:
     """Return the request's preconditions. With none, and without ``overwrite``, the file must not exist yet."""
-    given = conditional.write_preconditions(request.headers)
     overwrite = parse_boolean("overwrite in Upload-Metadata", metadata.get("overwrite"))
     if overwrite or given != Preconditions(lock_tokens=given.lock_tokens):
         return given

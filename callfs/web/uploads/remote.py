@@ -62,8 +62,9 @@ class RemoteUploads:
             for name in _FORWARDED_RESPONSE_HEADERS
             if name.lower() in reply.headers
         }
-        stored = unquote(response_headers.get("X-CallFS-Path", "")) if method == "PATCH" else ""
-        return Response(status=reply.status, headers=response_headers, body=reply.body, path=stored or None)
+        if method == "PATCH":
+            request.audit.path = unquote(response_headers.get("X-CallFS-Path", "")) or None
+        return Response(status=reply.status, headers=response_headers, body=reply.body)
 
     async def resolve_part(self, request: Request, upload: str) -> Part:
         """

@@ -12,8 +12,12 @@ from callfs.model import Principal
 from callfs.telemetry import tracing
 from callfs.web.errors import error_response, to_tus_error
 from callfs.web.messages import Request, Response
+from callfs.web.openapi.schemas import boolean
+from callfs.web.query import Parameter
 from callfs.web.resources.files.placement_options import PARAMETERS
 from callfs.web.resources.internal.blobs import INSTANCE_HEADER
+from callfs.web.resources.parameters import parse_boolean
+from callfs.web.resources.responses import json_response
 from callfs.web.routing import Access, route
 from callfs.web.semantics import tus
 from callfs.web.uploads.local import COLLECTION, LocalUploads
@@ -45,6 +49,17 @@ class UploadResource:
     async def create(self, request: Request) -> Response:
         """Create a resumable upload (tus 1.0)."""
         return await tus_response(request, self._local.create(request, self._remote))
+
+    @route(
+        router,
+        COLLECTION,
+        methods=("GET",),
+        parameters=(Parameter("all", "List the uploads of all users. For administrators only.", boolean()),),
+    )
+    async def list_uploads(self, request: Request) -> Response:
+        """List the unfinished uploads on this node."""
+        uploads = self._local.describe(request.principal, parse_boolean("all", request.query("all")))
+        return json_response(request, {"uploads": uploads}, headers={"Cache-Control": "no-store"})
 
     @route(router, COLLECTION + "/{id}", methods=(*_METHODS, "POST"))
     async def handle(self, request: Request) -> Response:
