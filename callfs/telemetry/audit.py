@@ -1,4 +1,4 @@
-"""The audit log, a separate file with one JSON line for each request that changes files."""
+"""The audit log, a separate file with one JSON line for each request that tries to change something."""
 
 from __future__ import annotations
 
@@ -10,19 +10,23 @@ from pathlib import Path
 from twisted.logger import ILogObserver, LogEvent, Logger, globalLogPublisher
 from zope.interface import implementer
 
-from callfs.telemetry.log import ACCESS_EVENT, json_line, timestamp
+from callfs.telemetry.log import ACCESS_EVENT, PATH_FIELDS, json_line, timestamp
 
 _FIELDS = (
     "user",
     "method",
-    "path",
+    "route",
+    *PATH_FIELDS,
     "status",
+    "close_code",
     "client_address",
     "request_id",
     "link_of",
     "origin_user",
     "origin_request_id",
 )
+_READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "PROPFIND", "OTHER"})
+_UNAUDITED_ROUTES = ("/v1/internal", "(none)")
 _FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
 _MODE = 0o640
 
@@ -63,11 +67,11 @@ class AuditLog:
             os.close(self._descriptor)
 
     def __call__(self, event: LogEvent) -> None:
-        """Write the event if it is an access event that names the path of an attempted change."""
-        if event.get("event") != ACCESS_EVENT or "path" not in event:
+        """Write the event if it is the access event of an attempted change."""
+        if event.get("event") != ACCESS_EVENT or not _is_change(event):
             return
         fields = {name: event[name] for name in _FIELDS if event.get(name) not in (None, "")}
-        fields["path"] = self._masked(event["path"])
+        fields |= {name: self._masked(fields[name]) for name in PATH_FIELDS if name in fields}
         try:
             os.write(self._descriptor, json_line({"time": timestamp(event.get("log_time")), **fields}).encode())
             self._failed = False
@@ -84,3 +88,10 @@ class AuditLog:
             file=str(self._path),
             reason=error.strerror,
         )
+
+
+def _is_change(event: LogEvent) -> bool:
+    """Return whether a request names a path to change, or tried a change and failed before its path was known."""
+    return "path" in event or (
+        event["method"] not in _READ_METHODS and not event["route"].startswith(_UNAUDITED_ROUTES)
+    )

@@ -20,6 +20,8 @@ from callfs.telemetry.redaction import MASK, MAX_CACHED_LENGTH, Redactor, is_sec
 
 ACCESS_EVENT = "request"
 """The event that is logged at the end of every HTTP request."""
+PATH_FIELDS = ("path", "source", "destination")
+"""The fields of an access event that hold paths."""
 MORE_FOLLOW = "log_more_follow"
 """Set on an access event if another one follows immediately, so that their lines can share a write."""
 
@@ -197,7 +199,9 @@ def access_record(event: LogEvent, redaction: Redactor) -> dict[str, Any]:
         if name in result and (value := result[name]):
             result[name] = redaction.text(value)
     if "path" in result:
-        result["path"] = redaction.mask_known(result["path"])
+        for name in PATH_FIELDS:
+            if name in result:
+                result[name] = redaction.mask_known(result[name])
     return result
 
 

@@ -39,6 +39,26 @@ class Body(Protocol):
         """
 
 
+class AuditDetails(msgspec.Struct, omit_defaults=True):
+    """
+    The fields that a request adds to the access log and the audit log.
+
+    A route sets each field as soon as it knows the value, so that a refused request is logged in full too.
+
+    :param path: the file or directory that the request changes or shares. It is preset from the URL if possible.
+    :param source: the origin of a copy to ``path``.
+    :param destination: the target of a move or copy of ``path``.
+    :param link_of: the user whose link authorized the request.
+    :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
+    """
+
+    path: str | None = None
+    source: str | None = None
+    destination: str | None = None
+    link_of: str | None = None
+    close_code: int | None = None
+
+
 class Request(msgspec.Struct, frozen=True, kw_only=True):
     """
     A request whose credentials and path have been validated.
@@ -65,6 +85,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     headers: Mapping[str, str]
     parameters: Mapping[str, str]
     body: Body
+    audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
 
     def header(self, name: str) -> str | None:
         """Return the value of a header. The name is case-insensitive."""
@@ -138,8 +159,6 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     For HEAD, a route sets ``content_length`` and leaves the body empty.
 
     :param headers: the headers by name. Each name appears at most once.
-    :param path: for the access log, the affected file or directory if the URL does not contain its path.
-    :param link_of: for the access log, the user whose link authorized the request.
     :param on_start: called with the :class:`Transfer` just before the response is sent.
     :param on_finish: called after the response has ended, with whether the client acknowledged all of it.
     """
@@ -149,7 +168,5 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     body: ResponseBody = b""
     content_length: int | None = None
     policy: Policy = Policy.OWN
-    path: str | None = None
-    link_of: str = ""
     on_start: Callable[[Transfer], None] | None = None
     on_finish: Callable[[bool], Any] | None = None

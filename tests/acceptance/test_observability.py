@@ -7,7 +7,9 @@ import signal
 from pathlib import Path
 
 from tests.acceptance.conftest import StartDaemon
+from tests.support import tus
 from tests.support.waiting import eventually
+from tests.support.websocket import WebSocket, websocket_target
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 
@@ -42,6 +44,48 @@ def test_unwritable_audit(start_daemon: StartDaemon, tmp_path: Path) -> None:
     status, said = daemon.refuses_to_start()
     assert status == 1
     assert "log.audit_path" in said
+
+
+def test_audit_names_all_paths(start_daemon, tmp_path):
+    """Every front end logs all paths of an attempted change, whether it is refused or not."""
+    log = tmp_path / "audit.log"
+    daemon = start_daemon({"log": {"audit_path": str(log)}, "server": {"workers": 2}})
+    alice, bob, nobody = daemon.client(), daemon.client("bob"), daemon.client(None)
+
+    def logged(answer):
+        def find():
+            lines = [json.loads(line) for line in log.read_text().splitlines()]
+            return [line for line in lines if line["request_id"] == answer["X-Request-ID"]]
+
+        (line,) = eventually(find, what="the audit line")
+        return {
+            name: line[name] for name in ("path", "source", "destination", "link_of", "close_code") if name in line
+        }
+
+    alice.stored("/d/f")
+    alice.stored("/other")
+    moved = {"path": "/d/f", "destination": "/other"}
+    for method in ("COPY", "MOVE"):
+        assert logged(bob.request(method, "/dav/d/f", None, {"Destination": "/dav/other"})) == moved
+    assert logged(bob.patch("/d/f", destination="/other", overwrite=True)) == moved
+    assert logged(bob.patch("/missing", name="x")) == {"path": "/missing", "destination": "/x"}
+    for client in (alice, bob):
+        assert logged(client.put("/other", query="copy_from=/d/f")) == {"path": "/other", "source": "/d/f"}
+        assert logged(tus.create(client, 1, path="/other", overwrite="true")) == {"path": "/other"}
+        with WebSocket(client, websocket_target("/other", "mode=upload")) as socket:
+            socket.close()
+            _, code = socket.receive_all()
+        assert logged(socket.answer) == {"path": "/other", "close_code": code}
+    upload = tus.begun(alice, 2, path="/resumed")
+    assert logged(tus.add(bob, upload, 0, b"x")) == logged(alice.request("DELETE", upload)) == {"path": "/resumed"}
+    assert logged(nobody.delete("/d/f")) == {"path": "/d/f"}
+    assert logged(alice.request("PUT", "/v1/files/a%00b", b"")) == {}
+    assert logged(bob.link("/missing")) == {"path": "/missing"}
+    order = json.dumps({"path": "/d", "kind": "upload", "expiry_seconds": 60}).encode()
+    token = alice.request("POST", "/v1/links/generate", order).json()["token"]
+    assert logged(nobody.request("PUT", f"/download/{token}/f", b"x")) == {"path": "/d/f", "link_of": "alice"}
+    assert logged(alice.patch("/d/f", destination="/other", overwrite=True)) == moved
+    assert token not in log.read_text()
 
 
 def test_trace_and_slow_request(start_daemon: StartDaemon) -> None:

@@ -13,7 +13,7 @@ from itertools import count
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 
@@ -28,7 +28,7 @@ from callfs.web.errors import internal_error
 from callfs.web.http.exchange import error_as_response
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.response_body import CHUNK_BYTES, release
-from callfs.web.messages import BlobBody, Policy, Request, Response, ResponseBody
+from callfs.web.messages import AuditDetails, BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
 
 _MAX_BUFFERED_BODY_BYTES = 64 * 1024
@@ -59,13 +59,13 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     parameters: dict[str, str]
     declared_length: int | None
     body: bytes | None
+    audit: AuditDetails
 
 
 class _ForwardedResponse(msgspec.Struct, frozen=True):
     """
     The response to a forwarded request.
 
-    :param path: used for the log, as is ``link_of``.
     :param body: the whole body, or ``None`` if the worker must pull it and report the end of the transfer.
     """
 
@@ -73,8 +73,7 @@ class _ForwardedResponse(msgspec.Struct, frozen=True):
     headers: dict[str, str]
     policy: int
     content_length: int | None
-    path: str | None
-    link_of: str
+    audit: AuditDetails
     body: bytes | None
 
 
@@ -147,6 +146,7 @@ class RequestForwarder:
             parameters=dict(request.parameters),
             declared_length=request.body.declared_length,
             body=request.body.read_if_buffered(_MAX_BUFFERED_BODY_BYTES),
+            audit=request.audit,
         )
         self._bodies[number] = request.body
         try:
@@ -158,13 +158,13 @@ class RequestForwarder:
             raise
         finally:
             del self._bodies[number]
+        for name, value in asdict(reply.audit).items():
+            setattr(request.audit, name, value)
         response = Response(
             status=reply.status,
             headers=reply.headers,
             policy=Policy(reply.policy),
             content_length=reply.content_length,
-            path=reply.path,
-            link_of=reply.link_of,
             body=b"" if reply.body is None else reply.body,
         )
         if reply.body is not None:
@@ -310,8 +310,7 @@ class ForwardedRequestHandler:
             headers=dict(response.headers),
             policy=response.policy.value,
             content_length=length,
-            path=response.path,
-            link_of=response.link_of,
+            audit=forwarded.audit,
             body=whole,
         )
         return _encode(reply)
@@ -340,6 +339,7 @@ class ForwardedRequestHandler:
         return Request(
             method=forwarded.method,
             path=forwarded.path,
+            audit=forwarded.audit,
             directory_expected=forwarded.directory_expected,
             captured=forwarded.captured,
             principal=forwarded.principal,

@@ -10,6 +10,7 @@ from twisted.logger import LogEvent, LogLevel
 from callfs.telemetry.log import ACCESS_EVENT, MORE_FOLLOW
 from callfs.telemetry.tracing import Origin
 from callfs.web.http.context import Context
+from callfs.web.messages import AuditDetails
 
 NO_ROUTE = "(none)"
 NO_INTERNAL_ROUTE = "/v1/internal/(none)"
@@ -19,6 +20,7 @@ _KNOWN_METHODS = frozenset(
     | {"PROPFIND", "PROPPATCH", "MKCOL", "COPY", "MOVE", "LOCK", "UNLOCK"}
 )
 _OTHER_METHOD = "OTHER"
+_NO_DETAILS = AuditDetails()
 
 
 class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,8 +36,6 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
     :param aborted: whether the response failed to reach the client in full.
     :param origin: for a request from a peer, the user request on that node that caused it.
     :param trace_id: the client's trace ID, or empty if there is none.
-    :param path: the file or directory targeted by a mutating request, or ``None`` for a read-only request.
-    :param link_of: for a request authorized by a link instead of a key, the user who owns the link.
     """
 
     method: str
@@ -50,8 +50,7 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
     aborted: bool
     origin: Origin | None = None
     trace_id: str = ""
-    path: str | None = None
-    link_of: str = ""
+    audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
 
 
 def report(context: Context, summary: RequestSummary, more_follow: bool = False) -> None:
@@ -79,10 +78,8 @@ def report(context: Context, summary: RequestSummary, more_follow: bool = False)
         "client_address": summary.client_address,
         "aborted": summary.aborted,
     }
-    if summary.path is not None:
-        event["path"] = summary.path
-    if summary.link_of:
-        event["link_of"] = summary.link_of
+    if summary.audit != _NO_DETAILS:
+        event |= msgspec.to_builtins(summary.audit)
     if summary.origin is not None:
         event["origin_request_id"] = summary.origin.request_id
         event["origin_user"] = summary.origin.user

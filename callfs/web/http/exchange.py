@@ -20,7 +20,7 @@ from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
 from callfs.web.access.cors import METHODS
 from callfs.web.application import Target, is_served_before_ready
-from callfs.web.errors import error_response, internal_error, to_client_error
+from callfs.web.errors import error_response, internal_error, protocol_headers, to_client_error
 from callfs.web.http.access_log import NO_INTERNAL_ROUTE, NO_ROUTE, RequestSummary, report, report_if_slow
 from callfs.web.http.context import Context, Upgraded, UpgradeRoute
 from callfs.web.http.request_body import BodyStream
@@ -33,7 +33,7 @@ from callfs.web.http.response_body import (
     send,
     try_send_immediately,
 )
-from callfs.web.messages import Request, Response
+from callfs.web.messages import AuditDetails, Request, Response
 from callfs.web.query import MUTATING_METHODS, query_parameters
 from callfs.web.routing import PATH, Access
 
@@ -97,8 +97,7 @@ class Exchange:
         self._started_at = context.clock.seconds()
         self._client_address = context.settings.trusted_proxies.client_address(transport.peer_host, head.headers)
         self._route = NO_ROUTE
-        self._changed_path: str | None = None
-        self._link_of = ""
+        self._audit = AuditDetails()
         self._user = ""
         self._origin: tracing.Origin | None = None
         self._trace_id = ""
@@ -147,8 +146,7 @@ class Exchange:
         if response is not None:
             if self._context.settings.cross_origin:
                 response = self._add_cors_headers(response)
-            self._status, self._link_of = response.status, response.link_of
-            self._changed_path = response.path or self._changed_path
+            self._status = response.status
             if response.on_start is not None:
                 response.on_start(self._transport)
             delivered = await self._deliver(response)
@@ -171,11 +169,7 @@ class Exchange:
     def _response_for_exception(self, error: Exception) -> Response | None:
         """Return the response for the exception being handled, or ``None`` if the client has disconnected."""
         if isinstance(error, CallFSError):
-            return (
-                None
-                if self._disconnected
-                else error_as_response(to_client_error(self._head.path, self._head.method, error))
-            )
+            return None if self._disconnected else client_error_response(self._head.path, self._head.method, error)
         return None if self._disconnected and isinstance(error, CancelledError) else self._internal_error_response()
 
     async def _dispatch(self) -> Response | None:
@@ -197,7 +191,13 @@ class Exchange:
                 self._route = NO_INTERNAL_ROUTE
             self._authenticate(head, access)
             raise
-        self._route = route.entry.pattern
+        self._route, access = route.entry.pattern, route.entry.access
+        # In a request made through a link, the path is relative to the link's directory.
+        if head.method in MUTATING_METHODS and PATH in route.entry.captures and access is not Access.PUBLIC:
+            try:  # noqa: SIM105 (suppress would slow down every write)
+                self._audit.path = route.target().path
+            except BadRequest:
+                pass  # raised again after authentication
         try:
             principal = self._authenticate(head, route.entry.access)
         except AuthenticationFailed:
@@ -205,9 +205,6 @@ class Exchange:
                 await self._discard_body()
             raise
         request = self._request(principal, route.target())
-        # In a request made through a link, the path is relative to the link's directory.
-        if head.method in MUTATING_METHODS and PATH in route.entry.captures and principal is not _ANONYMOUS:
-            self._changed_path = request.path
         if request.parameters:
             context.application.check_parameters(route.entry, head.method, request.parameters)
         return await self._await_cancellable(route.call(request))
@@ -248,8 +245,12 @@ class Exchange:
         upgrade = self._context.upgrade
         assert upgrade is not None
         self._route = upgrade.entry.pattern
+        raw_path = self._head.path[len(_UPGRADE_PREFIX) :].encode("latin-1")
+        with suppress(BadRequest):  # raised again after authentication
+            if upgrade.mutates(query_parameters(self._head.query)):
+                self._audit.path = from_url(raw_path)[0]
         principal = self._authenticate(self._with_credentials(upgrade), Access.USER)
-        path, directory_expected = from_url(self._head.path[len(_UPGRADE_PREFIX) :].encode("latin-1"))
+        path, directory_expected = from_url(raw_path)
         request = self._request(principal, Target(path, directory_expected, {}))
         self._context.application.check_parameters(
             upgrade.entry, request.method, request.parameters, upgrade.mutates(request.parameters)
@@ -258,7 +259,8 @@ class Exchange:
         if self._disconnected:
             raise CancelledError
         self._upgraded = upgraded
-        self._changed_path = path if upgraded.mutates else None
+        if not upgraded.mutates:
+            self._audit.path = None
         self._status = 101
         self._transport.hand_over(upgraded)
 
@@ -285,6 +287,7 @@ class Exchange:
             headers=head.headers,
             parameters=query_parameters(head.query) if head.query else _NO_PARAMETERS,
             body=self.body,
+            audit=self._audit,
         )
 
     def _trace(self, principal: Principal) -> None:
@@ -343,7 +346,7 @@ class Exchange:
 
     def _internal_error_response(self) -> Response:
         self._log_failure()
-        return error_as_response(to_client_error(self._head.path, self._head.method, internal_error()))
+        return client_error_response(self._head.path, self._head.method, internal_error())
 
     def _log_failure(self) -> None:
         self._context.log.failure("request {request_id} failed", request_id=self.request_id)
@@ -378,8 +381,7 @@ class Exchange:
             aborted=self._disconnected or self._truncated or self._transport.was_aborted,
             origin=self._origin,
             trace_id=self._trace_id,
-            path=self._changed_path,
-            link_of=self._link_of,
+            audit=self._audit,
         )
         self._context.batcher.report(partial(report, self._context, summary))
         self._transport.exchange_ended()
@@ -389,3 +391,9 @@ def error_as_response(error: CallFSError) -> Response:
     """Convert an error to the response sent to the client."""
     rendered = error_response(error)
     return Response(status=rendered.status, headers=rendered.headers, body=rendered.body)
+
+
+def client_error_response(path: str, method: str, error: CallFSError) -> Response:
+    """Convert an error to a response in the protocol that the request's URL belongs to."""
+    response = error_as_response(to_client_error(path, method, error))
+    return replace(response, headers={**response.headers, **protocol_headers(path)})

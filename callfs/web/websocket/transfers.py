@@ -127,6 +127,7 @@ class WebSocketTransfers:
             size=handshake.size,
             max_size=self._max_upload_bytes,
             request_id=request_id,
+            audit=request.audit,
         )
         return UploadTransfer(self._filesystem, target)
 

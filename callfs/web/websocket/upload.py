@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -13,6 +13,7 @@ from callfs.fs.filesystem import Filesystem, Upload
 from callfs.model import Principal
 from callfs.web.errors import internal_error
 from callfs.web.http.request_body import BodyStream
+from callfs.web.messages import AuditDetails
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
 from callfs.web.websocket.connection import TransferConnection
 
@@ -33,6 +34,7 @@ class UploadTarget:
     size: int | None
     max_size: int
     request_id: str
+    audit: AuditDetails = field(default_factory=AuditDetails)
 
 
 class UploadTransfer:
@@ -134,15 +136,19 @@ class UploadTransfer:
                 Upload(body=aiter(self._body), max_size=target.max_size, declared_size=target.size),
             )
         except CallFSError as error:
-            connection.finish(close_code(error), close_reason(error))
+            self._finish(connection, close_code(error), close_reason(error))
         except Exception:
             fault = internal_error()
-            connection.finish(close_code(fault), close_reason(fault))
+            self._finish(connection, close_code(fault), close_reason(fault))
             _log.failure("upload {request_id} failed", request_id=target.request_id)
         else:
             if target.size is not None:
                 connection.send_text(f"ok:{written.inode.size}")
-            connection.finish(NORMAL_CLOSURE)
+            self._finish(connection, NORMAL_CLOSURE, "")
+
+    def _finish(self, connection: TransferConnection, code: int, reason: str) -> None:
+        self._target.audit.close_code = code
+        connection.finish(code, reason)
 
     def _unexpected_failure(self, failure: Failure) -> None:
         """Log an unexpected failure and abort the connection, so that a bug in this module cannot leak it."""

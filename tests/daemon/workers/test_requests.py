@@ -30,10 +30,11 @@ class Notes:
         self.taken_in: bytes | BadRequest | None = None
 
     @route(router, "/notes", methods=("GET",))
-    async def read(self, _request: Request) -> Response:
+    async def read(self, request: Request) -> Response:
         """Say for whom it is asked, and what the log has to know."""
         self.origin = tracing.current()
-        return Response(path="/file", link_of="alice")
+        request.audit.path, request.audit.link_of = "/file", "alice"
+        return Response()
 
     @route(router, "/notes", methods=("POST",))
     async def add(self, request: Request) -> Response:
@@ -80,8 +81,9 @@ class RequestTests(SynchronousTestCase):
 
     def test_told_the_log(self) -> None:
         """The worker, which writes the access event, learns which file the request was about."""
-        response = self.successResultOf(Deferred.fromCoroutine(self.standing_in.read(self.request())))
-        assert (response.path, response.link_of) == ("/file", "alice")
+        request = self.request()
+        self.successResultOf(Deferred.fromCoroutine(self.standing_in.read(request)))
+        assert (request.audit.path, request.audit.link_of) == ("/file", "alice")
 
     def test_origin(self) -> None:
         """Only another node is believed that it asks for somebody else; an administrator isn't."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.support.engine import ADMIN, BOB, NODE
 from tests.support.routes import MemoryBody, RouteCase
 
+EXPECT = {"Expect": "100-continue"}
+
 
 class TestMoves(RouteCase):
     """Renaming and moving."""
@@ -59,7 +61,7 @@ class TestMoves(RouteCase):
         await self.upload("/a", b"a")
         await self.send("PUT", "/v1/files/b", b"b", principal=BOB)
         body = MemoryBody(b'{"name": "c"}')
-        assert (await self.send("PATCH", "/v1/files/a", body, principal=BOB)).code == "PERMISSION_DENIED"
+        assert (await self.send("PATCH", "/v1/files/a", body, EXPECT, BOB)).code == "PERMISSION_DENIED"
         assert not body.taken
         assert (await self.patch("/a", {"name": "b", "overwrite": True})).status == 403
         assert (await self.patch("/a", {"name": "b", "overwrite": True}, principal=ADMIN)).status == 200
@@ -67,7 +69,7 @@ class TestMoves(RouteCase):
     async def test_what_is_not_there(self) -> None:
         """404, before the body is asked for; a slash after a file is 400."""
         body = MemoryBody(b"{}")
-        assert (await self.send("PATCH", "/v1/files/nothing", body)).code == "FILE_NOT_FOUND"
+        assert (await self.send("PATCH", "/v1/files/nothing", body, EXPECT)).code == "FILE_NOT_FOUND"
         assert not body.taken
         await self.upload("/a", b"a")
         assert (await self.send("PATCH", "/v1/files/a/", {"name": "b"})).code == "NOT_A_DIRECTORY"
@@ -111,7 +113,7 @@ class TestMoves(RouteCase):
         """If-Match is of the source, and decides before the body."""
         etag = (await self.upload("/a", b"a")).headers["ETag"]
         body = MemoryBody(b'{"name": "b"}')
-        assert (await self.send("PATCH", "/v1/files/a", body, {"If-Match": '"other"'})).status == 412
+        assert (await self.send("PATCH", "/v1/files/a", body, {"If-Match": '"other"', **EXPECT})).status == 412
         assert not body.taken
         assert (await self.patch("/a", {"name": "b"}, headers={"If-Match": etag})).status == 200
 

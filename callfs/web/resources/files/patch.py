@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -13,15 +14,13 @@ from callfs.errors import BadRequest, NotADirectory, PermissionDenied
 from callfs.fs.filesystem import MoveRequest
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions, Principal
+from callfs.web.messages import Request
+from callfs.web.resources.bodies import decode
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.semantics.dates import parse_rfc3339
-from callfs.web.semantics.representation import (
-    MAX_STORED_HEADER_CHARACTERS,
-    STORED_HEADERS,
-    is_safe_header_value,
-    storable_content_type,
-)
+from callfs.web.semantics.representation import STORED_HEADERS, storable_content_type, storable_header
 
+MAX_BODY_BYTES = 1024 * 1024
 _MODE = re.compile(r"[0-7]{3,4}")
 _USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 
@@ -40,6 +39,17 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     content_type: str | UnsetType = UNSET
     owner: str | UnsetType = UNSET
     headers: dict[str, str] | UnsetType = UNSET
+
+
+async def read_change(request: Request) -> Change:
+    """Read the body of a PATCH request, and record its destination for the log."""
+    change = decode(await request.body.read(MAX_BODY_BYTES), Change)
+    with suppress(BadRequest):  # reported when the change is validated
+        if change.name is not UNSET:
+            request.audit.destination = paths.join(paths.parent(request.path), paths.valid_name(change.name))
+        elif change.destination is not UNSET:
+            request.audit.destination = paths.canonical(change.destination)
+    return change
 
 
 def move_request(
@@ -117,10 +127,7 @@ def _headers(changes: dict[str, str]) -> dict[str, str]:
             f"{', '.join(sorted(unknown))} cannot be stored with a file; the supported headers are "
             f"{', '.join(STORED_HEADERS)}"
         )
-    for name, value in normalized.items():
-        if not is_safe_header_value(value):
-            raise BadRequest(f"{name} must be at most {MAX_STORED_HEADER_CHARACTERS} visible ASCII characters")
-    return normalized
+    return {name: storable_header(name, value) for name, value in normalized.items()}
 
 
 def _mode(text: str) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
+from contextlib import suppress
 from itertools import starmap
 from urllib.parse import urlsplit
 
@@ -10,7 +12,15 @@ from klein import Klein
 
 from callfs import paths
 from callfs import permissions as access
-from callfs.errors import BadRequest, FileAlreadyExists, NotADirectory, NotAFile, PayloadTooLarge, PermissionDenied
+from callfs.errors import (
+    BadRequest,
+    CallFSError,
+    FileAlreadyExists,
+    NotADirectory,
+    NotAFile,
+    PayloadTooLarge,
+    PermissionDenied,
+)
 from callfs.fs.filesystem import Coding, ExpectedDigest, Filesystem, Upload
 from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
@@ -18,7 +28,7 @@ from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, text
 from callfs.web.query import Parameter
-from callfs.web.resources.bodies import decode, reject_body, reject_form
+from callfs.web.resources.bodies import reject_body, reject_form
 from callfs.web.resources.files import download
 from callfs.web.resources.files import patch as file_patch
 from callfs.web.resources.files.directories import Listing
@@ -27,22 +37,21 @@ from callfs.web.resources.files.directory_archive import is_requested as is_arch
 from callfs.web.resources.files.placement_options import PARAMETERS as PLACEMENT
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.shards import build_manifest
-from callfs.web.resources.parameters import parse_boolean
+from callfs.web.resources.parameters import parse_boolean, parse_integer
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, digests
 from callfs.web.semantics.representation import (
     JSON,
     common_headers,
+    content_type_to_store,
     location,
-    storable_content_type,
     stored_headers,
     tolerance_header,
     validators,
 )
 
 PATTERN = "/v1/files/{path}"
-MAX_PATCH_BYTES = 1024 * 1024
 READ_PARAMETERS = (
     Parameter("download", "Adds Content-Disposition: attachment.", boolean()),
     Parameter("archive", "zip: download a directory and its contents as a ZIP archive.", text(enum=["zip"])),
@@ -126,7 +135,7 @@ class FileResource:
             return await self._filesystem.create_directory(
                 request.principal, request.path, conditional.write_preconditions(request.headers)
             )
-        conditions = conditional.write_preconditions(request.headers)
+        conditions = conditional.write_preconditions(request.headers)  # dates don't apply to a new file
         if source is not None:
             return await self._copy(request, source, conditions, placement)
         upload = self._upload(request, conditions, placement)
@@ -138,7 +147,7 @@ class FileResource:
         if request.directory_expected:
             raise NotAFile("PUT writes a file, but the path has a trailing slash")
         placement = self._placements.for_creation(request)
-        conditions = conditional.write_preconditions(request.headers)
+        conditions = await self._preconditions(request)
         if request.parameters:
             if not parse_boolean("overwrite", request.query("overwrite"), default=True):
                 conditions = msgspec.structs.replace(conditions, if_none_match=conditional.ANY)
@@ -147,6 +156,10 @@ class FileResource:
                 return self._write_response(await self._copy(request, source, conditions, placement, replace=True))
         upload = self._upload(request, conditions, placement)
         return self._write_response(await self._filesystem.put_file(request.principal, request.path, upload))
+
+    def upload(self, request: Request, conditions: Preconditions) -> Upload:
+        """Return the body and headers of a PUT as an upload, for a front end with its own preconditions."""
+        return self._upload(request, conditions, self._placements.for_creation(request))
 
     @route(
         router,
@@ -158,14 +171,22 @@ class FileResource:
         """Rename or move a file or directory, or change its attributes."""
         if request.path == paths.ROOT:
             raise BadRequest("the root can't be moved or changed")
-        conditions = conditional.write_preconditions(request.headers)
-        overwrite = parse_boolean("overwrite", request.query("overwrite"))
-        inode = await self._stat(request)
-        if not access.may_write(request.principal, inode):
-            raise PermissionDenied("only the owner may move or change this file or directory")
-        check_preconditions(inode, conditions)
+        try:
+            conditions = conditional.write_preconditions(request.headers)
+            overwrite = parse_boolean("overwrite", request.query("overwrite"))
+            inode = await self._stat(request)
+            if not access.may_write(request.principal, inode):
+                raise PermissionDenied("only the owner may move or change this file or directory")
+            conditions = conditional.resolve_date(conditions, inode)
+            check_preconditions(inode, conditions)
+        except CallFSError:
+            # Log the destination of a refused move, unless the client is waiting for permission to send it.
+            if "expect" not in request.headers:
+                with suppress(CallFSError):
+                    await file_patch.read_change(request)
+            raise
         move = file_patch.move_request(
-            decode(await request.body.read(MAX_PATCH_BYTES), file_patch.Change),
+            await file_patch.read_change(request),
             inode,
             request.principal,
             self._placements,
@@ -192,9 +213,14 @@ class FileResource:
             request.path,
             recursive=parse_boolean("recursive", request.query("recursive")),
             directory_expected=request.directory_expected,
-            preconditions=conditional.write_preconditions(request.headers),
+            preconditions=await self._preconditions(request),
         )
         return Response(status=204)
+
+    def _preconditions(self, request: Request) -> Awaitable[Preconditions]:
+        return conditional.commit_preconditions(
+            request.headers, lambda: self._filesystem.stat(request.principal, request.path)
+        )
 
     def _write_response(self, written: Written) -> Response:
         headers = {"Location": self._base_path + location(written.inode)}
@@ -216,7 +242,7 @@ class FileResource:
         manifest = build_manifest(inode, self._external_url, self._instance_id)
         if (response := download.not_modified_response(request, inode, derived=True)) is not None:
             return response
-        headers = validators(inode) | download.private_cache_headers(request)
+        headers = validators(inode) | download.derived_cache_headers(request)
         return json_response(request, manifest, headers=headers)
 
     def _directory_head(self, request: Request, inode: Inode) -> Response:
@@ -243,8 +269,8 @@ class FileResource:
         placement: RequestedPlacement,
         replace: bool = False,
     ) -> Written:
+        path = request.audit.source = paths.canonical(source)
         await reject_body(request, "a request with copy_from must not have a body")
-        path = paths.canonical(source)
         if path == paths.ROOT or paths.indicates_directory(source):
             raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
         backend, coding = placement
@@ -258,7 +284,7 @@ class FileResource:
             # RFC 9110, section 14.5: a server without partial PUT support must not store the part as the whole
             # file.
             raise BadRequest("Content-Range isn't supported here: send the whole file")
-        declared = request.body.declared_length
+        declared = _declared_size(request)
         if declared is not None and declared > self._max_upload_bytes:
             raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
         buffered = request.body.read_if_buffered(MAX_BUFFERED_BODY_BYTES)
@@ -266,10 +292,29 @@ class FileResource:
             body=aiter(request.body) if buffered is None else buffered,
             max_size=self._max_upload_bytes,
             declared_size=declared,
-            content_type=storable_content_type(request.header("content-type")),
+            content_type=content_type_to_store(request.header("content-type")),
             headers=stored_headers(request.headers),
             digests=tuple(starmap(ExpectedDigest, digests.expected_digests(request.headers))),
             preconditions=conditions,
             backend=placement[0],
             coding=placement[1],
+            stores_checksums="oc-checksum" in request.headers,
         )
+
+
+def _declared_size(request: Request) -> int | None:
+    """
+    Return the size of the body. The macOS Finder sends it chunked, with the size in a header of its own.
+
+    :raises BadRequest: the sizes differ. Some proxies drop or truncate chunked bodies.
+    """
+    length, header = request.body.declared_length, request.headers.get("x-expected-entity-length")
+    if header is None:
+        return length
+    expected = parse_integer("X-Expected-Entity-Length", header, 0, (1 << 63) - 1)
+    if length not in (None, expected):
+        raise BadRequest(
+            f"the body has {length} bytes, but X-Expected-Entity-Length is {expected}; "
+            "check that your proxy forwards chunked uploads"
+        )
+    return expected
