@@ -62,7 +62,7 @@ def lock_path(command: LockPath, facts: Facts) -> Decision:
     )
     for lock in _valid_locks((lock for lock in locks if _overlap(new, lock)), facts):
         if lock.exclusive or new.exclusive:
-            raise _locked_error(lock, command.at)
+            raise _locked_error(lock, command.path, command.at)
     own = [len(lock.path) + len(lock.owner) for lock in (*locks, new) if lock.user == new.user]
     if len(locks) >= MAX_LOCKS or len(own) > MAX_LOCKS_PER_USER or sum(own) > MAX_LOCK_CHARACTERS_PER_USER:
         raise InsufficientStorage("there are too many locks; release some, or wait until they expire")
@@ -124,7 +124,7 @@ def check_locks(
         lock.path for lock in relevant if lock.token in preconditions.lock_tokens and lock.user == principal.user
     }
     for lock in _valid_locks((lock for lock in relevant if lock.path not in held), facts):
-        raise _locked_error(lock, at)
+        raise _locked_error(lock, path, at)
 
 
 def covers(lock: WriteLock, path: str) -> bool:
@@ -144,8 +144,11 @@ def _valid_locks(locks: Iterable[WriteLock], facts: Facts) -> Iterable[WriteLock
             yield lock
 
 
-def _locked_error(lock: WriteLock, at: int) -> ResourceLocked:
+def _locked_error(lock: WriteLock, path: str, at: int) -> ResourceLocked:
     seconds = (lock.ends_at - at) / _SECOND
+    if lock.path != path and paths.is_within(lock.path, path):
+        # The caller may not be allowed to see the entry.
+        return ResourceLocked(f"an entry in {path} is locked for {seconds:.0f} more seconds", seconds)
     return ResourceLocked(f"{lock.path} is locked by {lock.user} for {seconds:.0f} more seconds", seconds)
 
 
