@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.config.parsers import InvalidJson, InvalidYaml, KeyPath, parse_json, parse_yaml
 from callfs.config.sources import ConfigurationError, Problem, UnreadableFile, type_name
 
@@ -88,7 +89,7 @@ def _parse_json(path: Path, text: str) -> tuple[Any, dict[KeyPath, int]]:
 
 def read_text(path: Path) -> str:
     """
-    Return the text of a file in UTF-8, or in UTF-16 with a byte order mark as Windows editors write it.
+    Return the text of a file in UTF-8, or in UTF-16 or UTF-32 with a byte order mark.
 
     :raises callfs.config.sources.UnreadableFile: the file is missing, inaccessible, too large or in another
         encoding.
@@ -100,12 +101,13 @@ def read_text(path: Path) -> str:
         raise UnreadableFile(_reason(error)) from None
     if len(content) > MAX_FILE_BYTES:
         raise UnreadableFile(f"it is larger than {MAX_FILE_BYTES} bytes")
+    if b"\0" in content[:2] and not content.startswith(codecs.BOM_UTF32_BE):
+        raise UnreadableFile("it is UTF-16 without a byte order mark: save it as UTF-8")
     try:
-        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            return content.decode("utf-16")
-        if b"\0" in content[:2]:
-            raise UnreadableFile("it is UTF-16 without a byte order mark: save it as UTF-8")
-        return content.decode("utf-8-sig")
+        content = to_utf8(content)
+        return content.decode()
+    except UnknownEncoding as error:
+        raise UnreadableFile(str(error)) from None
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
         raise UnreadableFile(f"it isn't UTF-8 (line {line})") from None

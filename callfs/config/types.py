@@ -105,7 +105,10 @@ class ListOf(ValueType):
         text = raw.text.strip()
         if text.startswith("["):
             return _json(key, text, origin, self.allowed)
-        return [RawText(part.strip(), raw.from_file) for part in text.split(",")] if text else []
+        lines = [line for line in text.splitlines() if line.strip()] if raw.from_file else [text] * bool(text)
+        # A secret may contain commas, so they separate secrets only if line breaks don't.
+        parts = lines if self.secret and len(lines) > 1 else [part for line in lines for part in line.split(",")]
+        return [RawText(part.strip(), raw.from_file) for part in parts]
 
     def check(self, key: str, value: object, origin: Origin) -> tuple[Any, ...]:
         if value is None:
@@ -127,7 +130,7 @@ class OneOrMore(ListOf):
 
     def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
         if raw.from_file:
-            return [RawText(line, from_file=True) for line in raw.text.splitlines()] or ""
+            return [RawText(line, from_file=True) for line in raw.text.splitlines() if line.strip()] or ""
         return super().from_text(key, raw, origin) or ""
 
     def check(self, key: str, value: object, origin: Origin) -> tuple[Any, ...]:

@@ -222,6 +222,17 @@ class TestFileReferences:
             "old-secret-0123456789",
         ]
 
+    @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+    def test_one_key_per_line(self, folder: Folder, encoding: str) -> None:
+        """Keys on separate lines may contain commas, and blank lines are ignored."""
+        keys = ["first-key-0123,456789abc", "second-key-0123456789"]
+        folder.write("keys", "\r\n\r\n".join(keys).encode(encoding))
+        assert [
+            key.reveal() for key in folder.load(CALLFS_AUTH__API_KEYS__FILE="keys").config.auth.api_keys
+        ] == keys
+        rotation = folder.load(CALLFS_AUTH__INTERNAL_PROXY_SECRET__FILE="keys").config.auth.internal_proxy_secret
+        assert [key.reveal() for key in rotation] == keys
+
     def test_map_from_a_file(self, folder: Folder) -> None:
         """A whole map is read from a file as JSON."""
         folder.write("users", json.dumps({"bob": "bob-key-0123456789"}))

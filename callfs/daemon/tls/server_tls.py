@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IOpenSSLServerConnectionCreator
 from twisted.internet.ssl import AcceptableCiphers, CertificateOptions
 from zope.interface import implementer
 
+from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import StartupError
 
 _CIPHERS = AcceptableCiphers.fromOpenSSLCipherString("ECDHE+AESGCM:ECDHE+CHACHA20")
@@ -55,7 +56,9 @@ class Credentials:
 
 def _read(path: Path, setting: str) -> bytes:
     try:
-        return path.read_bytes()
+        return to_utf8(path.read_bytes())
+    except UnknownEncoding as error:
+        raise UnusableCertificate(f"{setting} can't be read: {path}: {error}") from error
     except OSError as error:
         raise UnusableCertificate(f"{setting} can't be read: {path}: {error.strerror}") from error
 

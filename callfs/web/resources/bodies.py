@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import BadRequest, PayloadTooLarge, UnsupportedMediaType
 from callfs.web.messages import Request
 
@@ -14,11 +15,15 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 def decode(raw: bytes, struct_type: type[T]) -> T:
     """
-    Decode a JSON object into an instance of ``struct_type``.
+    Decode a JSON object in UTF-8, UTF-16 or UTF-32 into an instance of ``struct_type``.
 
     :raises BadRequest: the body is not a JSON object, or a field is missing, unknown or of the wrong type. The
         message lists the unknown fields.
     """
+    try:
+        raw = to_utf8(raw)
+    except UnknownEncoding as error:
+        raise BadRequest(f"the body isn't JSON: {error}") from None
     if not raw.strip(b" \t\r\n"):
         raise BadRequest("the body is empty; a JSON object is expected")
     _reject_unknown_fields(_decode_json(raw, dict[str, msgspec.Raw]), struct_type)
@@ -53,13 +58,19 @@ async def reject_body(request: Request, reason: str) -> None:
 
     :raises BadRequest: the request has a body. ``reason`` is used as the message.
     """
-    if request.body.declared_length:
+    if not await has_empty_body(request):
         raise BadRequest(reason)
-    if request.body.declared_length is None:
-        try:
-            await request.body.read(0)
-        except PayloadTooLarge:
-            raise BadRequest(reason) from None
+
+
+async def has_empty_body(request: Request) -> bool:
+    """Return whether the request has no content. A chunked body is read to find out, and can't be read again."""
+    if request.body.declared_length is not None:
+        return request.body.declared_length == 0
+    try:
+        await request.body.read(0)
+    except PayloadTooLarge:
+        return False
+    return True
 
 
 def reject_form(request: Request) -> None:

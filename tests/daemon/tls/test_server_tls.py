@@ -82,3 +82,11 @@ def test_key_that_is_gone(files: tuple[Path, Path]) -> None:
     tls = ServerTLS(*files, PROTOCOLS)
     files[1].unlink()
     assert tls.readable_key_warning() == ""
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_saved_by_an_editor(files: tuple[Path, Path], encoding: str) -> None:
+    """PEM files are read with a byte order mark, in UTF-16, and with Windows line endings."""
+    for path in files:
+        path.write_text(path.read_text(), encoding, newline="\r\n")
+    assert ServerTLS(*files, PROTOCOLS).expires_at > time.time()
