@@ -44,7 +44,6 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError
 from callfs.runtime.tcp import bytes_acked, underlying_socket, wait_until_acked
-from callfs.web.errors import to_client_error
 from callfs.web.http.context import Context
 from callfs.web.http.forwarded import normalize_address
 from callfs.web.http.idle_timer import IdleTimer, SlowReaderTimer
@@ -194,6 +193,7 @@ class HTTP2Connection(Protocol):
         finally:
             self._is_reading = False
         self._pump()
+        self._flush()  # h2 queues the acknowledgments of PING and SETTINGS without an event for a stream
 
     def _handle_events(self, events: Iterable[Event]) -> None:
         new_streams = []
@@ -238,7 +238,8 @@ class HTTP2Connection(Protocol):
         try:
             head = request_head(event.headers, has_body)
             if self._refusal is not None:
-                raise to_client_error(head.path, head.method, self._refusal())
+                stream.reject(self._refusal(), head.path, head.method)
+                return None
             stream.begin_exchange(head)
         except CallFSError as error:
             stream.reject(error)

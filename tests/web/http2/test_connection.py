@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from h2.errors import ErrorCodes
-from h2.events import DataReceived
+from h2.events import DataReceived, PingAckReceived, SettingsAcknowledged
 from h2.settings import SettingCodes
 from twisted.internet.defer import Deferred
 
@@ -58,6 +58,21 @@ class RequestTests(multiplexed.RequestTests):
             return wire.read(stream)
 
         assert (await self.talk_http_2(client)).body == b"body"
+
+    async def test_idle_acknowledgments(self) -> None:
+        """SETTINGS and PING are acknowledged on a connection without requests."""
+        await self.serve(hello, secure=True)
+
+        def client(wire: HTTP2Wire) -> None:
+            wire.connection.ping(bytes(8))
+            wire.flush()
+            missing: set[type] = {SettingsAcknowledged, PingAckReceived}
+            while missing:
+                data = wire.socket.recv(65_536)
+                assert data
+                missing -= set(map(type, wire.connection.receive_data(data)))
+
+        await self.talk_http_2(client)
 
     async def test_curl(self) -> None:
         """A refused upload costs curl neither the answer nor the connection."""
