@@ -18,6 +18,7 @@ import logging
 import secrets
 import socket
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from aioquic.buffer import Buffer  # type: ignore[attr-defined]
@@ -38,7 +39,7 @@ from twisted.logger import Logger
 
 from callfs.web.http.context import Context
 from callfs.web.http3.connection import HTTP3Connection
-from callfs.web.http3.datagrams import Address, Datagram, DatagramSender
+from callfs.web.http3.datagrams import Address, Datagram, DatagramSender, receive, report_local_addresses
 from callfs.web.http3.quic import CONNECTION_WINDOW_BYTES, INITIAL_WINDOW_BYTES, ServerQuicConnection
 from callfs.web.http3.refusal import refusal_packet
 from callfs.web.streams.stream import MAX_STREAMS
@@ -102,13 +103,24 @@ class Endpoint(DatagramProtocol):
         """Configure the socket once the port is open."""
         udp: socket.socket = self.transport.socket  # type: ignore[union-attr]
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+        report_local_addresses(udp)
         self._sender = DatagramSender(udp)
+        # Twisted's port reads with recvfrom, which cannot report the local address.
+        self.transport.doRead = partial(self._read, udp)  # type: ignore[union-attr]
 
     def stopProtocol(self) -> None:
         """Stop sending once the port is closed."""
         self._sender = None
 
-    def datagramReceived(self, data: bytes, address: Address) -> None:
+    def _read(self, udp: socket.socket) -> None:
+        for data, address in receive(udp):
+            try:
+                self._datagram_received(data, address)
+            except Exception:
+                # The reactor would close the port.
+                _log.failure("an HTTP/3 datagram could not be processed", event="http3_failed")
+
+    def _datagram_received(self, data: bytes, address: Address) -> None:
         """Pass a datagram to its connection, starting a new connection if appropriate."""
         try:
             header = pull_quic_header(Buffer(data=data), host_cid_length=_ID_BYTES)

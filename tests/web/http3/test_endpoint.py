@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+from functools import partial
 from unittest import mock
 
 from aioquic.buffer import Buffer  # type: ignore[attr-defined]
@@ -29,6 +30,15 @@ def answers(address: tuple[str, int], datagrams: list[bytes]) -> list[QuicHeader
     return found[:-1]
 
 
+def source_of_reply(address: tuple[str, int]) -> tuple[str, int]:
+    """Return the address from which a server replies."""
+    with socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, socket.SOCK_DGRAM) as plain:
+        plain.settimeout(10)
+        plain.sendto(first_packet(UNKNOWN_VERSION, b"stranger"), address)
+        host, port, *_ = plain.recvfrom(2048)[1]
+        return host, port
+
+
 def first_packet(version: bytes, source_id: bytes) -> bytes:
     """The head of a client's first packet, and nothing of use behind it."""
     head = b"\xc3" + version + b"\x08" + os.urandom(8) + bytes([len(source_id)]) + source_id
@@ -37,6 +47,18 @@ def first_packet(version: bytes, source_id: bytes) -> bytes:
 
 class EndpointTests(SiteCase):
     """The port of a site."""
+
+    async def test_wildcard_address(self) -> None:
+        """A client gets its replies from the address that it used, not from the one that routing prefers."""
+        await self.serve(hello, http_3=True)
+        tls = self._certificate()
+        for interface in ("0.0.0.0", "::"):
+            protocol = self.site.build_http3_protocol(lambda: tls.credentials)
+            port = self.reactor.listenUDP(0, protocol, interface=interface)
+            self.addCleanup(port.stopListening)
+            for host in ("127.0.0.2", *(("::1",) if interface == "::" else ())):
+                address = (host, port.getHost().port)
+                assert await self.in_thread(partial(source_of_reply, address)) == address
 
     async def test_versions(self) -> None:
         """A client that speaks another version is told which there are, but not when its packet is a short one."""
