@@ -167,7 +167,9 @@ class TestWrongKeys:
 
     def test_what_does_not_count(self) -> None:
         """Missing keys don't count, and other nodes are always told that the secrets differ."""
-        assert {self.attempt(None) for _ in range(9)} == {"AUTHENTICATION_FAILED"}
+        for empty in (None, "", "Bearer", "bearer ", "Basic Og=="):
+            for access in (Access.USER, Access.MOUNT):
+                assert "RATE_LIMITED" not in {self.attempt(empty, access) for _ in range(3)}
         assert {self.attempt("Bearer wrong", Access.INTERNAL) for _ in range(9)} == {"AUTHENTICATION_FAILED"}
         assert self.attempt("Bearer wrong") == "AUTHENTICATION_FAILED"
 

@@ -9,6 +9,7 @@ import callfs
 from callfs.web.access.cors import ALLOWED_HEADERS, EXPOSED_HEADERS, CorsPolicy
 from callfs.web.http.context import SiteSettings
 from callfs.web.messages import Policy, Request, Response
+from callfs.web.webdav.headers import OPTIONS
 from tests.support.site import KEY, SiteCase
 
 APP = "https://app.example.org"
@@ -24,6 +25,18 @@ def test_allowed() -> None:
     assert "Upload-Offset" in found["Access-Control-Expose-Headers"].split(", ")
     assert "Cross-Origin-Resource-Policy" not in rules.response_headers({"origin": APP}, Policy.OWN)
     assert "PUT" in rules.preflight_headers(ASKS)["Access-Control-Allow-Methods"]
+
+
+def test_other_protocols() -> None:
+    """A page may use WebDAV and tus, send a trace context, and read the headers of a download."""
+    rules = CorsPolicy([APP])
+    found = {**rules.preflight_headers(ASKS), **rules.response_headers(ASKS, Policy.STORED)}
+    for header, needed in {
+        "Allow-Methods": OPTIONS["Allow"],
+        "Allow-Headers": "Depth, Destination, Overwrite, Lock-Token, Timeout, traceparent, X-Request-ID",
+        "Expose-Headers": "Accept-Ranges, Content-Encoding, DAV, Lock-Token",
+    }.items():
+        assert set(needed.split(", ")) <= set(found[f"Access-Control-{header}"].split(", "))
 
 
 def test_others() -> None:

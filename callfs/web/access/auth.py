@@ -138,9 +138,9 @@ class Authenticator:
         """
         Return the principal that sent a request.
 
-        Invalid keys are counted and rate-limited. Missing credentials are not, because many clients send their
-        first request without any. A valid key is accepted regardless of earlier failures from the same address,
-        because many users can share one address.
+        Invalid keys are counted and rate-limited. Missing or empty credentials are not, because many clients
+        send their first request without any. A valid key is accepted regardless of earlier failures from the same
+        address, because many users can share one address.
 
         :param client_address: the client's address, resolved through trusted proxies.
         :param secure: whether the request arrived over TLS.
@@ -158,7 +158,7 @@ class Authenticator:
                 return self._authenticate_basic_or_bearer(authorization, secure or is_loopback(client_address))
             return self.authenticate(authorization, access)
         except AuthenticationFailed:
-            if authorization is not None:
+            if authorization is not None and _has_key(authorization):
                 self._count_failure(client_address, access)
             raise
 
@@ -171,7 +171,7 @@ class Authenticator:
             is challenged for one.
         """
         credentials = None if authorization is None else basic_credentials(authorization)
-        if authorization is not None and credentials is None:
+        if authorization is not None and credentials is None and _has_key(authorization):
             try:
                 return self.authenticate(authorization, Access.USER)
             except AuthenticationFailed as error:
@@ -221,6 +221,14 @@ class Authenticator:
         if principal is None:
             raise AuthenticationFailed("the credentials aren't valid")
         return principal
+
+
+def _has_key(authorization: str) -> bool:
+    """Return whether a header holds an attempt at a key. Microsoft Office starts with an empty ``Bearer``."""
+    credentials = basic_credentials(authorization)
+    if credentials is not None:
+        return bool(credentials[1])
+    return authorization.strip(" \t").lower() not in ("", "bearer", "basic")
 
 
 def _describe_malformed(authorization: str) -> str:

@@ -15,7 +15,24 @@ from callfs.web.messages import Policy
 METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
 """The methods of the API. The list is the same for every URL, so it does not reveal which URLs exist."""
 
+_WEBDAV_METHODS = "PROPFIND, PROPPATCH, MKCOL, COPY, MOVE, LOCK, UNLOCK"
+
 ANY_ORIGIN = "*"
+
+_WEBDAV_REQUEST_HEADERS = (
+    "Brief",
+    "Depth",
+    "Destination",
+    "Lock-Token",
+    "OC-Checksum",
+    "Overwrite",
+    "Prefer",
+    "Timeout",
+    "X-Expected-Entity-Length",
+    "X-OC-Mtime",
+)
+_LIBRARY_REQUEST_HEADERS = ("baggage", "traceparent", "tracestate", "X-Request-ID", "X-Requested-With")
+"""Headers that tracing, upload and Ajax libraries add to every request."""
 
 _TUS_REQUEST_HEADERS = (
     "Tus-Resumable",
@@ -51,14 +68,21 @@ ALLOWED_HEADERS = (
     "X-CallFS-Erasure-Instances",
     "X-CallFS-Erasure-Parity-Shards",
     *_TUS_REQUEST_HEADERS,
+    *_WEBDAV_REQUEST_HEADERS,
+    *_LIBRARY_REQUEST_HEADERS,
 )
-"""The request headers that a page may send, which are the ones the API reads."""
+"""The request headers that a page may send."""
 
 EXPOSED_HEADERS = (
+    "Accept-Ranges",
+    "Allow",
     "Content-Disposition",
+    "Content-Encoding",
     "Content-Range",
+    "DAV",
     "ETag",
     "Location",
+    "Lock-Token",
     "Repr-Digest",
     "Retry-After",
     "Tus-Checksum-Algorithm",
@@ -72,6 +96,7 @@ EXPOSED_HEADERS = (
     "Upload-Length",
     "Upload-Metadata",
     "Upload-Offset",
+    "WWW-Authenticate",
     "X-CallFS-Backend",
     "X-CallFS-Count",
     "X-CallFS-Erasure-Tolerance",
@@ -83,6 +108,7 @@ EXPOSED_HEADERS = (
     "X-CallFS-Recursive",
     "X-CallFS-Size",
     "X-CallFS-Type",
+    "X-OC-Mtime",
     "X-Request-ID",
 )
 """The response headers that a page may read. Each is listed by name, because browsers do not support patterns."""
@@ -123,7 +149,7 @@ class CorsPolicy:
         if "access-control-request-method" not in headers or self._allowed_origin(headers.get("origin")) is None:
             return {}
         return {
-            "Access-Control-Allow-Methods": METHODS,
+            "Access-Control-Allow-Methods": f"{METHODS}, {_WEBDAV_METHODS}",
             "Access-Control-Allow-Headers": ", ".join(ALLOWED_HEADERS),
             "Access-Control-Max-Age": str(_PREFLIGHT_MAX_AGE_SECONDS),
         }
