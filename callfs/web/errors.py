@@ -18,6 +18,7 @@ from callfs.errors import (
     ResourceLocked,
     RetryableError,
 )
+from callfs.web.semantics import tus
 
 STATUS: Mapping[str, int] = MappingProxyType(
     {
@@ -113,6 +114,11 @@ def to_client_error(path: str, method: str, error: CallFSError) -> CallFSError:
     therefore receive 423 in place of 429 and 503, and for any possibly transient failure of a HEAD request.
     """
     return error if not path.startswith(_UPLOADS_PREFIX) or path == _UPLOADS_PREFIX else to_tus_error(method, error)
+
+
+def protocol_headers(path: str) -> dict[str, str]:
+    """Return the headers that every response for a URL needs, even if the request never reaches its route."""
+    return {"Tus-Resumable": tus.VERSION} if f"{path}/".startswith(_UPLOADS_PREFIX) else {}
 
 
 def to_tus_error(method: str, error: CallFSError) -> CallFSError:

@@ -16,7 +16,7 @@ from tests.acceptance.test_crash import SIGKILLED, start_failing
 from tests.acceptance.test_webdav import LOCK, asked
 from tests.support.daemon import Daemon
 from tests.support.http import Client
-from tests.support.tus import BYTES, VERSION, add, begun, create, look, offset_of
+from tests.support.tus import BYTES, UPLOADS, VERSION, add, begun, create, look, offset_of, said
 from tests.support.waiting import eventually
 
 CONTENT = random.Random("uploads").randbytes(300_000)
@@ -106,6 +106,26 @@ def test_refused_at_the_beginning(alice: Client, bob: Client, home: str) -> None
     assert create(alice, 1, path=f"{home}/there").get("Location") is None
     assert create(alice, 3, path=f"{home}/there", overwrite="true", body=b"new").status == 201
     assert alice.content(f"{home}/there") == b"new"
+
+
+def test_version_in_every_response(alice: Client, nobody: Client, home: str) -> None:
+    """Requests that never reach the route get the protocol version too."""
+    url = begun(alice, 1, path=f"{home}/f")
+    answers = (create(nobody, 1), look(nobody, url), alice.request("PUT", url, b"", VERSION))
+    assert [(each.status, each["Tus-Resumable"]) for each in answers] == [(401, "1.0.0")] * 2 + [(405, "1.0.0")]
+
+
+def test_chunked_creation(alice: Client, home: str) -> None:
+    """An empty chunked body needs no content type."""
+    headers = {**VERSION, "Upload-Length": "1", "Upload-Metadata": said({"path": f"{home}/f"})}
+    assert [alice.request("POST", UPLOADS, iter(body), headers).status for body in ([], [b"x"])] == [201, 415]
+
+
+def test_unmodified_since(alice: Client, home: str) -> None:
+    """A file that was written later counts as modified, even with an older mtime."""
+    assert create(alice, 1, body=b"x", path=f"{home}/f", mtime="1000").status == 201
+    condition = {"If-Unmodified-Since": "Sun, 09 Sep 2001 01:46:40 GMT"}
+    assert create(alice, 1, condition, path=f"{home}/f").refused(412, "PRECONDITION_FAILED")
 
 
 def test_refused_on_the_way(alice: Client, bob: Client, home: str) -> None:
@@ -247,6 +267,8 @@ def test_joined(alice: Client, bob: Client, home: str, daemon: Daemon) -> None:
     assert alice.content(f"{home}/f") == CONTENT
     assert look(alice, joined["Location"])["Upload-Concat"] == final["Upload-Concat"]
     assert [look(alice, url).status for url in parts] == [404] * 3
+    for offset in (0, 300_000):
+        assert add(alice, joined["Location"], offset, b"x").refused(403, "PERMISSION_DENIED")
 
 
 def test_killed(start_daemon: StartDaemon) -> None:

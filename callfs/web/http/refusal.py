@@ -7,9 +7,8 @@ from collections.abc import Callable
 from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, ServiceUnavailable
-from callfs.web.errors import to_client_error
 from callfs.web.http.context import Context
-from callfs.web.http.exchange import REQUEST_ID_BYTES, error_as_response
+from callfs.web.http.exchange import REQUEST_ID_BYTES, client_error_response
 from callfs.web.http.idle_timer import IdleTimer
 from callfs.web.http.response_body import head_of, try_send_immediately
 from callfs.web.http.writer import ResponseWriter
@@ -62,10 +61,10 @@ class RefusedConnection(ResponseWriter):
         self._request_timer.close()
         method, _, rest = first_data.partition(b" ")
         path = rest.partition(b" ")[0].decode("latin-1")
-        error = to_client_error(path, method.decode("latin-1"), self._error)
+        response = client_error_response(path, method.decode("latin-1"), self._error)
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
         self._has_responded = True
-        try_send_immediately(self, head_of(error_as_response(error), request_id, "GET"))
+        try_send_immediately(self, head_of(response, request_id, "GET"))
         self.half_close()
         self._linger_timer.start(self._context.settings.linger_seconds)
 

@@ -17,6 +17,11 @@ EXTENSIONS = "creation,creation-defer-length,creation-with-upload,expiration,ter
 CHECKSUMS = ("sha1", "sha256", "sha512")
 CONTENT_TYPE = "application/offset+octet-stream"
 
+_TEXT_KEYS = frozenset(
+    ("path", "directory", "relativePath", "filename", "name", "mtime", "filetype", "type", "overwrite")
+)
+"""The metadata keys that the server reads. Other keys may have binary values."""
+
 _KEY = re.compile(r"[!-+\--~]+")
 _MILLISECONDS = re.compile(r"[0-9]{1,15}(?:\.[0-9]+)?")
 _NUMBER = re.compile(r"[0-9]{1,18}")
@@ -79,7 +84,7 @@ def parse_checksum(text: str | None) -> ExpectedDigest | None:
 
 def parse_metadata(text: str | None) -> dict[str, str]:
     """
-    Parse ``Upload-Metadata``, a list of keys with base64 values. Empty values are treated as absent.
+    Parse ``Upload-Metadata``, a list of keys with base64 values. Return the non-empty values of known keys.
 
     :raises BadRequest: the header is malformed.
     """
@@ -89,7 +94,8 @@ def parse_metadata(text: str | None) -> dict[str, str]:
         if not key:
             continue
         try:
-            decoded = base64.b64decode(value.strip(" "), validate=True).decode()
+            raw = base64.b64decode(value.strip(" "), validate=True)
+            decoded = raw.decode() if key in _TEXT_KEYS else ""
         except (binascii.Error, ValueError):
             raise BadRequest(f"Upload-Metadata: the value of {key[:64]!r} isn't UTF-8 text in base64") from None
         if _KEY.fullmatch(key) is None:

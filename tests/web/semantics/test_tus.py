@@ -22,6 +22,11 @@ def test_metadata() -> None:
     assert tus.parse_metadata(None) == {}
 
 
+def test_binary_metadata() -> None:
+    """A key that the server does not read may have any value."""
+    assert tus.parse_metadata("thumbnail /w==,name YQ==") == {"name": "a"}
+
+
 @pytest.mark.parametrize("text", ["path x", "path ====", "path /w==", "pa\tth YQ=="])
 def test_bad_metadata(text: str) -> None:
     """What isn't UTF-8 in base64 is refused, not passed over."""
