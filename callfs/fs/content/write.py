@@ -25,6 +25,7 @@ from callfs.errors import (
     MetadataUnavailable,
     OutcomeUnknown,
 )
+from callfs.fs.content import checksums
 from callfs.fs.content.commit import (
     PublishCommand,
     StagedContent,
@@ -278,7 +279,7 @@ class _Write(msgspec.Struct, frozen=True):
         blob = BlobRef(blob_id, len(data), hashlib.sha256(data).digest(), INLINE)
         self._verify(blob, len(data), hashers)
         try:
-            return await publish_unlocked(context, replace(self.command(blob), content=data))
+            return await publish_unlocked(context, replace(self._command(hashers)(blob), content=data))
         except ContentMoved:
             if not self.follow_relocation:
                 raise
@@ -296,9 +297,10 @@ class _Write(msgspec.Struct, frozen=True):
         stored = await backend.store(blob_id, data)
         blob = BlobRef(blob_id, stored.size, stored.sha256, placement)
         await self._verify_or_discard(blob, len(data), hashers)
+        command = self._command(hashers)
         if context.settings.has_one_writer and not self.follow_relocation:
-            return await publish_unlocked(context, self.command(blob))
-        return await publish_content(context, self.path, NewContent(blob), self.command, self.follow_relocation)
+            return await publish_unlocked(context, command(blob))
+        return await publish_content(context, self.path, NewContent(blob), command, self.follow_relocation)
 
     async def _stream(self, placements: Sequence[Placement]) -> Written:
         """Stream the body into a staged blob in each location."""
@@ -330,7 +332,16 @@ class _Write(msgspec.Struct, frozen=True):
             await staged.abort()
             raise
         await self._verify_or_discard(content.blob, size, hashers)
-        return await publish_content(self.context, self.path, content, self.command, self.follow_relocation)
+        return await publish_content(
+            self.context, self.path, content, self._command(hashers), self.follow_relocation
+        )
+
+    def _command(self, hashers: Mapping[str, Hasher]) -> Callable[[BlobRef], PublishCommand]:
+        """Return the command factory for a body that has been hashed."""
+        if not (self.upload.stores_checksums and self.context.metadata.supports_headers):
+            return self.command
+        headers = (self.upload.headers or {}) | checksums.as_header(hashers)
+        return lambda blob: replace(self.command(blob), headers=headers)
 
     async def _verify_or_discard(self, blob: BlobRef, size: int, hashers: Mapping[str, Hasher]) -> None:
         """Verify that a committed blob matches what was sent, and delete it if it does not."""
@@ -344,19 +355,18 @@ class _Write(msgspec.Struct, frozen=True):
     def _hash_body(self, data: bytes) -> dict[str, Hasher]:
         """Check the length of a complete body and compute the declared digests."""
         self._check_size(len(data))
-        hashers = self._hashers() if self.upload.digests else {}
+        hashers = self._hashers() if self.upload.digests or self.upload.stores_checksums else {}
         for hasher in hashers.values():
             hasher.update(data)
         self.context.failpoint("write.body_complete")
         return hashers
 
     def _hashers(self) -> dict[str, Hasher]:
-        """Return hashers for the declared digests, except for SHA-256, which every backend computes anyway."""
-        return {
-            digest.algorithm: hashlib.new(digest.algorithm, usedforsecurity=False)
-            for digest in self.upload.digests
-            if digest.algorithm != "sha256"
-        }
+        """Return hashers for the digests to verify or store, except for SHA-256, which every backend computes."""
+        names = [digest.algorithm for digest in self.upload.digests if digest.algorithm != "sha256"]
+        if self.upload.stores_checksums:
+            names += checksums.ALGORITHMS
+        return {name: hashlib.new(name, usedforsecurity=False) for name in names}
 
     def _check_size(self, size: int) -> None:
         if size > self.upload.max_size:

@@ -4,23 +4,34 @@ Evaluation of conditional requests (RFC 9110, section 13), for cache validation 
 CallFS entity tags are always strong. Strong comparison is therefore string equality, and weak comparison is
 equality after removing a leading ``W/``. A malformed list of entity tags never permits a write: it is either
 rejected or treated as a tag that matches nothing.
+
+``Last-Modified`` is the mtime, which clients can set to any time, so it does not show when the content changed.
+Dates are compared with the ctime instead, which also covers a file that was moved over another. The ctime advances
+with attribute changes too, so a file also counts as unmodified if the client repeats its exact ``Last-Modified``
+and that date identifies the content.
 """
 
 from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
-from callfs.errors import BadRequest, PreconditionFailed
-from callfs.model import NO_PRECONDITIONS, Preconditions
+from msgspec.structs import replace
+
+from callfs.errors import BadRequest, FileNotFound, PermissionDenied, PreconditionFailed
+from callfs.ids import blob_created_at
+from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.web.semantics.dates import parse_http_date, whole_seconds
+from callfs.web.semantics.representation import modified_at as last_modified
 
 ANY = ("*",)
+_BEFORE_ANY_MTIME = -(1 << 62)
 
 _ENTITY_TAG = re.compile(r'(?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*"')
 _CONDITIONS = frozenset(("if-match", "if-none-match", "if-modified-since", "if-unmodified-since"))
 _LOCK_TOKEN = re.compile(r"\burn:uuid:[0-9a-f-]{36}\b")
+_BARE_TAG = re.compile(r"[ \t]*([!#-)+\--~]+)[ \t]*")
 _SEPARATOR = re.compile(r"[ \t]*,[ \t,]*")
 
 
@@ -84,6 +95,55 @@ def write_preconditions(headers: Mapping[str, str]) -> Preconditions:
     )
 
 
+async def commit_preconditions(headers: Mapping[str, str], stat: Callable[[], Awaitable[Inode]]) -> Preconditions:
+    """
+    Parse the preconditions of a mutating request into the form that its command must check.
+
+    :param stat: returns the inode at the request path. It is called only for ``If-Unmodified-Since``.
+    :raises BadRequest: see :func:`write_preconditions`.
+    """
+    given = write_preconditions(headers)
+    if given.if_unmodified_since is None:
+        return given
+    try:
+        return resolve_date(given, await stat())
+    except (FileNotFound, PermissionDenied):
+        return given
+
+
+def resolve_date(given: Preconditions, inode: Inode | None) -> Preconditions:
+    """Evaluate ``If-Unmodified-Since`` for a file in advance, because commands compare it only with the mtime."""
+    if given.if_unmodified_since is None or inode is None or inode.etag is None:
+        return given
+    if _is_unmodified(given.if_unmodified_since, identifying_date(inode), inode.ctime):
+        return replace(given, if_match=(inode.etag,), if_unmodified_since=None)
+    # The command reports the failure, because its other errors take precedence (RFC 9110, section 13.2.1).
+    return replace(given, if_unmodified_since=_BEFORE_ANY_MTIME)
+
+
+def identifying_date(inode: Inode) -> int | None:
+    """Return a file's ``Last-Modified``, or ``None`` if its earlier content may have had the same date."""
+    was_replaced_and_backdated = inode.blob is not None and blob_created_at(inode.blob.id) > max(
+        inode.mtime, inode.created_at
+    )
+    return None if was_replaced_and_backdated else last_modified(inode)
+
+
+def strong_date(inode: Inode) -> int | None:
+    """Return a file's ``Last-Modified`` if it is the time of the last change, as ``If-Range`` requires."""
+    return inode.ctime if whole_seconds(last_modified(inode)) == whole_seconds(inode.ctime) else None
+
+
+def with_quoted_tags(headers: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the headers with quotes added to an entity tag that lacks them, as Joplin's does."""
+    bare = {
+        name: f'"{match[1]}"'
+        for name in ("if-match", "if-none-match")
+        if name in headers and (match := _BARE_TAG.fullmatch(headers[name]))
+    }
+    return {**headers, **bare} if bare else headers
+
+
 def lock_tokens(headers: Mapping[str, str]) -> tuple[str, ...]:
     """Return the lock tokens submitted in the ``If`` header (RFC 4918, section 10.4)."""
     return tuple(_LOCK_TOKEN.findall(headers["if"])) if "if" in headers else ()
@@ -98,45 +158,48 @@ def is_conditional(headers: Mapping[str, str]) -> bool:
     return not _CONDITIONS.isdisjoint(headers)
 
 
-def evaluate_read(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> ReadOutcome:
+def evaluate_read(
+    headers: Mapping[str, str], etag: str | None, modified_at: int | None, changed_at: int | None = None
+) -> ReadOutcome:
     """
     Evaluate the preconditions of a GET or HEAD for an existing resource (RFC 9110, section 13.2.2).
 
     :param headers: the request headers, by lowercase name.
     :param etag: the strong entity tag, or ``None`` if there is none.
-    :param modified_at: the ``Last-Modified`` timestamp, or ``None`` if there is none.
+    :param modified_at: the :func:`identifying_date`, or ``None`` if there is none.
+    :param changed_at: the ctime. The default is ``modified_at``. Without either, dates are ignored.
     :raises PreconditionFailed: ``If-Match`` or ``If-Unmodified-Since`` evaluates to false.
     """
-    if not _preconditions_hold(headers, etag, modified_at):
-        raise PreconditionFailed("the file has changed: the If-Match or If-Unmodified-Since precondition failed")
-    return ReadOutcome.NOT_MODIFIED if _is_not_modified(headers, etag, modified_at) else ReadOutcome.SEND
+    changed_at = modified_at if changed_at is None else changed_at
 
+    def unmodified_since(name: str) -> bool | None:
+        date = parse_http_date(headers.get(name, ""))
+        return None if date is None or changed_at is None else _is_unmodified(date, modified_at, changed_at)
 
-def _preconditions_hold(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
     if (header := headers.get("if-match")) is not None:
         tags = entity_tags(header) or ()
-        return tags == ANY or etag in tags
-    if (header := headers.get("if-unmodified-since")) is not None and modified_at is not None:
-        limit = parse_http_date(header)
-        return limit is None or whole_seconds(modified_at) <= limit
-    return True
-
-
-def _is_not_modified(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
+        holds = tags == ANY or etag in tags
+    else:
+        holds = unmodified_since("if-unmodified-since") is not False
+    if not holds:
+        raise PreconditionFailed("the file has changed: the If-Match or If-Unmodified-Since precondition failed")
     if (header := headers.get("if-none-match")) is not None:
         tags = entity_tags(header) or ()
-        return tags == ANY or (etag is not None and etag in map(_strip_weak_prefix, tags))
-    if (header := headers.get("if-modified-since")) is not None and modified_at is not None:
-        limit = parse_http_date(header)
-        return limit is not None and whole_seconds(modified_at) <= limit
-    return False
+        is_current = tags == ANY or (etag is not None and etag in map(_strip_weak_prefix, tags))
+    else:
+        is_current = unmodified_since("if-modified-since") is True
+    return ReadOutcome.NOT_MODIFIED if is_current else ReadOutcome.SEND
+
+
+def _is_unmodified(date: int, modified_at: int | None, changed_at: int) -> bool:
+    return whole_seconds(changed_at) <= date or (modified_at is not None and whole_seconds(modified_at) == date)
 
 
 def range_applies(headers: Mapping[str, str], etag: str | None, modified_at: int | None) -> bool:
     """
     Return whether ``Range`` applies, given any ``If-Range`` header (RFC 9110, section 13.1.5).
 
-    :param modified_at: see :func:`evaluate_read`. A date matches only if it equals ``Last-Modified`` exactly.
+    :param modified_at: the :func:`strong_date`, or ``None`` if there is none. A date matches only if it is equal.
     """
     header = headers.get("if-range")
     if header is None:

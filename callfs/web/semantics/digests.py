@@ -1,5 +1,5 @@
 """
-The digest headers ``Content-Digest`` and ``Repr-Digest`` (RFC 9530), and ``Content-MD5``.
+The digest headers ``Content-Digest`` and ``Repr-Digest`` (RFC 9530), ``Content-MD5`` and ``OC-Checksum``.
 
 The RFC 9530 headers are structured field dictionaries (RFC 8941) whose values are byte sequences. Unknown
 algorithms are ignored, as the RFC specifies. A malformed digest for a known algorithm is rejected, because a client
@@ -17,6 +17,8 @@ from callfs.errors import BadRequest
 
 _ALGORITHMS = {"sha-256": ("sha256", 32), "sha-512": ("sha512", 64)}
 _MD5_BYTES = 16
+_OWNCLOUD_ALGORITHMS = {"md5": 16, "sha1": 20, "sha256": 32, "sha512": 64}
+_DIGEST_HEADERS = frozenset(("content-digest", "repr-digest", "content-md5", "oc-checksum"))
 
 _BARE_ITEM = (
     r""":[A-Za-z0-9+/=]*:|"(?:[ !#-\[\]-~]|\\["\\])*"|\?[01]|-?\d+(?:\.\d+)?|[A-Za-z*][!#$%&'*+.^_`|~:/\w-]*"""
@@ -37,7 +39,7 @@ def expected_digests(headers: Mapping[str, str]) -> tuple[tuple[str, bytes], ...
     :return: pairs of ``hashlib`` algorithm name and digest.
     :raises BadRequest: a header is malformed, or a digest has the wrong length for its algorithm.
     """
-    if "content-digest" not in headers and "repr-digest" not in headers and "content-md5" not in headers:
+    if _DIGEST_HEADERS.isdisjoint(headers):
         return ()
     digests = [
         found
@@ -47,7 +49,19 @@ def expected_digests(headers: Mapping[str, str]) -> tuple[tuple[str, bytes], ...
     ]
     if (header := headers.get("content-md5")) is not None:
         digests.append(("md5", _decode_digest("content-md5", header.strip(" \t"), _MD5_BYTES)))
+    digests += _owncloud_digests(headers.get("oc-checksum", ""))
     return tuple(dict.fromkeys(digests))
+
+
+def _owncloud_digests(header: str) -> Iterator[tuple[str, bytes]]:
+    """Parse ownCloud's list of ``ALGORITHM:hex`` items."""
+    for item in header.lower().replace(",", " ").split():
+        algorithm, colon, value = item.partition(":")
+        length = _OWNCLOUD_ALGORITHMS.get(algorithm)
+        if not colon or (length is not None and re.fullmatch(f"[0-9a-f]{{{2 * length}}}", value) is None):
+            raise BadRequest("OC-Checksum is malformed; expected a value such as SHA1:<40 hexadecimal digits>")
+        if length is not None:
+            yield algorithm, bytes.fromhex(value)
 
 
 def _supported_digests(name: str, header: str) -> Iterator[tuple[str, bytes]]:

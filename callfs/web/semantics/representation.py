@@ -10,6 +10,7 @@ from urllib.parse import quote
 import msgspec
 
 from callfs import paths
+from callfs.errors import BadRequest
 from callfs.fs.erasure.placement import tolerance
 from callfs.model import (
     DEFAULT_CONTENT_TYPE,
@@ -28,6 +29,9 @@ NDJSON = "application/x-ndjson"
 
 MAX_CONTENT_TYPE_CHARACTERS = 255
 
+REVALIDATE = "no-cache"
+"""The default ``Cache-Control``. Without it, caches reuse a response for a time that grows with the file's age."""
+
 _NAME = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _QUOTED = r'"(?:[\t !#-\[\]-~]|\\[\t -~])*"'
 # Whitespace can match in only one way, which prevents catastrophic backtracking.
@@ -38,7 +42,7 @@ _NEEDS_QUOTING = re.compile(f"[^A-Za-z0-9{re.escape(_PATH_CHARS)}]")
 
 
 # Some clients decode anything that looks like percent-encoding, and clients disagree about backslashes.
-_NOT_PLAIN = re.compile(r'[^ -~]|["\\]|%(?=[0-9A-Fa-f]{2})')
+_NOT_PLAIN = re.compile(r'[^ -~]|["\\/]|%(?=[0-9A-Fa-f]{2})')
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
@@ -119,6 +123,21 @@ def storable_content_type(text: str | None) -> str | None:
     return stripped
 
 
+def content_type_to_store(text: str | None) -> str | None:
+    """
+    Return the media type of an upload. A value without a slash, such as ``undefined``, specifies none.
+
+    :raises BadRequest: the media type could not be served later.
+    """
+    media_type = storable_content_type(text)
+    if media_type is None and text is not None and "/" in text:
+        raise BadRequest(
+            f"the content type must be a media type of at most {MAX_CONTENT_TYPE_CHARACTERS} ASCII characters, "
+            'such as "text/plain; charset=utf-8"'
+        )
+    return media_type
+
+
 STORED_HEADERS = ("Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control")
 """The upload headers, other than ``Content-Type``, that are stored with a file and sent with every download."""
 _STORED_HEADER_NAMES = frozenset(name.lower() for name in STORED_HEADERS)
@@ -126,16 +145,29 @@ MAX_STORED_HEADER_CHARACTERS = 1024
 
 
 def stored_headers(request: Mapping[str, str]) -> dict[str, str] | None:
-    """Return the upload headers to store with the file, omitting any that could not be served later."""
+    """
+    Return the upload headers to store with the file.
+
+    :raises BadRequest: see :func:`storable_header`.
+    """
     if _STORED_HEADER_NAMES.isdisjoint(request):
         return None
-    found = {name.lower(): request.get(name.lower(), "").strip() for name in STORED_HEADERS}
-    return {name: value for name, value in found.items() if value and is_safe_header_value(value)} or None
+    found = {name.lower(): storable_header(name, request.get(name.lower(), "")) for name in STORED_HEADERS}
+    return {name: value for name, value in found.items() if value} or None
 
 
-def is_safe_header_value(value: str) -> bool:
-    """Return whether a string is safe to send later as a header value."""
-    return len(value) <= MAX_STORED_HEADER_CHARACTERS and value.isascii() and value.isprintable()
+def storable_header(name: str, text: str) -> str:
+    """
+    Return the trimmed value of a stored header.
+
+    :raises BadRequest: the value could not be served later.
+    """
+    value = text.strip(" \t").replace("\t", " ")
+    if len(value) <= MAX_STORED_HEADER_CHARACTERS and value.isascii() and value.isprintable():
+        return value
+    has_name = name.lower() == "content-disposition" and not value.isascii()
+    advice = "; percent-encode the name, as in filename*=UTF-8''Gr%C3%BC%C3%9Fe.pdf" if has_name else ""
+    raise BadRequest(f"{name} must be at most {MAX_STORED_HEADER_CHARACTERS} visible ASCII characters{advice}")
 
 
 def modified_at(inode: Inode) -> int:
@@ -166,7 +198,7 @@ def validators(inode: Inode) -> dict[str, str]:
 
 def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     """Return all of a file's representation headers except ``Content-Length``, which the transport sets."""
-    headers = {"Content-Type": content_type_of(inode), "Accept-Ranges": "bytes"}
+    headers = {"Content-Type": content_type_of(inode), "Accept-Ranges": "bytes", "Cache-Control": REVALIDATE}
     stored = inode.headers or {}
     headers |= {name: stored[name.lower()] for name in STORED_HEADERS if name.lower() in stored}
     headers |= validators(inode) | common_headers(inode)
@@ -196,6 +228,9 @@ def attachment(name: str) -> str:
         character for character in unicodedata.normalize("NFKD", name) if not unicodedata.combining(character)
     )
     plain = _NOT_PLAIN.sub("_", unaccented)
+    if not plain.strip(". ") or (plain[0] == "." and name[0] != "."):
+        # Decomposition turns characters such as U+FF0E into dots, which must not form ".." or hide the file.
+        plain = "_" + plain[1:]
     return f"attachment; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe=_ATTR_CHARS)}"
 
 

@@ -30,6 +30,7 @@ class TestFiles(RouteCase):
             "ETag": put.headers["ETag"],
             "Last-Modified": "Tue, 14 Nov 2023 22:13:20 GMT",
             "Accept-Ranges": "bytes",
+            "Cache-Control": "no-cache",
             "X-CallFS-Type": "file",
             "X-CallFS-Size": "100",
             "X-CallFS-Mode": "0644",
@@ -52,7 +53,7 @@ class TestFiles(RouteCase):
     async def test_caches(self) -> None:
         """What a browser gets by its cookie isn't for caches that others share, unless its owner says so."""
         await self.upload("/a", CONTENT)
-        assert (await self.get("/a", cookie="callfs_read_443=x")).headers["Cache-Control"] == "private"
+        assert (await self.get("/a", cookie="callfs_read_443=x")).headers["Cache-Control"] == "no-cache, private"
         assert (await self.get("/", cookie="callfs_read_443=x")).headers["Cache-Control"] == "private"
         for said, answered in (("max-age=60", "max-age=60, private"), ("public, max-age=60", "public, max-age=60")):
             await self.send("PUT", "/v1/files/a", CONTENT, headers={"Cache-Control": said})
@@ -187,7 +188,11 @@ class TestConditions(RouteCase):
             for method in ("GET", "HEAD"):
                 answer = await self.send(method, "/v1/files/a", headers=headers)
                 assert (answer.status, answer.body) == (304, b"")
-                assert answer.headers == {"ETag": self.etag, "Last-Modified": self.date}
+                assert answer.headers == {
+                    "ETag": self.etag,
+                    "Last-Modified": self.date,
+                    "Cache-Control": "no-cache",
+                }
         assert self.backend.readers == set()
 
     async def test_what_is_not_meant_any_more_is_412(self) -> None:

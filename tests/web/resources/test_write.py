@@ -82,10 +82,21 @@ class TestPost(RouteCase):
         assert (await self.send("POST", "/v1/files/b", headers={"If-Match": "*"})).status == 412
 
     async def test_a_content_type_that_is_none_is_left_out(self) -> None:
-        """What couldn't be served again safely isn't stored."""
-        for number, text in enumerate(("nonsense", "text/plain\r\nX: y", "text/" + "x" * 300)):
-            await self.send("POST", f"/v1/files/{number}", b"x", {"Content-Type": text})
-            assert (await self.get(f"/{number}")).headers["Content-Type"] == "application/octet-stream"
+        """A value that names no media type counts as absent."""
+        await self.send("POST", "/v1/files/f", b"x", {"Content-Type": "undefined"})
+        assert (await self.get("/f")).headers["Content-Type"] == "application/octet-stream"
+
+    async def test_headers_that_cannot_be_stored(self) -> None:
+        """A header that could not be served again is refused, and is not dropped."""
+        for name, value, advice in (
+            ("Content-Type", "text/plain\r\nX: y", "media type"),
+            ("Content-Type", "text/" + "x" * 300, "255"),
+            ("Content-Disposition", 'attachment; filename="Grüße.pdf"', "filename*="),
+            ("Cache-Control", "x" * 1025, "1024"),
+        ):
+            answer = await self.send("PUT", "/v1/files/f", b"x", {name: value})
+            assert (answer.status, advice in answer.json()["message"]) == (400, True)
+        assert (await self.get("/f")).status == 404
 
 
 class TestDirectories(RouteCase):

@@ -88,6 +88,7 @@ class TestHeaders:
         assert file_headers(a_file(), "here") == {
             "Content-Type": "text/plain",
             "Accept-Ranges": "bytes",
+            "Cache-Control": "no-cache",
             "ETag": '"' + "c" * 32 + '"',
             "Last-Modified": "Tue, 14 Nov 2023 22:13:20 GMT",
             "X-CallFS-Type": "file",
@@ -198,3 +199,19 @@ class TestContentTypes:
         """Printable ASCII and tabs, at most 255 of them."""
         kept = storable_content_type("text/plain;" + text)
         assert kept is None or (kept.isascii() and len(kept) <= 255 and kept.replace("\t", "").isprintable())
+
+
+@pytest.mark.parametrize(
+    ("name", "plain"),
+    [
+        ("\uff0e\uff0e\uff0fx.txt", "_._x.txt"),
+        ("a\uff3cb\u2105", "a_bc_o"),
+        ("\u2025", "_."),
+        (".\u0301.", "_."),
+        ("\u0301", "_"),
+        (".profile", ".profile"),
+    ],
+)
+def test_fallback_name_is_one_segment(name: str, plain: str) -> None:
+    """The ASCII approximation of a name has no separators and is not a dot segment."""
+    assert attachment(name).startswith(f'attachment; filename="{plain}";')

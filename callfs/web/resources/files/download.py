@@ -33,7 +33,7 @@ def not_modified_response(request: Request, inode: Inode, *, derived: bool = Fal
     """
     if not _is_not_modified(request, inode):
         return None
-    return _not_modified(inode, {} if derived else _cache_control(request, inode))
+    return _not_modified(inode, derived_cache_headers(request) if derived else _cache_control(request, inode))
 
 
 def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_attachment: bool = False) -> Response:
@@ -65,7 +65,7 @@ def _build_get_response(request: Request, opened: OpenFile, instance_id: str, as
         return _not_modified(inode, _cache_control(request, inode))
     headers = _headers(request, inode, instance_id, as_attachment)
     range_header = request.header("range")
-    if range_header and conditional.range_applies(request.headers, inode.etag, representation.modified_at(inode)):
+    if range_header and conditional.range_applies(request.headers, inode.etag, conditional.strong_date(inode)):
         parts = ranges.select(range_header, inode.size)
         if parts is not None:
             return partial_response(opened.reader, headers, parts, inode.size, f"callfs-{request.request_id}")
@@ -97,7 +97,9 @@ def partial_response(
 def _is_not_modified(request: Request, inode: Inode) -> bool:
     if not conditional.is_conditional(request.headers):
         return False
-    reading = conditional.evaluate_read(request.headers, inode.etag, representation.modified_at(inode))
+    reading = conditional.evaluate_read(
+        request.headers, inode.etag, conditional.identifying_date(inode), inode.ctime
+    )
     return reading is conditional.ReadOutcome.NOT_MODIFIED
 
 
@@ -134,16 +136,21 @@ def _headers(request: Request, inode: Inode, instance_id: str, as_attachment: bo
 
 
 def _cache_control(request: Request, inode: Inode) -> dict[str, str]:
-    directives = (inode.headers or {}).get("cache-control", "")
+    directives = (inode.headers or {}).get("cache-control", representation.REVALIDATE)
     if _uses_cookie_auth(request) and "public" not in directives.lower():
         # The request was authenticated by a cookie. Shared caches only check Authorization (RFC 9111, section 3.5)
         # and would treat the file as public. Mark it private unless its owner has marked it public.
-        directives = f"{directives}, private" if directives else "private"
-    return {"Cache-Control": directives} if directives else {}
+        directives = f"{directives}, private"
+    return {"Cache-Control": directives}
+
+
+def derived_cache_headers(request: Request) -> dict[str, str]:
+    """Return the caching headers of a manifest or shard, which do not use the file's stored headers."""
+    return {"Cache-Control": representation.REVALIDATE + (", private" if _uses_cookie_auth(request) else "")}
 
 
 def private_cache_headers(request: Request) -> dict[str, str]:
-    """Return headers that keep a listing or manifest out of shared caches if the request used cookie auth."""
+    """Return headers that keep a listing out of shared caches if the request used cookie auth."""
     return {"Cache-Control": "private"} if _uses_cookie_auth(request) else {}
 
 

@@ -16,7 +16,7 @@ from callfs.web.resources.parameters import parse_integer_or_none
 from callfs.web.routing import route
 from callfs.web.semantics import conditional, ranges
 from callfs.web.semantics.digests import repr_digest
-from callfs.web.semantics.representation import modified_at, shard_location, validators
+from callfs.web.semantics.representation import shard_location, validators
 
 CODEC = "zfec"
 
@@ -119,10 +119,11 @@ class ShardResource:
             "Accept-Ranges": "bytes",
             "Repr-Digest": repr_digest(shard.sha256),
             **validators(inode),
+            **download.derived_cache_headers(request),
         }
         if request.method == "HEAD":
             return Response(headers=headers, content_length=shard.size, policy=Policy.STORED)
-        use_range = conditional.range_applies(request.headers, inode.etag, modified_at(inode))
+        use_range = conditional.range_applies(request.headers, inode.etag, conditional.strong_date(inode))
         parts = ranges.select(request.header("range"), shard.size) if use_range else None
         reader = await self._filesystem.open_shard(shard)
         if parts is not None:
