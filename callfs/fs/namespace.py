@@ -8,10 +8,12 @@ The command validates it again when it is applied.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import cast
 
-from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
+from callfs.errors import BadRequest, Conflict, FileNotFound, InsufficientStorage, NotADirectory, PermissionDenied
 from callfs.fs.content.read import stat
 from callfs.fs.context import FileContext, locked, microseconds
 from callfs.fs.placement.relocate import Relocation, check_target
@@ -31,6 +33,7 @@ from callfs.metadata.commands import (
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.lookup import existing_inode
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.remove import remove as decide_remove
 from callfs.metadata.decisions.tree.rename import move as decide_move
 from callfs.metadata.decisions.tree.write_locks import locks_in
 from callfs.model import Inode, Preconditions, Principal
@@ -154,8 +157,33 @@ async def remove(
     inode = await context.metadata.get(path, principal)
     if inode is None:
         raise FileNotFound(f"{path} does not exist")
+    if preconditions.lock_tokens and not inode.is_directory and not directory_expected:
+        await _release_before_removal(context, principal, inode, preconditions)
     await context.background.shield(_remove(context, principal, path, recursive, directory_expected, preconditions))
     context.metrics.file_operation("delete", backend_type(inode))
+
+
+async def _release_before_removal(
+    context: FileContext, principal: Principal, file: Inode, preconditions: Preconditions
+) -> None:
+    """Release the client's locks on a file. Afterwards they could not be released, and would count until expiry."""
+    for lock in await write_locks(context):
+        if lock.path == file.path and lock.token in preconditions.lock_tokens and lock.user == principal.user:
+            await check_remove(context, principal, file.path, preconditions)
+            with suppress(Conflict):
+                await unlock_path(context, principal, file.path, lock.token)
+
+
+async def check_remove(context: FileContext, principal: Principal, path: str, preconditions: Preconditions) -> None:
+    """
+    Check that a file may be removed in the current state.
+
+    :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.Remove`.
+    """
+    at = context.now()
+    command = Remove(at=at, principal=principal, path=path, garbage_not_before_at=at, preconditions=preconditions)
+    prefetched = _PrefetchedFacts(context.metadata.rules, context.metadata.enforces_mode, {}, set(), 0)
+    await prefetched.decide(context, partial(decide_remove, command))
 
 
 @returns_deferred
@@ -195,7 +223,7 @@ class _NotPrefetched(Exception):
 
 
 class _PrefetchedFacts:
-    """The subset of facts that a move decision needs, read in advance."""
+    """The subset of facts that the decision for a move, or for the removal of a file, needs, read in advance."""
 
     counts_foreign = False
 
@@ -218,8 +246,15 @@ class _PrefetchedFacts:
             raise _NotPrefetched(path)
         return self._chains[path]
 
-    async def fetch(self, context: FileContext, path: str) -> None:
-        self._chains[path] = await context.metadata.get_chain(path)
+    async def decide(self, context: FileContext, decision: Callable[[Facts], object]) -> None:
+        """Run a decision for its errors, fetching the paths that it turns out to need."""
+        while True:
+            try:
+                decision(cast(Facts, self))
+            except _NotPrefetched as missing:
+                self._chains[missing.path] = await context.metadata.get_chain(missing.path)
+            else:
+                return
 
     def has_children(self, directory_id: str) -> bool:
         return directory_id in self._with_children
@@ -238,13 +273,9 @@ async def check_move(context: FileContext, command: Move) -> None:
     """
     prefetched = await _prefetch_facts(context, command)
     facts = cast(Facts, prefetched)
-    while command.destination != command.source or command.attributes.any():
-        try:
-            decide_move(command, facts)
-        except _NotPrefetched as missing:
-            await prefetched.fetch(context, missing.path)
-        else:
-            return
+    if command.destination != command.source or command.attributes.any():
+        await prefetched.decide(context, partial(decide_move, command))
+        return
     inode, _ = existing_inode(facts, command.source, command.principal, command.directory_expected)
     if not may_delete(command.principal, inode):
         raise PermissionDenied(f"{command.source} belongs to another user")
@@ -354,7 +385,20 @@ async def lock_path(
         deep=deep,
         owner=owner,
     )
+    try:
+        return await context.metadata.apply(command)
+    except InsufficientStorage:
+        await _release_ended_locks(context, principal)
     return await context.metadata.apply(command)
+
+
+async def _release_ended_locks(context: FileContext, principal: Principal) -> None:
+    """Release the principal's locks whose paths now have other entries. A lock on a missing path must expire."""
+    for lock in await write_locks(context):
+        inode = await context.metadata.get(lock.path, principal) if lock.user == principal.user else None
+        if inode is not None and inode.id != lock.inode_id:
+            with suppress(Conflict, FileNotFound):
+                await unlock_path(context, principal, lock.path, lock.token)
 
 
 async def refresh_lock(

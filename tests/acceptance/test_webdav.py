@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import re
+import shlex
 import shutil
 import subprocess
 import unicodedata
@@ -21,6 +22,9 @@ from tests.support.http import Answer, Client, quoted
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
+GUIDE = Path(__file__).parents[2] / "docs" / "webdav.rst"
+GENERATED_KEY = "3f9c1a7e" * 8
+"""A key that is also valid base64, which rclone takes for an obscured password unless it is told otherwise."""
 LOCK = (
     b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype>'
     b"<owner>me &amp; you</owner></lockinfo>"
@@ -126,36 +130,40 @@ def test_edited_in_place(daemon: Daemon, alice: Client, home: str) -> None:
     assert asked(editor, "UNLOCK", path, Lock_Token=token).status == 204
 
 
-def test_rclone(daemon: Daemon, alice: Client, home: str, tmp_path: Path) -> None:
-    """A tree is synchronised with its times; the second time nothing is transferred; it comes back the same."""
-    for number in range(40):
-        file = tmp_path / "here" / f"d{number % 4}" / f"f {number} & é.txt"
+def test_rclone(start_daemon: StartDaemon, tmp_path: Path) -> None:
+    """The guide's commands synchronize a tree with its times, detect changes by checksum, and get it back."""
+    daemon = start_daemon({"auth": {"api_key_users": {"alice": GENERATED_KEY}}})
+    alice, here, back = Client((daemon.host, daemon.port), GENERATED_KEY), tmp_path / "photos", tmp_path / "back"
+    for number in range(12):
+        file = here / f"d{number % 4}" / f"f {number} & é.txt"
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(bytes([number]) * number)
 
-    def rclone(*arguments: str) -> str:
-        options = [f"--webdav-url={daemon.origin}/dav{home}", "--webdav-vendor=owncloud", "--webdav-user=alice"]
-        hidden = subprocess.run(
-            [program("rclone"), "obscure", daemon.keys["alice"]], capture_output=True, text=True, check=True
-        )
+    def rclone(line: str) -> str:
         ran = subprocess.run(
-            [program("rclone"), "-v", "--config=", *options, f"--webdav-pass={hidden.stdout.strip()}", *arguments],
+            [program("rclone"), "-v", *shlex.split(line)[1:]],
             capture_output=True,
             text=True,
             timeout=60,
             check=False,
-            env=child_environment(),
+            cwd=tmp_path,
+            env=child_environment() | {"RCLONE_CONFIG": str(tmp_path / "rclone.conf")},
         )
         assert ran.returncode == 0, ran.stderr
         return ran.stderr
 
-    here, back = str(tmp_path / "here"), str(tmp_path / "back")
-    assert rclone("sync", here, ":webdav:").count("Copied (new)") == 40
-    assert "Copied" not in rclone("sync", here, ":webdav:")
-    assert alice.content(f"{home}/d3/f 39 & é.txt") == bytes([39]) * 39
-    rclone("sync", ":webdav:", back)
-    files = {path.relative_to(here): path.read_bytes() for path in Path(here).rglob("*") if path.is_file()}
-    assert {path.relative_to(back): path.read_bytes() for path in Path(back).rglob("*") if path.is_file()} == files
+    guide = GUIDE.read_text().replace("\\\n", "").replace("https://files.example.org:8443", daemon.origin)
+    configure, synchronize, _mount = re.findall(r"^    rclone .*", guide, re.MULTILINE)
+    rclone(configure.replace("KEY", GENERATED_KEY))
+    assert rclone(synchronize).count("Copied (new)") == 12
+    assert "Copied" not in rclone(synchronize)
+    assert "Copied" not in rclone(f"{synchronize} --checksum")
+    (here / "d3/f 11 & é.txt").write_bytes(b"same length")
+    assert rclone(f"{synchronize} --checksum").count("Copied (replaced existing)") == 1
+    assert alice.content("/photos/d3/f 11 & é.txt") == b"same length"
+    rclone("rclone sync files:photos back")
+    files = {path.relative_to(here): path.read_bytes() for path in here.rglob("*") if path.is_file()}
+    assert {path.relative_to(back): path.read_bytes() for path in back.rglob("*") if path.is_file()} == files
 
 
 def test_listing(alice: Client, home: str) -> None:
@@ -239,9 +247,10 @@ def test_lock(alice: Client, carol: Client, home: str) -> None:
         b"me &amp; you"
         in asked(alice, "PROPFIND", path, b'<propfind xmlns="DAV:"><prop><lockdiscovery/></prop></propfind>').body
     )
-    for refused in (carol.put(path, b"1"), alice.put(path, b"1"), alice.delete(path), asked(alice, "DELETE", home)):
+    for refused in (carol.put(path, b"1"), alice.put(path, b"1"), alice.delete(path)):
         assert refused.refused(423, "RESOURCE_LOCKED")
         assert "locked by alice" in refused.json()["message"]
+    assert asked(alice, "DELETE", home).refused(423, "RESOURCE_LOCKED")
     known = {"If": f"({token})"}
     assert alice.put(path, b"2", headers=known).status == 200
     assert asked(alice, "PUT", path, b"3", If=f'({token} ["no-such"])').status == 412

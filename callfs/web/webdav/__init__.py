@@ -2,7 +2,8 @@
 WebDAV (RFC 4918) at ``/dav/``, which lets file managers mount the same tree with the same permissions.
 
 - ``resource``: the WebDAV methods, and the differences from the REST API
-- ``properties``: the properties that PROPFIND returns and PROPPATCH stores
+- ``properties``: the properties that PROPFIND returns
+- ``proppatch``: the changes that a PROPPATCH makes
 - ``listing``: paginated PROPFIND responses
 - ``resolver``: resolution of a request's target and destination, and its preconditions
 - ``locks``: LOCK and UNLOCK

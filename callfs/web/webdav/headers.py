@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from types import MappingProxyType
 from urllib.parse import urlsplit
@@ -25,6 +26,9 @@ OPTIONS: Mapping[str, str] = MappingProxyType(
     }
 )
 """The OPTIONS headers. Windows queries ``/`` first, and caches a failure until it is restarted."""
+
+_FORWARDED_HOST = re.compile(r'(?:^|[;,])\s*host="?([^;,"\s]+)', re.IGNORECASE)
+_PORT = re.compile(r":\d*\Z")
 
 
 class ForeignDestination(Exception):
@@ -82,7 +86,7 @@ def path_of_url(url: str, request: Request, external_url: str) -> tuple[str, boo
         raise BadRequest("the destination contains ? or #: in a name, encode them as %3F and %23")
     external = urlsplit(external_url)
     # Accepting a proxy's name for this server is safe, because the path always resolves to a local file.
-    local_hosts = {request_url.hostname, external.hostname, request.header("x-forwarded-host")}
+    local_hosts = {request_url.hostname, external.hostname, *_forwarded_hosts(request)}
     if parts.netloc and parts.hostname not in local_hosts:
         raise ForeignDestination
     base = external.path.rstrip("/")
@@ -92,3 +96,10 @@ def path_of_url(url: str, request: Request, external_url: str) -> tuple[str, boo
     if path != PREFIX and not path.startswith(f"{PREFIX}/"):
         raise BadRequest(f"the destination isn't below {base}{PREFIX}/")
     return paths.from_url(path.removeprefix(PREFIX).encode("latin-1", "replace"))
+
+
+def _forwarded_hosts(request: Request) -> list[str]:
+    """Return the host names that proxies report for this server, in the form of ``SplitResult.hostname``."""
+    hosts = (request.header("x-forwarded-host") or "").split(",")
+    hosts += _FORWARDED_HOST.findall(request.header("forwarded") or "")
+    return [_PORT.sub("", host.strip()).strip("[]").lower() for host in hosts]

@@ -3,23 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from types import MappingProxyType
 
 from twisted.internet.defer import Deferred
 
+from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem, Page
+from callfs.metadata.decisions.tree.write_locks import covers
 from callfs.model import ROOT_INODE, Inode
+from callfs.permissions import may_read
 from callfs.web.messages import Request, Response
 from callfs.web.webdav import headers
 from callfs.web.webdav.locks import SUPPORTED_LOCKS, active_locks
-from callfs.web.webdav.properties import PropertyGetter, PropertySelection, href
-from callfs.web.webdav.request_xml import MAX_XML_BYTES, parse
+from callfs.web.webdav.properties import (
+    LOCK_DISCOVERY,
+    SUPPORTED_LOCK,
+    PropertyGetter,
+    PropertySelection,
+    href,
+    property_name,
+)
+from callfs.web.webdav.request_xml import MAX_XML_BYTES, Element, parse
 
 __all__ = ["href", "multistatus", "propfind", "propfind_server_root"]
 
-LOCK_DISCOVERY, SUPPORTED_LOCK = "{DAV:}lockdiscovery", "{DAV:}supportedlock"
-_NO_EXTRA_PROPERTIES: Mapping[str, PropertyGetter] = MappingProxyType({})
 PAGE_ENTRIES = 500
 MAX_TREE_ENTRIES = 10_000
 """The maximum number of entries for ``Depth: infinity``. Larger trees must be listed one directory at a time."""
@@ -29,6 +36,9 @@ _XML_HEADERS = {"Content-Type": headers.XML_TYPE}
 _HEAD = headers.XML_DECLARATION.encode()
 _BEGIN = _HEAD + b'<D:multistatus xmlns:D="DAV:">'
 _END = b"</D:multistatus>"
+_CONTENTS_OMITTED = (
+    "<D:responsedescription>contents omitted: you may not read this directory</D:responsedescription></D:response>"
+)
 
 
 def multistatus(responses: bytes) -> Response:
@@ -39,7 +49,7 @@ def multistatus(responses: bytes) -> Response:
 async def propfind_server_root(request: Request, base_path: str) -> Response:
     """Respond to a PROPFIND of ``/``, listing ``dav`` as its only member."""
     depth = headers.depth(request, headers.INFINITY, "0", "1")
-    selection = await _parse_selection(request, base_path)
+    selection = await _parse_selection(request, base_path, {})
     mounted = selection.response(ROOT_INODE)
     # The server root has the same properties as the WebDAV root, apart from its URL.
     top = mounted.replace(f"{headers.PREFIX}/</D:href>", "/</D:href>", 1)
@@ -62,13 +72,19 @@ async def propfind(
     :param disk_space: the free and used bytes on this node's disk, if known.
     """
     depth = headers.depth(request, headers.INFINITY, "0", "1")
-    locks = await filesystem.locks()
+    locks = [
+        lock
+        for lock in await filesystem.locks()
+        if covers(lock, inode.path) or (depth != "0" and paths.is_within(lock.path, inode.path))
+    ]
     free, used = (None, None) if disk_space is None else map(str, disk_space)
     # Quota properties (RFC 4331) apply only to directories.
     extra: dict[str, PropertyGetter] = {
         "{DAV:}quota-available-bytes": lambda inode: free if inode.is_directory else None,
         "{DAV:}quota-used-bytes": lambda inode: used if inode.is_directory else None,
-        LOCK_DISCOVERY: lambda inode: active_locks(inode, locks, now, base_path),
+        LOCK_DISCOVERY: lambda inode: (
+            active_locks(inode, locks, now, base_path) if locks and may_read(request.principal, inode) else ""
+        ),
         SUPPORTED_LOCK: lambda _: SUPPORTED_LOCKS,
     }
     selection = await _parse_selection(request, base_path, extra)
@@ -95,9 +111,15 @@ async def _whole_tree(
     while True:
         page = await filesystem.list_page(request.principal, inode.path, True, None, after, PAGE_ENTRIES)
         count += len(page.entries)
-        for chunk in _entries(selection, page.entries):
+        # The walk does not enter a directory whose path is too long.
+        is_too_deep = any(each.is_directory and paths.is_too_long(each.path) for each in page.entries)
+        for each in page.entries:
+            response = selection.response(each)
+            if each.is_directory and not may_read(request.principal, each):
+                response = response.removesuffix("</D:response>") + _CONTENTS_OMITTED
+            chunk = response.encode()
             size += len(chunk)
-            if count > MAX_TREE_ENTRIES or size > _MAX_TREE_BYTES:
+            if is_too_deep or count > MAX_TREE_ENTRIES or size > _MAX_TREE_BYTES:
                 body = _HEAD + b'<D:error xmlns:D="DAV:"><D:propfind-finite-depth/></D:error>'
                 return Response(status=403, headers=_XML_HEADERS, body=body)
             parts.append(chunk)
@@ -149,7 +171,7 @@ def _entries(selection: PropertySelection, entries: Sequence[Inode]) -> Iterator
 
 
 async def _parse_selection(
-    request: Request, base_path: str, extra: Mapping[str, PropertyGetter] = _NO_EXTRA_PROPERTIES
+    request: Request, base_path: str, extra: Mapping[str, PropertyGetter]
 ) -> PropertySelection:
     """
     Parse the property selection of a PROPFIND. An empty body selects all properties.
@@ -158,15 +180,20 @@ async def _parse_selection(
     """
     body = await request.body.read(MAX_XML_BYTES)
     minimal = "return=minimal" in (request.header("prefer") or "") or request.header("brief") == "t"
-    if not body.strip():
-        return PropertySelection(None, base_path=base_path)
-    root = parse(body)
+    root = parse(body) if body.strip() else Element("{DAV:}propfind", content=[Element("{DAV:}allprop")])
     if root.name != "{DAV:}propfind":
         raise BadRequest("the request body must be a propfind element")
-    if (properties := root.first("{DAV:}prop")) is not None:
-        names = [each.name if each.name.startswith("{") else "{}" + each.name for each in properties.elements()]
-        return PropertySelection(names, extra=extra, base_path=base_path, minimal=minimal)
-    names_only = root.first("{DAV:}propname") is not None
-    if not names_only and root.first("{DAV:}allprop") is None:
+    properties = root.first("{DAV:}prop")
+    names_only = properties is None and root.first("{DAV:}propname") is not None
+    if properties is None and not names_only and root.first("{DAV:}allprop") is None:
         raise BadRequest("propfind must contain prop, allprop or propname")
-    return PropertySelection(None, names_only=names_only, base_path=base_path)
+    named = properties or root.first("{DAV:}include")
+    return PropertySelection(
+        [property_name(each) for each in named.elements()] if named else [],
+        request.principal,
+        everything=properties is None,
+        names_only=names_only,
+        extra=extra,
+        base_path=base_path,
+        minimal=minimal,
+    )

@@ -12,6 +12,7 @@ from klein import Klein
 from callfs.errors import BadRequest, CallFSError, PreconditionFailed
 from callfs.fs.filesystem import Filesystem, Upload
 from callfs.metadata.commands import Locked, WriteLock
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
 from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
@@ -68,7 +69,7 @@ class LockResource:
             )
         exclusive, owner = _lock_info(body)
         deep = headers.depth(request, headers.INFINITY, "0") == headers.INFINITY
-        await self._resolver.check_conditions(request, inode)
+        check_preconditions(inode, (await self._resolver.check_conditions(request, inode)).target)
         target = await self._create_empty_file(request) if inode is None else inode
         try:
             locked = await self._filesystem.lock(
@@ -86,7 +87,7 @@ class LockResource:
             if_none_match=conditional.ANY, lock_tokens=conditional.lock_tokens(request.headers)
         )
         upload = Upload(body=b"", max_size=0, declared_size=0, preconditions=only_new)
-        return (await self._filesystem.put_file(request.principal, path, upload)).inode
+        return (await self._filesystem.replacements.put(request.principal, path, upload)).inode
 
     async def _remove(self, request: Request, created: Inode) -> None:
         """Remove the empty file created for a failed LOCK, unless someone else has written to it or locked it."""
@@ -147,4 +148,6 @@ def _lock_info(body: bytes) -> tuple[bool, str]:
         raise PreconditionFailed("only write locks are supported")
     owner = root.first("{DAV:}owner")
     owner_xml = "" if owner is None else write(owner)
-    return scope.first("{DAV:}shared") is None, owner_xml if len(owner_xml) <= MAX_OWNER_CHARACTERS else ""
+    if len(owner_xml) > MAX_OWNER_CHARACTERS:
+        raise BadRequest(f"the owner element of a lock may have at most {MAX_OWNER_CHARACTERS} characters")
+    return scope.first("{DAV:}shared") is None, owner_xml

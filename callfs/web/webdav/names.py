@@ -10,7 +10,7 @@ import unicodedata
 from collections.abc import Iterator
 
 from callfs import paths
-from callfs.errors import FileNotFound
+from callfs.errors import FileNotFound, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Inode, Principal
 
@@ -28,13 +28,40 @@ def normalization_variants(path: str) -> Iterator[str]:
 
 
 async def find(filesystem: Filesystem, principal: Principal, path: str) -> Inode | None:
-    """Return the inode at any normalization form of a path, or ``None`` if there is none."""
-    for variant in normalization_variants(path):
-        try:
-            return await filesystem.stat(principal, variant)
-        except FileNotFound:
+    """Return the inode at a path, or ``None`` if there is none. Each segment may be in any normalization form."""
+    inode = await _stat(filesystem, principal, path)
+    if inode is not None or path.isascii():
+        return inode
+    resolved = paths.ROOT
+    for prefix in (*paths.ancestors(path), path)[1:]:
+        name = paths.name(prefix)
+        if name.isascii() and prefix != path:
+            resolved = paths.join(resolved, name)
             continue
+        try:
+            inode = await _find_child(filesystem, principal, resolved, name)
+        except PermissionDenied:
+            if prefix == path:
+                raise
+            return None  # the contents of an unreadable directory appear not to exist
+        if inode is None:
+            return None
+        resolved = inode.path
+    return inode
+
+
+async def _find_child(filesystem: Filesystem, principal: Principal, directory: str, name: str) -> Inode | None:
+    for variant in normalization_variants(name):
+        if (inode := await _stat(filesystem, principal, paths.join(directory, variant))) is not None:
+            return inode
     return None
+
+
+async def _stat(filesystem: Filesystem, principal: Principal, path: str) -> Inode | None:
+    try:
+        return await filesystem.stat(principal, path)
+    except FileNotFound:
+        return None
 
 
 def new_name(parent: Inode, path: str) -> str:

@@ -8,25 +8,35 @@ megabyte.
 
 from __future__ import annotations
 
+import mimetypes
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from types import MappingProxyType
 from urllib.parse import quote
 from xml.sax.saxutils import escape, quoteattr  # nosec B406
 
+from msgspec.structs import replace
+
 from callfs import paths
+from callfs.fs.content.checksums import checksums_of
 from callfs.metadata.decisions.tree.properties import property_names
-from callfs.model import Inode, InodeType
+from callfs.model import DEFAULT_CONTENT_TYPE, Inode, InodeType, Principal
+from callfs.permissions import may_read
 from callfs.web.semantics.dates import http_date, rfc3339
-from callfs.web.semantics.representation import content_type_of, modified_at
+from callfs.web.semantics.representation import modified_at
 from callfs.web.webdav.headers import PREFIX, URL_CHARS
-from callfs.web.webdav.request_xml import XML_NAMESPACE, split_name
+from callfs.web.webdav.request_xml import XML_NAMESPACE, Element, split_name
 
 DAV = "{DAV:}"
 _PREFIXES = MappingProxyType({"DAV:": "D", XML_NAMESPACE: "xml"})
 LAST_MODIFIED = f"{DAV}lastmodified"
 """The property that sets a file's mtime in seconds since 1970, used by ownCloud clients including rclone."""
+WINDOWS_LAST_MODIFIED = "{urn:schemas-microsoft-com:}Win32LastModifiedTime"
+"""The property that Windows uses to set and read the mtime, as an HTTP date."""
+OWNCLOUD = "{http://owncloud.org/ns}"
+CHECKSUMS = f"{OWNCLOUD}checksums"
+LOCK_DISCOVERY, SUPPORTED_LOCK = f"{DAV}lockdiscovery", f"{DAV}supportedlock"
 MAX_DEAD_PROPERTY_BYTES = 32 * 1024
 """The maximum total size of one file's dead properties."""
 
@@ -47,13 +57,56 @@ def _resource_type(inode: Inode) -> str:
     return "<D:collection/>" if inode.is_directory else ""
 
 
+_OFFICE = "application/vnd.openxmlformats-officedocument"
+_NEWER_TYPES = {
+    ".docx": f"{_OFFICE}.wordprocessingml.document",
+    ".xlsx": f"{_OFFICE}.spreadsheetml.sheet",
+    ".pptx": f"{_OFFICE}.presentationml.presentation",
+    ".odt": "application/vnd.oasis.opendocument.text",
+    ".ods": "application/vnd.oasis.opendocument.spreadsheet",
+    ".odp": "application/vnd.oasis.opendocument.presentation",
+    ".epub": "application/epub+zip",
+    ".flac": "audio/flac",
+    ".m4a": "audio/mp4",
+    ".md": "text/markdown",
+    ".mkv": "video/x-matroska",
+    ".ogg": "audio/ogg",
+    ".webp": "image/webp",
+}
+"""Common types that Python 3.11 does not know."""
+
+
+@cache
+def _types_by_extension() -> Mapping[str, str]:
+    """Return Python's own table. The system's tables would differ between nodes."""
+    return mimetypes.MimeTypes().types_map[True] | _NEWER_TYPES
+
+
+def _content_type(inode: Inode) -> str | None:
+    """Return the stored type, or else a guess, because file managers choose previews by this property."""
+    if inode.is_directory:
+        return None
+    if inode.content_type is not None:
+        return escape(inode.content_type)
+    return _types_by_extension().get(inode.path[inode.path.rfind(".") :].lower(), DEFAULT_CONTENT_TYPE)
+
+
+def _checksums(inode: Inode) -> str | None:
+    checksums = checksums_of(inode)
+    return checksums and f"<checksum>{checksums}</checksum>"
+
+
+_VENDOR: Mapping[str, PropertyGetter] = MappingProxyType(
+    {WINDOWS_LAST_MODIFIED: lambda inode: http_date(inode.mtime), CHECKSUMS: _checksums}
+)
+"""Live properties outside the standard. They take precedence over stored values of the same name."""
 _LIVE: Mapping[str, PropertyGetter] = MappingProxyType(
     {
         "resourcetype": _resource_type,
         "getcontentlength": lambda inode: str(inode.size),
         "getlastmodified": lambda inode: http_date(modified_at(inode)),
         "getetag": lambda inode: inode.etag,
-        "getcontenttype": lambda inode: None if inode.is_directory else escape(content_type_of(inode)),
+        "getcontenttype": _content_type,
         "creationdate": lambda inode: f"{rfc3339(inode.created_at)[:19]}Z",
     }
 )
@@ -67,62 +120,70 @@ class PropertySelection:
     """
     The properties requested by a PROPFIND, and their serialization.
 
-    All files without stored headers or dead properties have the same set of properties, as do all such directories.
-    Their ``response`` element is therefore built once per inode type, as a template.
+    Entries without dead properties differ only in their type and in whether they have checksums. Their ``response``
+    element is therefore built once per kind, as a template.
 
-    :param names: the requested property names, or ``None`` for all properties.
+    :param names: the requested property names.
+    :param principal: the user, who sees only the listing's standard properties of an entry that they cannot read.
+    :param everything: whether to add the properties of RFC 4918 and all dead properties to ``names``.
     :param names_only: whether to omit the values.
-    :param extra: getters, by name, for properties that depend on more than the inode. These are returned only when
-        requested by name.
+    :param extra: getters, by name, for properties that depend on more than the inode.
     :param base_path: the prefix that precedes ``/dav`` in public URLs.
     :param minimal: whether to omit missing properties instead of reporting them as 404.
     """
 
     def __init__(
         self,
-        names: Sequence[str] | None,
+        names: Sequence[str],
+        principal: Principal,
         *,
+        everything: bool = False,
         names_only: bool = False,
         extra: Mapping[str, PropertyGetter] = MappingProxyType({}),
         base_path: str = "",
         minimal: bool = False,
     ) -> None:
         self._start = _escape_percent(f"<D:response><D:href>{escape(base_path + PREFIX)}") + "%s</D:href>"
-        self._all = names is None
-        self._names = [DAV + name for name in _LIVE] if names is None else list(dict.fromkeys(names))
+        self._principal = principal
+        self._everything = everything
+        standard = (*(DAV + name for name in _LIVE), LOCK_DISCOVERY, SUPPORTED_LOCK) if everything else ()
+        self._names = dict.fromkeys((*standard, *names))
+        self._reported_if_missing = frozenset(() if minimal else names)
         self._names_only = names_only
-        self._minimal = minimal
-        self._values = {DAV + name: value_of for name, value_of in _LIVE.items()} | dict(extra)
-        self._templates: dict[InodeType, _Template] = {}
+        self._values = {DAV + name: value_of for name, value_of in _LIVE.items()} | {**_VENDOR, **extra}
+        self._templates: dict[tuple[InodeType, bool], _Template] = {}
 
     def response(self, inode: Inode) -> str:
         """Return the ``response`` element for a file or directory."""
-        if inode.headers:
+        if inode.headers and not may_read(self._principal, inode):
+            inode = replace(inode, headers=None)
+        if inode.headers and property_names(inode.headers):
             text, values = self._build_template(inode)
         else:
-            template = self._templates.get(inode.type)
+            kind = (inode.type, checksums_of(inode) is None)
+            template = self._templates.get(kind)
             if template is None:
-                template = self._templates[inode.type] = self._build_template(inode)
+                template = self._templates[kind] = self._build_template(inode)
             text, values = template
         return text % (href(inode), *[value_of(inode) for value_of in values])
 
     def _build_template(self, inode: Inode) -> _Template:
         stored = inode.headers or {}
         found, missing, values = [], [], []
-        for name in (*self._names, *property_names(stored)) if self._all else self._names:
+        for name in (self._names | dict.fromkeys(property_names(stored))) if self._everything else self._names:
             value_of = self._values.get(name)
             value = stored.get(name) if value_of is None else value_of(inode)
             if value is None:
-                missing.append(_escape_percent(empty_element(name)))
+                if name in self._reported_if_missing:
+                    missing.append(_escape_percent(empty_element(name)))
             elif self._names_only or (name == _RESOURCE_TYPE and not value):
                 found.append(_escape_percent(empty_element(name)))
             elif value_of is None:
                 found.append(_escape_percent(value))
             else:
-                found.append(f"<D:{_local(name)}>%s</D:{_local(name)}>")
+                tag = empty_element(name)[1:-2]
+                found.append(f"<{tag}>%s</{tag.partition(' ')[0]}>")
                 values.append(value_of)
-        if self._all or self._minimal:
-            missing = []
         return f"{self._start}{_propstat(found, OK)}{_propstat(missing, NOT_FOUND)}</D:response>", values
 
 
@@ -170,6 +231,11 @@ def empty_element(name: str) -> str:
     return f"<{local} xmlns={quoteattr(namespace)}/>"
 
 
+def property_name(element: Element) -> str:
+    """Return the name under which a property is stored, which always has a namespace part."""
+    return element.name if element.name.startswith("{") else "{}" + element.name
+
+
 def is_protected(name: str) -> bool:
     """Return whether a property is protected from changes by clients, as live ``DAV:`` properties are."""
     return name.startswith(DAV) and name != LAST_MODIFIED
@@ -178,7 +244,3 @@ def is_protected(name: str) -> bool:
 def stored_size(properties: Mapping[str, str], names: Iterable[str]) -> int:
     """Return the total size of the named properties in bytes."""
     return sum(len(name.encode()) + len(properties[name].encode()) for name in names)
-
-
-def _local(name: str) -> str:
-    return name.removeprefix(DAV)

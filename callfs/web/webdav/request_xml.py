@@ -12,11 +12,16 @@ from dataclasses import dataclass, field
 from xml.parsers import expat  # nosec B407
 from xml.sax.saxutils import escape, quoteattr  # nosec B406
 
+from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import BadRequest
 
 MAX_XML_BYTES = 1024 * 1024
 MAX_DEPTH = 32
 MAX_ELEMENTS = 1000
+MAX_ATTRIBUTES = 2000
+MAX_NAMESPACE_BYTES = 256 * 1024
+"""The maximum size of the longest namespace times the number of names, each of which may repeat it."""
+_TEXT_ENTITIES = {"\r": "&#13;"}  # a parser would turn a literal carriage return into a line feed
 _SEPARATOR = " "
 XML_NAMESPACE = "http://www.w3.org/XML/1998/namespace"
 
@@ -46,18 +51,44 @@ class Element:
         return "".join(each for each in self.content if isinstance(each, str))
 
 
+class _LimitChecker:
+    """A check of the limits on the document as written. Expat expands namespaces before a handler could object."""
+
+    def __init__(self) -> None:
+        self._depth = self._elements = self._attributes = self._prefixed = self._longest_namespace = 0
+
+    def start(self, _name: str, attributes: dict[str, str]) -> None:
+        self._depth += 1
+        self._elements += 1
+        self._attributes += len(attributes)
+        if self._elements > MAX_ELEMENTS or self._attributes > MAX_ATTRIBUTES or self._depth > MAX_DEPTH:
+            raise BadRequest(
+                f"the XML has more than {MAX_ELEMENTS} elements, {MAX_ATTRIBUTES} attributes or {MAX_DEPTH} levels"
+            )
+        for key, value in attributes.items():
+            if key.partition(":")[0] == "xmlns":
+                self._longest_namespace = max(self._longest_namespace, len(quoteattr(value).encode()))
+            elif ":" in key:
+                self._prefixed += 1
+        if self._longest_namespace * (self._elements + self._prefixed) > MAX_NAMESPACE_BYTES:
+            raise BadRequest("the XML has too many names for the length of its namespaces; send fewer properties")
+
+    def end(self, _name: str) -> None:
+        self._depth -= 1
+
+    @staticmethod
+    def document_type(*_: object) -> None:
+        raise BadRequest("the XML has a document type declaration, which is not allowed")
+
+
 class _TreeBuilder:
     """A builder that turns expat events into a tree of elements."""
 
     def __init__(self) -> None:
         self.root: Element | None = None
         self._open: list[Element] = []
-        self._count = 0
 
     def start(self, name: str, attributes: dict[str, str]) -> None:
-        self._count += 1
-        if self._count > MAX_ELEMENTS or len(self._open) >= MAX_DEPTH:
-            raise BadRequest(f"the XML has more than {MAX_ELEMENTS} elements, or more than {MAX_DEPTH} levels")
         element = Element(_clark(name), {_clark(key): value for key, value in attributes.items()})
         if self._open:
             self._open[-1].content.append(element)
@@ -71,10 +102,6 @@ class _TreeBuilder:
     def text(self, text: str) -> None:
         self._open[-1].content.append(text)
 
-    @staticmethod
-    def document_type(*_: object) -> None:
-        raise BadRequest("the XML has a document type declaration, which is not allowed")
-
 
 def parse(data: bytes) -> Element:
     """
@@ -82,16 +109,23 @@ def parse(data: bytes) -> Element:
 
     :raises BadRequest: the document is not well-formed, has a document type declaration, or exceeds a limit.
     """
-    builder = _TreeBuilder()
-    parser = expat.ParserCreate(namespace_separator=_SEPARATOR)
-    parser.buffer_text = True
-    parser.StartElementHandler = builder.start
-    parser.EndElementHandler = builder.end
-    parser.CharacterDataHandler = builder.text
-    parser.StartDoctypeDeclHandler = builder.document_type
+    checker, builder = _LimitChecker(), _TreeBuilder()
     try:
-        parser.Parse(data, True)
-    except expat.ExpatError as error:
+        converted = to_utf8(data)
+        # Editors don't update the declaration when they save a file in another encoding.
+        encoding = None if converted == data else "utf-8"
+        scanner = expat.ParserCreate(encoding)
+        scanner.StartElementHandler = checker.start
+        scanner.EndElementHandler = checker.end
+        scanner.StartDoctypeDeclHandler = checker.document_type
+        scanner.Parse(converted, True)
+        parser = expat.ParserCreate(encoding, _SEPARATOR)
+        parser.buffer_text = True
+        parser.StartElementHandler = builder.start
+        parser.EndElementHandler = builder.end
+        parser.CharacterDataHandler = builder.text
+        parser.Parse(converted, True)
+    except (expat.ExpatError, UnknownEncoding) as error:
         raise BadRequest(f"the body isn't XML: {error}") from None
     except (LookupError, ValueError):
         raise BadRequest("the body isn't XML: unknown encoding") from None
@@ -121,7 +155,10 @@ def write(element: Element, default_namespace: str = "") -> str:
             attribute = f"a{position}:{attribute}"
         parts.append(f" {attribute}={quoteattr(value)}")
     parts.append(">")
-    parts += (escape(each) if isinstance(each, str) else write(each, namespace) for each in element.content)
+    parts += (
+        escape(each, _TEXT_ENTITIES) if isinstance(each, str) else write(each, namespace)
+        for each in element.content
+    )
     parts.append(f"</{name}>")
     return "".join(parts)
 

@@ -2,16 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import unicodedata
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, PermissionDenied, PreconditionFailed
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.commands import WriteLock
+from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
-from callfs.model import Inode
+from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.web.messages import Request
+from callfs.web.semantics import conditional
 from callfs.web.webdav import headers, if_header, names
+
+
+@dataclass(frozen=True)
+class Conditions:
+    """
+    The conditions that must still hold when a request's change commits.
+
+    An entity tag that the ``If`` header tested must stay the same, whatever the header's lists said about it.
+
+    :param target: the preconditions on the request path.
+    :param destination: the preconditions on the destination of a MOVE or COPY.
+    :param others: the entity tags of other paths, or ``None`` for a path without a file. No command checks these.
+    """
+
+    target: Preconditions
+    destination: Preconditions = NO_PRECONDITIONS
+    others: Mapping[str, str | None] = field(default_factory=dict)
 
 
 class RequestResolver:
@@ -51,22 +74,22 @@ class RequestResolver:
             raise Conflict(f"the parent directory {paths.parent(path)} does not exist")
         return names.new_name(parent, path)
 
-    async def put_target(self, request: Request) -> tuple[str, str | None]:
+    async def put_target(self, request: Request) -> tuple[str, Conditions]:
         """
         Return the path that a PUT writes to, and the result of :meth:`check_conditions`.
 
         :raises Conflict: the parent directory does not exist.
         """
-        if request.path.isascii() and request.header("if") is None:
+        if request.path.isascii() and "if" not in request.headers and "if-unmodified-since" not in request.headers:
             # An ASCII name has only one normalization form, and the write itself detects an existing file.
-            return await self.new_path(request, request.path), None
+            return await self.new_path(request, request.path), await self.check_conditions(request, None)
         existing = await self.find(request)
         path = await self.new_path(request, request.path) if existing is None else existing.path
         return path, await self.check_conditions(request, existing)
 
-    async def destination(self, request: Request, source: Inode) -> tuple[str, bool]:
+    async def destination(self, request: Request, source: Inode) -> tuple[str, Inode | None]:
         """
-        Return the destination path of a MOVE or COPY, and whether an existing resource must be replaced.
+        Return the destination path of a MOVE or COPY, and the existing resource to replace, if any.
 
         :raises headers.ForeignDestination: the destination is on another server.
         :raises PermissionDenied: the source and destination are the same, or one contains the other.
@@ -81,52 +104,94 @@ class RequestResolver:
             new = path if paths.is_within(path, source.path) else await self.new_path(request, path)
             if paths.is_within(new, source.path):
                 raise PermissionDenied("a directory cannot be moved or copied into itself")
-            return new, False
-        if existing_target.id == source.id and path != source.path:
+            return new, None
+        if existing_target.id == source.id and paths.name(path) != paths.name(source.path):
             # The destination is another normalization form of the source, so this is an ordinary rename.
-            return path, False
+            return paths.join(paths.parent(source.path), paths.name(path)), None
         if paths.is_within(existing_target.path, source.path) or paths.is_within(source.path, existing_target.path):
             raise PermissionDenied("the source and destination are the same, or one contains the other")
         if not headers.overwrites(request):
             raise PreconditionFailed("the destination exists and Overwrite is F")
-        return existing_target.path, True
+        return existing_target.path, existing_target
 
-    async def check_conditions(self, request: Request, inode: Inode | None) -> str | None:
+    async def check_conditions(
+        self, request: Request, inode: Inode | None, replaced: Inode | None = None
+    ) -> Conditions:
         """
-        Evaluate the ``If`` header.
+        Evaluate the ``If`` header, and return the conditions that remain for the commit.
 
         :param inode: the inode at the request path, or ``None`` if there is none.
-        :return: the inode's entity tag if the header tested it. The tag must still match when the change commits.
+        :param replaced: the existing destination of a MOVE or COPY.
         :raises PreconditionFailed: none of the header's lists is true.
         """
+        given = conditional.write_preconditions(conditional.with_quoted_tags(request.headers))
+        target = conditional.resolve_date(given, inode)
         header = request.header("if")
         if header is None:
-            return None
+            return Conditions(target)
         lists = if_header.parse(header)
         locks = await self._filesystem.locks()
-        target_state = _state(inode, locks)
-        states = {"": target_state}
-        for url in {each.resource for each in lists if each.resource}:
-            states[url] = await self._state_at(request, url, locks)
+        urls = {each.resource for each in lists if each.resource}
+        resources = {url: await self._resource_at(request, url) for url in urls}
+        resources[""] = (request.path, inode)
+        states = {url: await self._state(request, *resource, locks) for url, resource in resources.items()}
         if not if_header.holds(lists, states):
             raise PreconditionFailed("the precondition in the If header failed")
-        tests_etag = any(
-            each.etag
-            for condition_list in lists
-            if not condition_list.resource
-            for each in condition_list.conditions
-        )
-        return target_state.etag if tests_etag else None
+        destination, others = Preconditions(lock_tokens=given.lock_tokens), {}
+        for url in {each.resource for each in lists if any(condition.etag for condition in each.conditions)}:
+            path, found = resources[url]
+            if _key(path, found) == _key(request.path, inode):
+                target = _pinned(target, found)
+            elif found is not None and replaced is not None and found.path == replaced.path:
+                destination = _pinned(destination, found)
+            elif path:
+                others[path] = states[url].etag
+        return Conditions(target, destination, others)
 
-    async def _state_at(self, request: Request, url: str, locks: Sequence[WriteLock]) -> if_header.ResourceState:
+    async def recheck(self, request: Request, conditions: Conditions) -> None:
+        """
+        Check the conditions on other paths again, immediately before a change that took time to prepare.
+
+        :raises PreconditionFailed: an entity tag has changed.
+        """
+        for path, etag in conditions.others.items():
+            inode = await self._find_readable(request, path)
+            if (None if inode is None else inode.etag) != etag:
+                raise PreconditionFailed(f"{path}, which the If header refers to, changed during the request")
+
+    async def _resource_at(self, request: Request, url: str) -> tuple[str, Inode | None]:
+        """Return the path of a URL, which is empty outside the WebDAV tree, and its inode."""
         try:
             path, _ = headers.path_of_url(url, request, self._external_url)
         except (headers.ForeignDestination, BadRequest):
-            return if_header.ResourceState(None)
-        return _state(await names.find(self._filesystem, request.principal, path), locks)
+            return "", None
+        return path, await self._find_readable(request, path)
+
+    async def _find_readable(self, request: Request, path: str) -> Inode | None:
+        try:
+            return await names.find(self._filesystem, request.principal, path)
+        except PermissionDenied:
+            return None
+
+    async def _state(
+        self, request: Request, path: str, inode: Inode | None, locks: Sequence[WriteLock]
+    ) -> if_header.ResourceState:
+        if inode is not None:
+            return if_header.ResourceState(inode.etag, frozenset(lock.token for lock in locks_on(inode, locks)))
+        # A deep lock also covers the members that don't exist yet (RFC 4918, section 7.4).
+        parent = await self._find_readable(request, paths.parent(path)) if path and locks else None
+        inherited = () if parent is None else locks_on(parent, locks)
+        return if_header.ResourceState(None, frozenset(lock.token for lock in inherited if lock.deep))
 
 
-def _state(inode: Inode | None, locks: Sequence[WriteLock]) -> if_header.ResourceState:
+def _key(path: str, inode: Inode | None) -> str:
+    """Return a path that is the same for all spellings of a resource's URL."""
+    return unicodedata.normalize("NFC", path) if inode is None else inode.path
+
+
+def _pinned(given: Preconditions, inode: Inode | None) -> Preconditions:
+    """Return preconditions that hold only while the path has its current entity tag, or none."""
+    check_preconditions(inode, given)
     if inode is None:
-        return if_header.ResourceState(None)
-    return if_header.ResourceState(inode.etag, frozenset(lock.token for lock in locks_on(inode, locks)))
+        return replace(given, if_none_match=conditional.ANY)
+    return given if inode.etag is None else replace(given, if_match=(inode.etag,))

@@ -1,46 +1,113 @@
-"""An entity tag in If holds at the change itself, not only when the request is looked at."""
+"""WebDAV preconditions hold when the change commits, and locks cover what they should."""
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
-from callfs.errors import PreconditionFailed
-from callfs.fs.filesystem import Filesystem
-from callfs.web.resources.files.resource import FileResource
-from callfs.web.webdav.resource import WebdavResource
-from tests.support.engine import ALICE, EngineCase, outcome, upload
-from tests.support.routes import made_request
+from callfs.metadata.decisions.tree.write_locks import MAX_LOCKS_PER_USER
+from tests.support.routes import MemoryBody
+from tests.web.webdav.case import LOCK, WebdavCase
 
-
-class TestReplacedMeanwhile(EngineCase):
-    async def test_refused(self) -> None:
-        """A file that is replaced between the look at its tag and the change stays as it is."""
-        filesystem, late = self.filesystem, LateFilesystem(self.filesystem)
-        resource = WebdavResource(cast(Filesystem, late), cast(FileResource, None), self.now, lambda: None)
-        for method, act in (("DELETE", resource.delete), ("MOVE", resource.move)):
-            old = (await filesystem.put_file(ALICE, "/f", upload(b"old"))).inode
-            headers = {"if": f"([{old.etag}])", "destination": "/dav/g"}
-            request = made_request(method, path="/f", headers=headers)
-            assert type(await outcome(act(request))) is PreconditionFailed
-            assert (await filesystem.stat(ALICE, "/f")).size == len(b"newer")
+CHANGE = b'<propertyupdate xmlns="DAV:"><set><prop><x xmlns="urn:x"/></prop></set></propertyupdate>'
 
 
-class LateFilesystem:
-    """One where somebody else replaces the file right before it is changed."""
+class TestEntityTags(WebdavCase):
+    def replace_after_the_check(self, path: str) -> None:
+        """Replace a file once the next request has evaluated its If header."""
+        webdav: Any = self.application.match("PUT", "/dav/").call
+        resolver = webdav.__self__._resolver
 
-    def __init__(self, inner: Filesystem) -> None:
-        self._inner = inner
+        async def check_conditions(*arguments: Any) -> Any:
+            del resolver.check_conditions
+            conditions = await resolver.check_conditions(*arguments)
+            await self.put(path, b"newer")
+            return conditions
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
+        resolver.check_conditions = check_conditions
 
-    async def _replaced(self) -> None:
-        await self._inner.put_file(ALICE, "/f", upload(b"newer"))
+    async def test_replaced_target(self) -> None:
+        """A file that is replaced between the check and the commit is neither changed nor copied."""
+        await self.put("/existing", b"existing")
+        for method, body, headers in (
+            ("PUT", b"x", {}),
+            ("PUT", b"x", {"if_match": "*"}),
+            ("DELETE", b"", {}),
+            ("PROPPATCH", CHANGE, {}),
+            *((method, b"", {"to": to}) for method in ("MOVE", "COPY") for to in ("/new", "/existing")),
+        ):
+            for tag in ("", "</dav/f>", "<https://files.example/dav/%66>"):
+                etag = (await self.put("/f", b"old")).inode.etag
+                self.replace_after_the_check("/f")
+                assert await self.status(method, "/f", body, If=f"{tag} ([{etag}])", **headers) == 412, method
+                assert await self.tree() == ["/existing", "/f"]
+                assert [await self.content(path) for path in ("/existing", "/f")] == [b"existing", b"newer"]
 
-    async def remove(self, *arguments: Any, **options: Any) -> None:
-        await self._replaced()
-        await self._inner.remove(*arguments, **options)
+    async def test_replaced_destination(self) -> None:
+        """A destination that is replaced between the check and the commit is not overwritten."""
+        await self.put("/f")
+        await self.put("/d/f")
+        for method, source in (("MOVE", "/f"), ("COPY", "/f"), ("COPY", "/d")):
+            etag = (await self.put("/g")).inode.etag
+            self.replace_after_the_check("/g")
+            assert await self.status(method, source, to="/g", If=f"</dav/g> ([{etag}])") == 412
+            assert await self.content("/g") == b"newer"
 
-    async def move(self, *arguments: Any, **options: Any) -> Any:
-        await self._replaced()
-        return await self._inner.move(*arguments, **options)
+    async def test_other_file(self) -> None:
+        """A condition on another file is checked again when the body has arrived."""
+        etag = (await self.put("/other")).inode.etag
+        assert await self.status("PUT", "/f", b"1", If=f"</dav/other> ([{etag}])") == 201
+        self.replace_after_the_check("/other")
+        assert await self.status("PUT", "/f", MemoryBody(b"2", arrived=True), If=f"</dav/other> ([{etag}])") == 412
+        assert await self.content("/f") == b"1"
+
+    async def test_created_meanwhile(self) -> None:
+        """A condition that held only because the file was missing does not overwrite a new one."""
+        self.replace_after_the_check("/f")
+        assert await self.status("PUT", "/f", b"x", If='(Not ["x"])') == 412
+
+    async def test_if_match(self) -> None:
+        """Every method honors If-Match."""
+        await self.put("/f")
+        for method, body in (("COPY", b""), ("MOVE", b""), ("PROPPATCH", CHANGE), ("LOCK", LOCK)):
+            assert await self.status(method, "/f", body, to="/g", if_match='"other"') == 412
+
+    async def test_tags_without_quotes(self) -> None:
+        """A bare word is an entity tag over WebDAV, and still an error in the REST API."""
+        requests = (("MKCOL", "/d", 201), ("PUT", "/d/f", 201), ("GET", "/d/f", 200), ("DELETE", "/d/f", 204))
+        for method, path, status in requests:
+            assert await self.status(method, path, if_none_match="JoplinIgnore-123") == status
+        bare = (await self.put("/f")).inode.content_id
+        assert [await self.status(method, "/f", if_none_match=bare) for method in ("GET", "PUT")] == [304, 412]
+        assert (await self.upload("/f", if_none_match="JoplinIgnore-123")).status == 400
+
+
+class TestLocks(WebdavCase):
+    async def test_new_member(self) -> None:
+        """The token of a directory's deep lock applies to members that don't exist yet."""
+        await self.dav("MKCOL", "/d")
+        token = await self.lock("/d")
+        assert await self.status("PUT", "/d/f") == 423
+        assert await self.status("PUT", "/d/f", If=f"({token})") == 201
+        assert await self.status("MKCOL", "/d/e", If=f"</dav/d/e> ({token})") == 201
+        assert await self.status("PUT", "/outside", If=f"({token})") == 412
+
+    async def test_deleted_file(self) -> None:
+        """Deleting a file releases its lock, but a refused deletion does not."""
+        await self.dav("MKCOL", "/d")
+        token = await self.lock("/d/f")
+        parent = (await self.dav("LOCK", "/d", LOCK, depth="0")).headers["Lock-Token"]
+        assert await self.status("DELETE", "/d/f", If=f"({token})") == 423
+        assert len(await self.filesystem.locks()) == 2
+        assert await self.status("DELETE", "/d/f", If=f"({token}) ({parent})") == 204
+        assert [lock.path for lock in await self.filesystem.locks()] == ["/d"]
+
+    async def test_moved_files(self) -> None:
+        """The locks of earlier files at a path do not use up the user's limit."""
+        for number in range(MAX_LOCKS_PER_USER + 1):
+            token = await self.lock("/f")
+            assert await self.status("MOVE", "/f", to=f"/{number}", If=f"({token})") == 201
+
+    async def test_long_owner(self) -> None:
+        """An owner that is too long to store is refused."""
+        assert await self.status("LOCK", "/f", LOCK.replace(b"the editor", b"x" * 1000)) == 400
+        assert await self.tree() == []

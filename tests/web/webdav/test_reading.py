@@ -31,6 +31,11 @@ class TestXml:
         name = {"latin-1": "iso-8859-1", "utf-8-sig": "utf-8"}.get(encoding, encoding)
         assert parse(f'<?xml version="1.0" encoding="{name}"?><a>ä</a>'.encode(encoding)).text() == "ä"
 
+    @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "utf-32"])
+    def test_outdated_declaration(self, encoding: str) -> None:
+        """A document that an editor converted is read despite its declaration."""
+        assert parse('<?xml version="1.0" encoding="utf-8"?><a>ä</a>'.encode(encoding)).text() == "ä"
+
     @pytest.mark.parametrize(
         "text",
         [
@@ -44,6 +49,7 @@ class TestXml:
             '<!DOCTYPE a SYSTEM "file:///etc/passwd"><a/>',
             "<a>" * 33 + "</a>" * 33,
             "<a>" + "<b/>" * 1000 + "</a>",
+            pytest.param("<a " + " ".join(f'b{number}=""' for number in range(2001)) + "/>", id="attributes"),
         ],
     )
     def test_refused(self, text: str) -> None:

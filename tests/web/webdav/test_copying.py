@@ -1,0 +1,57 @@
+"""A COPY of a tree is complete or fails, and is as private as its source."""
+
+from __future__ import annotations
+
+from callfs.fs import tree_reader
+from callfs.fs.filesystem import MoveRequest
+from tests.support.engine import ALICE, BOB
+from tests.web.webdav.case import WebdavCase
+
+
+class TestCopying(WebdavCase):
+    async def test_unreadable_entry(self) -> None:
+        """An unreadable directory or file, at any depth, fails the copy and leaves nothing behind."""
+        for number, private in enumerate(("a/b/c", "a/b/c/f", "z")):
+            await self.filesystem.create_directory(ALICE, f"/{number}")
+            await self.put(f"/{number}/a/b/c/f", principal=BOB)
+            await self.put(f"/{number}/z", principal=BOB)
+            await self.patch(f"/{number}/{private}", {"mode": "0700"}, principal=BOB)
+            before = await self.tree()
+            assert await self.status("COPY", f"/{number}", to="/copy") == 403
+            assert await self.tree() == before
+
+    async def test_several_pages(self) -> None:
+        """Entries beyond the first page of the listing are copied."""
+        self.addCleanup(setattr, tree_reader, "_PAGE_ENTRIES", tree_reader._PAGE_ENTRIES)
+        tree_reader._PAGE_ENTRIES = 2
+        for name in ("a", "b/1", "b/2", "b/3", "b c", "d"):
+            await self.put(f"/from/{name}", name.encode())
+        assert await self.status("COPY", "/from", to="/to") == 201
+        assert await self.tree("/to") == [path.replace("/from", "/to") for path in await self.tree("/from")]
+        assert await self.content("/to/d") == b"d"
+
+    async def test_paths_that_are_too_long(self) -> None:
+        """A tree that is too deep to walk is neither copied nor listed in part."""
+        deep = "/".join(["x" * 250] * 12)
+        await self.put(f"/inner/{deep}/f")
+        await self.filesystem.create_directory(ALICE, f"/outer/{deep}")
+        await self.filesystem.move(ALICE, MoveRequest(source="/inner", destination=f"/outer/{deep}/inner"))
+        assert await self.status("COPY", "/outer", to="/copy") == 400
+        assert await self.store.inner.get("/copy") is None
+        assert b"propfind-finite-depth" in (await self.dav("PROPFIND", "/outer", depth="infinity")).body
+
+    async def test_out_of_a_private_directory(self) -> None:
+        """Others cannot read the copy of a file or directory that only an ancestor protected."""
+        await self.put("/private/d/f")
+        await self.patch("/private", {"mode": "0700"})
+        await self.put("/existing")
+        for source, copy, file in (
+            ("/private/d", "/d", "/d/f"),
+            ("/private/d/f", "/f", "/f"),
+            ("/private/d/f", "/existing", "/existing"),
+        ):
+            assert await self.status("COPY", source, to=copy) in (201, 204)
+            assert await self.status("GET", file) == 200
+            assert await self.status("GET", file, by=BOB) in (403, 404)
+        await self.dav("COPY", "/private/d", to="/private/e")
+        assert (await self.inode("/private/e")).mode == 0o755

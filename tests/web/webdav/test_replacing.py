@@ -1,0 +1,181 @@
+"""A file that is replaced over WebDAV keeps its mode, owner and links."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from callfs.fs import replace
+from callfs.fs.content import write
+from callfs.model import LinkTerms, Principal
+from tests.support.engine import ALICE, BOB, read_all
+from tests.web.webdav.case import LOCK, WebdavCase
+
+ADMIN = Principal("root", is_admin=True)
+Step = tuple[str, str, str]
+SAVES: dict[str, list[Step]] = {
+    "in place": [("PUT", "doc", "")],
+    "temporary file": [("PUT", "doc.part", ""), ("MOVE", "doc.part", "doc")],
+    "copy": [("PUT", "draft", ""), ("COPY", "draft", "doc"), ("DELETE", "draft", "")],
+    "Word": [
+        ("PUT", "~WRD0000.tmp", ""),
+        ("MOVE", "doc", "~WRL0001.tmp"),
+        ("MOVE", "~WRD0000.tmp", "doc"),
+        ("DELETE", "~WRL0001.tmp", ""),
+    ],
+    "Excel": [
+        ("PUT", "5A3B1000", ""),
+        ("MOVE", "doc", "9C41D2E7.tmp"),
+        ("MOVE", "5A3B1000", "doc"),
+        ("DELETE", "9C41D2E7.tmp", ""),
+    ],
+    "Vim": [("MOVE", "doc", "doc~"), ("PUT", "doc", ""), ("DELETE", "doc~", "")],
+}
+
+
+class TestReplacing(WebdavCase):
+    async def link(self, path: str) -> str:
+        return (await self.filesystem.links.issue(ALICE, path, 600, LinkTerms(), None)).token
+
+    async def linked_content(self, token: str) -> bytes:
+        return await read_all(await self.filesystem.redeem_link(token))
+
+    async def test_saves(self) -> None:
+        """In each way of saving, the document is private after every command, and keeps its owner and link."""
+        modes: list[int] = []
+        apply = self.store.apply
+
+        async def watch(command: Any) -> Any:
+            result = await apply(command)
+            if (document := await self.store.inner.get(f"{directory}/doc")) is not None:
+                modes.append(document.mode)
+            return result
+
+        self.store.apply = watch  # type: ignore[method-assign, assignment]
+        for name, steps in SAVES.items():
+            for user, is_linked in ((ALICE, False), (ALICE, True), (ADMIN, False), (ADMIN, True)):
+                directory = f"/{name} {user.user} {is_linked}"
+                await self.put(f"{directory}/doc", b"old", mode=0o640)
+                token = await self.link(f"{directory}/doc") if is_linked else None
+                for method, path, to in steps:
+                    headers = {"to": f"{directory}/{to}"} if to else {}
+                    body = b"new" if method == "PUT" else b""
+                    assert await self.status(method, f"{directory}/{path}", body, user, **headers) in (201, 204)
+                assert await self.tree(directory) == [f"{directory}/doc"]
+                assert (await self.inode(f"{directory}/doc")).owner == "alice", directory
+                assert await self.content(f"{directory}/doc") == b"new"
+                assert token is None or await self.linked_content(token) == b"new"
+                assert set(modes) == {0o640}, directory
+
+    async def test_kept_backup(self) -> None:
+        """A backup keeps the old content and mode, and a lock that its rename ended does not return."""
+        await self.put("/doc", b"old", mode=0o600)
+        await self.link("/doc")
+        token = await self.lock("/doc")
+        assert await self.status("MOVE", "/doc", to="/doc.bak", If=f"({token})") == 201
+        assert await self.status("LOCK", "/doc", LOCK) == 201
+        assert (await self.content("/doc.bak"), await self.content("/doc")) == (b"old", b"")
+        assert [(await self.inode(path)).mode for path in ("/doc", "/doc.bak")] == [0o600, 0o600]
+
+    async def test_previous_backup(self) -> None:
+        """A document keeps its mode and link if each save replaces the previous backup."""
+        await self.put("/doc", b"0", mode=0o640)
+        token = await self.link("/doc")
+        for content, status in ((b"1", 201), (b"2", 204)):
+            assert await self.status("MOVE", "/doc", to="/doc~") == status
+            assert await self.status("PUT", "/doc", content) == 201
+        assert ((await self.inode("/doc")).mode, await self.content("/doc~")) == (0o640, b"1")
+        assert await self.linked_content(token) == b"2"
+
+    async def test_unrelated_successor(self) -> None:
+        """A link follows its file after an ordinary rename, after a minute, and past another user's file."""
+        for name, to, seconds, user in (("a", "b", 0, ALICE), ("c", "c~", 61, ALICE), ("d", "d~", 0, BOB)):
+            await self.put(f"/{name}", b"old")
+            token = await self.link(f"/{name}")
+            await self.dav("MOVE", f"/{name}", to=f"/{to}")
+            await self.advance(seconds)
+            await self.put("/other" + name)
+            assert await self.status("PUT", f"/{name}", b"unrelated", user) == 201
+            assert (await self.inode(f"/{name}")).owner == user.user
+            assert await self.linked_content(token) == b"old"
+
+    async def test_undone_backup(self) -> None:
+        """Moving a backup back is an ordinary rename."""
+        before = (await self.put("/doc")).inode
+        await self.link("/doc")
+        await self.dav("MOVE", "/doc", to="/doc~")
+        assert await self.status("MOVE", "/doc~", to="/doc") == 201
+        after = await self.inode("/doc")
+        assert (await self.tree(), after.id, after.headers) == (["/doc"], before.id, None)
+
+    async def test_private_source(self) -> None:
+        """A private file does not become readable by replacing a public one."""
+        for number, (method, is_linked) in enumerate((("MOVE", False), ("MOVE", True), ("COPY", False))):
+            await self.put(f"/{number}/secret", b"secret", mode=0o600)
+            await self.put(f"/{number}/public")
+            if is_linked:
+                await self.link(f"/{number}/public")
+            assert await self.status(method, f"/{number}/secret", to=f"/{number}/public") == 204
+            assert await self.status("GET", f"/{number}/public", by=BOB) == 403
+
+    async def test_private_directory(self) -> None:
+        """A private directory is not replaced by a public one."""
+        for method in ("COPY", "MOVE"):
+            await self.put("/new/f")
+            await self.put(f"/{method}/f")
+            await self.patch(f"/{method}", {"mode": "0700"})
+            assert await self.status(method, "/new", to=f"/{method}") == 204
+            assert (await self.inode(f"/{method}")).mode == 0o700
+
+    async def test_attributes_of_the_source(self) -> None:
+        """A file that is overwritten for the sake of its lock gets the source's mtime and properties."""
+        await self.put("/doc")
+        await self.set_properties("/doc", '<old xmlns="urn:x">1</old>')
+        token = await self.lock("/doc")
+        await self.dav("PUT", "/new", b"new", x_oc_mtime="1000")
+        await self.set_properties("/new", '<new xmlns="urn:x">2</new>')
+        assert await self.status("MOVE", "/new", to="/doc", If=f"</dav/doc> ({token})") == 204
+        assert [await self.property("/doc", "urn:x", name) for name in ("old", "new")] == ["", "2"]
+        assert (await self.inode("/doc")).mtime == 1_000_000_000
+        assert await self.status("PUT", "/doc", b"x") == 423
+
+    async def test_source_that_cannot_be_removed(self) -> None:
+        """A move that is refused for its source leaves the destination unchanged."""
+        await self.put("/doc", b"old")
+        await self.link("/doc")
+        await self.put("/foreign", principal=BOB)
+        await self.lock("/locked")
+        assert [await self.status("MOVE", path, to="/doc") for path in ("/foreign", "/locked")] == [403, 423]
+        assert await self.content("/doc") == b"old"
+
+    def after_the_write(self, interfere: Callable[[], Awaitable[object]]) -> None:
+        """Run ``interfere`` once, between the write and the removal that make up a move."""
+        pending = [interfere]
+
+        async def put_file(*arguments: Any) -> Any:
+            written = await write.put_file(*arguments)
+            if pending:
+                await pending.pop()()
+            return written
+
+        self.addCleanup(setattr, replace, "put_file", write.put_file)
+        replace.put_file = put_file  # type: ignore[attr-defined, assignment]
+
+    async def test_opposite_moves(self) -> None:
+        """Two linked files that are moved over each other concurrently are not both removed."""
+        for path in ("/a", "/b"):
+            await self.put(path, path.encode())
+            await self.link(path)
+        self.after_the_write(lambda: self.dav("MOVE", "/b", to="/a"))
+        assert await self.status("MOVE", "/a", to="/b") == 204
+        assert (await self.tree(), await self.content("/a")) == (["/a"], b"/a")
+
+    async def test_damaged_source(self) -> None:
+        """Content that does not match its digest does not replace a file."""
+        await self.put("/doc", b"old")
+        await self.link("/doc")
+        blob = (await self.put("/new", b"x" * 100_000)).inode.blob
+        await self.backend.inner.delete(blob.id)
+        await self.backend.inner.store(blob.id, b"y" * 100_000)
+        assert await self.status("MOVE", "/new", to="/doc") == 503
+        assert (await self.tree(), await self.content("/doc")) == (["/doc", "/new"], b"old")
