@@ -37,7 +37,7 @@ from callfs.metadata.decisions.tree.remove import remove as decide_remove
 from callfs.metadata.decisions.tree.rename import move as decide_move
 from callfs.metadata.decisions.tree.write_locks import locks_in
 from callfs.model import Inode, Preconditions, Principal
-from callfs.paths import ROOT, ancestors, name
+from callfs.paths import ROOT, ancestors, name, parent
 from callfs.permissions import may_delete, may_read
 from callfs.runtime.deferreds import returns_deferred
 
@@ -114,9 +114,7 @@ async def _walk(
     metadata = context.metadata
     if principal.is_admin or not metadata.enforces_mode:
         return await metadata.walk(directory, after, max_depth, limit)
-    unreadable = {
-        inode.path for inode in await metadata.get_chain(after or directory) if not may_read(principal, inode)
-    }
+    readable = {directory: True}
     found: list[Inode] = []
     page_size = limit
     while len(found) < limit:
@@ -124,15 +122,22 @@ async def _walk(
         page = await metadata.walk(directory, after, max_depth, requested)
         page_size *= 2
         for inode in page:
-            after = inode.path
-            if not unreadable.isdisjoint(ancestors(after)):
-                # Skip the unreadable directory's contents: no name sorts after the highest code point.
-                after = next(ancestor for ancestor in ancestors(after) if ancestor in unreadable) + "/\U0010ffff"
+            after, parent_path = inode.path, parent(inode.path)
+            if parent_path not in readable:
+                # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
+                chain = await metadata.get_chain(parent_path)
+                readable |= {each.path: may_read(principal, each) for each in chain}
+                if chain[-1].id != inode.parent_id:
+                    readable[parent_path] = False  # it was moved just now, so its permissions are unknown
+            hidden = next((each for each in ancestors(after) if not readable.get(each, True)), None)
+            if hidden is not None:
+                # Skip the directory's contents: hardly any name sorts after the highest code point.
+                after = max(after, hidden + "/\U0010ffff")
                 page_size = _PAGE_SIZE_AFTER_SKIP
                 break
             found.append(inode)
-            if inode.is_directory and not may_read(principal, inode):
-                unreadable.add(inode.path)
+            if inode.is_directory:
+                readable[inode.path] = may_read(principal, inode)
         else:
             if len(page) < requested:
                 break

@@ -400,3 +400,17 @@ class TestListing(EngineCase):
         page = await listing
         assert [inode.path for inode in page.entries] == ["/a/new"]
         assert page.directory == await self.filesystem.stat(ALICE, "/a")
+
+
+class TestPrivateSubtrees(EngineCase):
+    async def test_no_cursor_reveals_their_contents(self):
+        """The contents of /a do not follow it directly, so a page can start between the two."""
+        for path in ("/a/secret", "/a/sub/secret", "/a/\U0010ffffx", "/a.txt", "/b/a/secret", "/b/a-b/public"):
+            await self.put(path)
+        for path in ("/a", "/b/a"):
+            private = MoveRequest(source=path, destination=path, attributes=AttributeChanges(mode=0o700))
+            await self.filesystem.move(ALICE, private)
+        visible = ["/a", "/a.txt", "/b", "/b/a", "/b/a-b", "/b/a-b/public"]
+        for after in ("", *visible, "/a.", "/a/", "/a/sub", "/a/sub.", "/b/a."):
+            page = await self.filesystem.list_page(BOB, "/", recursive=True, after=after)
+            assert [inode.path for inode in page.entries] == [path for path in visible if path > after], after
