@@ -293,6 +293,7 @@ class IPartialUpload(Interface):
     id: str = Attribute("The ID that the upload was created with.")
     note: bytes = Attribute("Opaque data that the owner stored with the upload.")
     size: int = Attribute("The number of durable bytes, which survive a crash.")
+    written_bytes: int = Attribute("The number of bytes written, durable or not.")
     changed_at: int = Attribute("The timestamp at which the content last grew.")
 
     def write(data: bytes, hashers: Sequence[Hasher] = ()) -> Deferred[None]:
@@ -322,8 +323,6 @@ class IPartialUpload(Interface):
     def release_space() -> Deferred[None]:
         """
         Release the space that is reserved for the missing data. From then on, space is reserved as data arrives.
-
-        This must not be called during :meth:`append_from`.
         """
 
     def read(offset: int, length: int) -> Deferred[bytes]:

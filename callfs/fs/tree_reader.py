@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 from callfs.errors import Conflict, FileNotFound, InvalidPath, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.content.read import open_file
-from callfs.fs.context import FileContext
+from callfs.fs.context import FileContext, microseconds
 from callfs.fs.namespace import list_page
 from callfs.fs.types import OpenFile, Page
 from callfs.model import Inode, Principal
@@ -15,6 +15,8 @@ from callfs.paths import is_too_long, parent
 from callfs.permissions import may_read
 
 _PAGE_ENTRIES = 500
+_MAX_CLOCK_SKEW = microseconds(300)
+"""How far the clock of a node that moves an entry may be behind this node's."""
 
 
 class TreeReader:
@@ -89,7 +91,11 @@ class TreeReader:
         async for page in self._pages():
             if page.directory.id != top.id:
                 raise _moved()
-            changed.update(_identity(each) for each in page.entries if each.created_at < started_at <= each.ctime)
+            changed.update(
+                _identity(each)
+                for each in page.entries
+                if each.created_at < started_at <= each.ctime + _MAX_CLOCK_SKEW
+            )
         if changed:
             changed.difference_update(self._visited)
         if changed:

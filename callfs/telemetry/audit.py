@@ -71,6 +71,7 @@ class AuditLog:
         if event.get("event") != ACCESS_EVENT or not _is_change(event):
             return
         fields = {name: event[name] for name in _FIELDS if event.get(name) not in (None, "")}
+        fields.setdefault("path", "")
         fields |= {name: self._masked(fields[name]) for name in PATH_FIELDS if name in fields}
         try:
             os.write(self._descriptor, json_line({"time": timestamp(event.get("log_time")), **fields}).encode())

@@ -79,7 +79,7 @@ def test_audit_names_all_paths(start_daemon, tmp_path):
     upload = tus.begun(alice, 2, path="/resumed")
     assert logged(tus.add(bob, upload, 0, b"x")) == logged(alice.request("DELETE", upload)) == {"path": "/resumed"}
     assert logged(nobody.delete("/d/f")) == {"path": "/d/f"}
-    assert logged(alice.request("PUT", "/v1/files/a%00b", b"")) == {}
+    assert logged(alice.request("PUT", "/v1/files/a%00b", b"")) == {"path": ""}
     assert logged(bob.link("/missing")) == {"path": "/missing"}
     order = json.dumps({"path": "/d", "kind": "upload", "expiry_seconds": 60}).encode()
     token = alice.request("POST", "/v1/links/generate", order).json()["token"]

@@ -7,7 +7,7 @@ import os
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import DeferredQueue, gatherResults
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import ChecksumMismatch, FileNotFound, InternalError, PermissionDenied, RateLimited
@@ -19,7 +19,7 @@ from callfs.fs.uploads.unfinished import IDLE_SECONDS, UnfinishedUploads
 from callfs.ids import new_blob_id
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
-from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, Feed, outcome, settled, started
+from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started
 from tests.support.routes import MemoryBody
 
 
@@ -70,17 +70,30 @@ class TestUploads(EngineCase):
         await uploads.receive(ALICE, upload.id, len(half), MemoryBody(half))
         assert await self.content("/f") == half + half
 
-    async def test_a_request_in_progress_keeps_the_space(self):
-        uploads, body = self.make_uploads(), Feed()
-        body.declared_length = None
+    async def test_a_trickle_does_not_keep_the_space(self):
+        """The space is released between two writes of the worker process that has the request."""
+        uploads, writes = self.make_uploads(), DeferredQueue()
+
+        class Body(MemoryBody):
+            async def write_next(self, path, offset, _max_bytes):
+                data = await writes.get()
+                descriptor = os.open(path, os.O_WRONLY)
+                try:
+                    return os.pwrite(descriptor, data, offset)
+                finally:
+                    os.close(descriptor)
+
         upload = await uploads.create(ALICE, plan(1 << 20, "/f"))
-        receiving = started(uploads.receive(ALICE, upload.id, 0, body))
-        await settled(lambda: body.asked == 1)
-        await self.advance(3 * IDLE_SECONDS)
-        await self.filesystem.wait_for_background_tasks()
+        receiving = started(uploads.receive(ALICE, upload.id, 0, Body(b"", declared=False)))
+        await settled(lambda: writes.waiting)
+        await self.advance(IDLE_SECONDS)
         assert self.allocated(upload.id) == 1 << 20
-        body.give(None)
+        writes.put(b"first")
+        await settled(lambda: self.allocated(upload.id) < 1 << 20)
+        for data in (bytes((1 << 20) - 5), b""):
+            writes.put(data)
         await receiving
+        assert await self.content("/f") == b"first" + bytes((1 << 20) - 5)
 
     async def test_a_restart_releases_the_space(self):
         upload = await self.make_uploads().create(ALICE, plan(1 << 20, "/f"))

@@ -115,7 +115,7 @@ class PartialFile:
         self.reserves_in_steps = True
         self._release_unused()
         if self._length is not None and self._written < self._length:
-            with _opened(self.path, _OPEN_FLAGS) as fd:
+            with contextlib.suppress(FileNotFoundError), _opened(self.path, _OPEN_FLAGS) as fd:
                 os.ftruncate(fd, os.fstat(fd).st_size)  # frees the blocks beyond the end
 
     def reserve_ahead(self, wanted_bytes: int = _RESERVE_STEP_BYTES // 2) -> None:

@@ -147,6 +147,7 @@ class LocalPartialUpload:
         self._jobs = jobs
         self._results = results
         self._lock = DeferredLock()
+        self._appending = DeferredLock()
         self._hashing: Deferred[None] | None = None
 
     @property
@@ -158,6 +159,11 @@ class LocalPartialUpload:
     def size(self) -> int:
         """See :class:`IPartialUpload`."""
         return self._file.durable_bytes
+
+    @property
+    def written_bytes(self) -> int:
+        """See :class:`IPartialUpload`."""
+        return self._file.written_bytes
 
     @property
     def changed_at(self) -> int:
@@ -187,6 +193,13 @@ class LocalPartialUpload:
     @returns_deferred
     async def append_from(self, write_next: WriteNext, max_bytes: int) -> int:
         """See :meth:`IPartialUpload.append_from`."""
+        await self._appending.acquire()
+        try:
+            return await self._append_from(write_next, max_bytes)
+        finally:
+            self._appending.release()
+
+    async def _append_from(self, write_next: WriteNext, max_bytes: int) -> int:
         if self._file.reserves_in_steps:
             await self.run(self._file.reserve_ahead)
         written = await write_next(self._file.path, self._file.written_bytes, max_bytes)
@@ -212,7 +225,8 @@ class LocalPartialUpload:
 
     def release_space(self) -> Deferred[None]:
         """See :meth:`IPartialUpload.release_space`."""
-        return self.run(self._file.release_space)
+        # Truncating the file while another process appends to it would lose data.
+        return self._appending.run(self.run, self._file.release_space)
 
     def read(self, offset: int, length: int) -> Deferred[bytes]:
         """See :meth:`IPartialUpload.read`."""

@@ -53,7 +53,8 @@ MAX_OPEN_UPLOADS = 1000
 """Maximum number of unfinished uploads per user and node."""
 
 IDLE_SECONDS = 30.0
-"""Time without new data after which an upload gives up its reserved space."""
+_MIN_PROGRESS_BYTES = 1024 * 1024
+"""An upload that grows by less in :data:`IDLE_SECONDS` gives up its reserved space."""
 
 _EXPIRY_INTERVAL_SECONDS = 900.0
 _RESULT_RETENTION_SECONDS = 24 * 3600.0
@@ -138,10 +139,14 @@ class UnfinishedUploads:
         """Run the expiry job ahead of its schedule, because a user was removed."""
         self._expiry_job.trigger()
 
-    def path_for_log(self, upload_id: str) -> str | None:
-        """Return the path of an unfinished upload's file. No permissions are checked."""
+    def path_for_log(self, upload_id: str, if_complete: bool) -> str | None:
+        """
+        Return the path of an unfinished upload's file. No permissions are checked.
+
+        :param if_complete: return it only if all data has arrived, in which case :meth:`progress` stores the file.
+        """
         upload = self._open.get(upload_id)
-        return None if upload is None else upload.plan.path or None
+        return None if upload is None or (if_complete and not upload.is_complete) else upload.plan.path or None
 
     def unfinished(self, principal: Principal, of_everyone: bool = False) -> list[Progress]:
         """
@@ -335,15 +340,16 @@ class UnfinishedUploads:
 
     def _watch_for_idleness(self, upload: _Upload) -> None:
         upload.idle_timer = self.context.clock.callLater(
-            IDLE_SECONDS, self._release_if_idle, upload, upload.content.size
+            IDLE_SECONDS, self._release_if_idle, upload, upload.content.written_bytes
         )
 
-    def _release_if_idle(self, upload: _Upload, previous_size: int) -> None:
-        if not upload.lock.is_free or upload.content.size != previous_size:
+    def _release_if_idle(self, upload: _Upload, previous_bytes: int) -> None:
+        if upload.content.written_bytes - previous_bytes >= _MIN_PROGRESS_BYTES:
             self._watch_for_idleness(upload)
         elif not upload.is_complete:
+            releasing = upload.content.release_space()
             # The backend logs a disk error.
-            self.context.background.shield(upload.content.release_space().addErrback(lambda f: f.trap(CallFSError)))
+            self.context.background.shield(releasing.addErrback(lambda failure: failure.trap(CallFSError)))
 
     def _add(self, content: IPartialUpload, plan: UploadPlan) -> _Upload:
         upload = self._open[content.id] = _Upload(content, plan, TakeoverLock(self.context.clock))

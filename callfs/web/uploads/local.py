@@ -125,10 +125,10 @@ class LocalUploads:
         if not self.is_local(upload):
             raise FileNotFound("upload not found on this node")
         upload_id = upload.partition(".")[0]
+        request.audit.path = self._uploads.path_for_log(upload_id, if_complete=method == "HEAD")
         if method == "HEAD":
             progress = await self._uploads.progress(request.principal, upload_id)
             return Response(headers={"Cache-Control": "no-store", **_headers(progress, full=True)})
-        request.audit.path = self._uploads.path_for_log(upload_id)
         if method == "PATCH":
             return await self._append(request, upload_id)
         if method == "POST":

@@ -10,12 +10,13 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import PeerUnavailable
 from callfs.fs.links import passwords, shared
+from callfs.fs.types import MoveRequest
 from callfs.model import Principal
 from callfs.web.messages import Policy
 from callfs.web.resources.links import resource
 from callfs.web.resources.links.guard import HASH_BURST
 from tests.support.engine import ADMIN, ALICE, BOB, outcome
-from tests.support.routes import Answer, RouteCase
+from tests.support.routes import Answer, MemoryBody, RouteCase
 
 HTML = {"Accept": "text/html,application/xhtml+xml;q=0.9,*/*;q=0.8"}
 
@@ -341,6 +342,21 @@ class TestCreatorPermissions(TransferCase):
             for name in ("secret/new", "secret/plans", "secret/plans?rename=true"):
                 assert (await self.send("PUT", f"/download/{token}/{name}", b"x")).status == 403
 
+    async def test_inbox_moved_during_an_upload(self):
+        """The file must not appear in a new, public directory at the old path."""
+        await self.patch("/d", {"mode": "0700"})
+        token, filesystem = await self.token("/d", kind="upload"), self.filesystem
+
+        class Body(MemoryBody):
+            async def __anext__(self):
+                if not self.taken:
+                    await filesystem.move(ALICE, MoveRequest(source="/d", destination="/e"))
+                return await super().__anext__()
+
+        assert (await self.send("PUT", f"/download/{token}/new", Body(b"private"))).status == 409
+        assert await self.store.get("/d") is None
+        assert (await self.send("PUT", f"/download/{token}/new", b"private")).status == 201
+
     async def test_recipients_learn_nothing_about_the_storage(self):
         token = await self.token()
         for method in ("HEAD", "GET"):
@@ -397,8 +413,10 @@ class TestPasswordCost(TransferCase):
     async def test_hashing_is_limited_per_user(self):
         """The limit holds across client addresses, and affects neither other users nor links without a password."""
         TestCase.patch(self, passwords, "_COST", 2)
-        token = await self.token(password="right", max_uses=100)
+        token, plain = await self.token(password="right", max_uses=100), await self.token()
         await self.advance(60)
+        for client in range(HASH_BURST):
+            await self.send("POST", f"/download/{plain}", b"password=x", client=f"plain {client}", taken=False)
 
         async def create(client, principal=ALICE, **terms):
             order = {"path": "/d/a <b>.txt", "expiry_seconds": 60, **terms}

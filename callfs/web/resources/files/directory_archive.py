@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from callfs import paths
-from callfs.errors import BadRequest, PeerUnavailable
+from callfs.errors import BadRequest, FileNotFound, PeerUnavailable
 from callfs.fs.filesystem import Filesystem, OpenFile
 from callfs.fs.tree_reader import TreeReader
 from callfs.model import Principal
@@ -42,15 +42,20 @@ def is_requested(request: Request) -> bool:
     return requested is not None
 
 
-async def archive_response(filesystem: Filesystem, request: Request, principal: Principal, path: str) -> Response:
+async def archive_response(
+    filesystem: Filesystem, request: Request, principal: Principal, path: str, inode_id: str | None = None
+) -> Response:
     """
     Build the response to a GET or HEAD request for the archive of a directory.
 
     :param principal: the user whose permissions determine which files are included.
+    :param inode_id: the ID that the directory must have, if the caller has already looked it up.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     """
-    await filesystem.stat(principal, path, directory_expected=True)
+    directory = await filesystem.stat(principal, path, directory_expected=True)
+    if inode_id not in (None, directory.id):
+        raise FileNotFound(f"{path} has been replaced")
     headers = {
         "Content-Type": "application/zip",
         "Content-Disposition": attachment(archive_name(path)),

@@ -138,12 +138,15 @@ class DownloadResource:
         found = await self._find_link(request)
         _log_target(request, found)
         token = request.captured["token"]
-        self._limits.check_guess(token, found.link.created_by)
+        has_password = found.link.terms.password is not None
+        if has_password:
+            self._limits.check_guess(token, found.link.created_by)
         if not await self._links.accepts_password(found, password):
             if _is_browser(request):
                 return _html_response(link_page.password_page("Incorrect password."), status=403)
             raise PermissionDenied("incorrect password for this link")
-        self._limits.refund_guess(token)
+        if has_password:
+            self._limits.refund_guess(token)
         is_browser = _is_browser(request)
         if not is_browser and found.link.terms.kind is not LinkKind.UPLOAD:
             return await self._transfer(request, found)
@@ -201,7 +204,9 @@ class DownloadResource:
 
     async def _archive(self, request: Request, found: FoundLink) -> Response:
         """Return an archive of the files that the link's creator may read."""
-        response = await archive_response(self._filesystem, request, found.creator, found.inode.path)
+        response = await archive_response(
+            self._filesystem, request, found.creator, found.inode.path, found.inode.id
+        )
         if isinstance(response.body, AsyncGenerator):
             return replace(response, body=_with_masked_errors(response.body))
         return response

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import suppress
+
 from klein import Klein
 
 from callfs import paths
 from callfs.errors import (
     BadRequest,
+    Conflict,
     FileAlreadyExists,
     FileNotFound,
     ParentNotADirectory,
@@ -15,6 +19,7 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.fs.filesystem import ExpectedDigest, Filesystem, Upload
+from callfs.fs.types import FoundLink
 from callfs.model import LinkKind, Principal
 from callfs.telemetry.metrics import Metrics
 from callfs.web.messages import Request, Response
@@ -81,7 +86,7 @@ class LinkUploadResource:
             )
         if request.directory_expected:
             raise BadRequest("append a slash and the file name to the link's URL")
-        upload = self._upload(request)
+        upload = self._upload(request, found)
         use = await self._links.begin_use(found)
         stored = False
         try:
@@ -116,13 +121,22 @@ class LinkUploadResource:
             path = f"{parent}/{stem} ({number}){dot}{extension}"
         return path
 
-    def _upload(self, request: Request) -> Upload:
+    async def _body(self, request: Request, found: FoundLink) -> AsyncIterator[bytes]:
+        """Yield the body, then check that the directory has not moved. It would be recreated, readable by all."""
+        async for chunk in request.body:
+            yield chunk
+        with suppress(FileNotFound):
+            if (await self._filesystem.stat(found.creator, found.inode.path)).id == found.inode.id:
+                return
+        raise Conflict("the directory was moved or deleted during the upload; send the file again")
+
+    def _upload(self, request: Request, found: FoundLink) -> Upload:
         reject_form(request)
         declared = request.body.declared_length
         if declared is not None and declared > self._max_upload_bytes:
             raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
         return Upload(
-            body=aiter(request.body),
+            body=self._body(request, found),
             max_size=self._max_upload_bytes,
             declared_size=declared,
             content_type=content_type_to_store(request.header("content-type")),
