@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
+from callfs.runtime.mounts import read_mounts
+
 _PROC_SELF = Path("/proc/self")
 
 
@@ -24,7 +26,7 @@ def usable_cores(process: Path = _PROC_SELF) -> int:
 def _cgroups(process: Path) -> Iterator[Path]:
     """Yield the directories of the cgroups that limit a process's CPU time: its own and their ancestors."""
     try:
-        groups, mounts = ((process / name).read_text().splitlines() for name in ("cgroup", "mountinfo"))
+        groups = [os.fsdecode(line) for line in (process / "cgroup").read_bytes().split(b"\n") if line]
     except OSError:
         return
     paths = {}
@@ -32,11 +34,8 @@ def _cgroups(process: Path) -> Iterator[Path]:
         _, controllers, path = line.split(":", 2)
         if not controllers or "cpu" in controllers.split(","):
             paths["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
-    for line in mounts:
-        mount, _, rest = line.partition(" - ")
-        root, mount_point = mount.split(" ")[3:5]
-        kind, _, options = rest.split(" ", 2)
-        if kind in paths and (kind == "cgroup2" or "cpu" in options.split(",")):
+    for _, root, mount_point, kind, options in read_mounts(process / "mountinfo"):
+        if kind in paths and (kind == "cgroup2" or "cpu" in options):
             # In a container, the path may be the host's, with only the innermost cgroup mounted.
             inside = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else PurePosixPath()
             yield from (

@@ -7,6 +7,8 @@ import errno
 import os
 from pathlib import Path
 
+from callfs.runtime.mounts import file_system_type
+
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
@@ -27,23 +29,6 @@ def sync_directory(path: str) -> None:
         raise OSError(error.errno, text, path) from error
     finally:
         os.close(fd)
-
-
-def file_system_type(path: str) -> str:
-    """
-    Return the Linux file system type of a directory, such as ``ext4``, or ``unknown`` if it cannot be determined.
-    """
-    found, longest = "unknown", 0
-    path = os.path.realpath(path)
-    with contextlib.suppress(OSError):
-        for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
-            mount, _, source = line.partition(" - ")
-            # Spaces in names are escaped as \040.
-            mount_point = mount.split()[4].encode("latin-1", "replace").decode("unicode_escape")
-            # If several mounts share a mount point, the last one is visible.
-            if len(mount_point) >= longest and (path + "/").startswith(mount_point.rstrip("/") + "/"):
-                found, longest = source.split()[0], len(mount_point)
-    return found
 
 
 def make_directory(path: str) -> bool:

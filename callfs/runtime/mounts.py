@@ -1,17 +1,64 @@
-"""Detects disks that should be mounted but are not."""
+"""Reads the mount table, and detects disks that should be mounted but are not."""
 
 from __future__ import annotations
 
 import os
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 FSTAB = Path("/etc/fstab")
 MOUNTED = Path("/proc/self/mountinfo")
 
-_MOUNT_POINT_FIELD = 4  # index in a mountinfo line; see proc(5)
+_MOUNT_LINE = re.compile(
+    rb"^(\d+) [^ ]+ [^ ]+ ([^ ]+) ([^ ]+) .*? - ([^ ]+) [^ ]* (.*)$", re.MULTILINE
+)  # see proc(5)
+_MOUNT_ID = re.compile(rb"^mnt_id:\s*(\d+)$", re.MULTILINE)
 _ESCAPED = re.compile(rb"\\([0-7]{3})")
+
+
+class Mount(NamedTuple):
+    """
+    An entry of the mount table.
+
+    :param root: the directory of the file system that appears at ``point``.
+    :param kind: the file system type, such as ``ext4``.
+    :param options: the options of the file system.
+    """
+
+    id: int
+    root: Path
+    point: Path
+    kind: str
+    options: list[str]
+
+
+def read_mounts(mountinfo: Path = MOUNTED) -> list[Mount]:
+    """Return the entries of a ``mountinfo`` file, or none if it is unreadable. Names may have any encoding."""
+    return [
+        Mount(int(number), _unescaped(root), _unescaped(point), os.fsdecode(kind), os.fsdecode(options).split(","))
+        for number, root, point, kind, options in _MOUNT_LINE.findall(_read(mountinfo))
+    ]
+
+
+def file_system_type(path: str, mountinfo: Path = MOUNTED) -> str:
+    """Return the Linux file system type of a path, such as ``ext4``, or ``unknown`` if it cannot be determined."""
+    resolved, mount_id = Path(os.path.realpath(path)), _mount_id(path)
+    mounts = [each for each in read_mounts(mountinfo) if resolved.is_relative_to(each.point)]
+    # The ID is exact even if one mount hides another. Without it, use the last mount at the longest prefix.
+    mounts.sort(key=lambda each: (each.id == mount_id, len(each.point.parts)))
+    return mounts[-1].kind if mounts else "unknown"
+
+
+def _mount_id(path: str) -> int | None:
+    with suppress(OSError):
+        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
+        match = _MOUNT_ID.search(_read(Path(f"/proc/self/fdinfo/{descriptor}")))
+        os.close(descriptor)
+        return int(match[1]) if match else None
+    return None
 
 
 def missing_mount(paths: Iterable[Path], fstab: Path = FSTAB, mounted: Path = MOUNTED) -> Path | None:
@@ -20,8 +67,9 @@ def missing_mount(paths: Iterable[Path], fstab: Path = FSTAB, mounted: Path = MO
 
     Return ``None`` if there is no such mount point, or if this cannot be determined.
     """
-    actual = {fields[_MOUNT_POINT_FIELD] for fields in _lines(mounted) if len(fields) > _MOUNT_POINT_FIELD}
-    expected = {fields[1] for fields in _lines(fstab) if len(fields) > 1 and fields[1].is_absolute()}
+    actual = {each.point for each in read_mounts(mounted)}
+    entries = [line.split() for line in _read(fstab).splitlines() if not line.lstrip().startswith(b"#")]
+    expected = {_unescaped(fields[1]) for fields in entries if len(fields) > 1}
     if Path("/") not in actual:
         return None  # /proc is missing, or this is a chroot, whose fstab may belong to another system
     for path in paths:
@@ -34,12 +82,11 @@ def missing_mount(paths: Iterable[Path], fstab: Path = FSTAB, mounted: Path = MO
     return None
 
 
-def _lines(file: Path) -> list[list[Path]]:
+def _read(file: Path) -> bytes:
     try:
-        lines = file.read_bytes().splitlines()
+        return file.read_bytes()
     except OSError:
-        return []
-    return [[_unescaped(field) for field in line.split()] for line in lines if not line.lstrip().startswith(b"#")]
+        return b""
 
 
 def _unescaped(field: bytes) -> Path:

@@ -45,7 +45,9 @@ def test_limits(tmp_path: Path, groups: str, root: str, files: dict[str, str], c
         "22 1 0:21 / /proc rw shared:5 - proc proc rw",
         f"33 32 0:30 {root} {place} rw - {kind} cgroup {options}",
     ]
-    (tmp_path / "mountinfo").write_text("\n".join(lines) + "\n")
+    (tmp_path / "mountinfo").write_bytes(
+        "\n".join(lines).encode() + b"\n50 1 8:1 / /B\xfccher rw - ext4 /dev/sdb rw\n"
+    )
     assert usable_cores(tmp_path) == cores
 
 

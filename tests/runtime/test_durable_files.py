@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from callfs.runtime.durable_files import file_system_type, make_directory, replace_durably, sync_directory
+from callfs.runtime.durable_files import make_directory, replace_durably, sync_directory
+from callfs.runtime.mounts import file_system_type
 
 
 def test_make_folder(tmp_path: Path) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 
-from callfs.runtime.mounts import missing_mount
+from callfs.runtime.mounts import file_system_type, missing_mount
 
 FSTAB = """\
 # <file system> <mount point> <type> <options> <dump> <pass>
@@ -53,3 +54,20 @@ def test_nothing_can_be_told(tmp_path: Path) -> None:
     assert missing_mount([Path("/srv/files")], tmp_path / "none", tmp_path / "mounted") is None
     (tmp_path / "chroot").write_text(MOUNTED.splitlines()[1] + "\n")
     assert missing_mount([Path("/srv/files")], tmp_path / "fstab", tmp_path / "chroot") is None
+
+
+@pytest.mark.parametrize("name", [b"B\xfccher", "диск".encode(), b"a b", b"a\rb\x0bc", b"a - b", b"a\\101"])
+def test_any_mount_point_name(tmp_path: Path, name: bytes) -> None:
+    """The type is that of the innermost mount, whatever bytes its name has. The source may be empty."""
+    escaped = name.replace(b"\\", b"\\134").replace(b" ", b"\\040")
+    line = b"40 22 0:50 / /missing/%b rw - fuse.mergerfs  rw\n" % escaped
+    (tmp_path / "mountinfo").write_bytes(MOUNTED.encode() + line)
+    assert file_system_type(f"/missing/{os.fsdecode(name)}/files", tmp_path / "mountinfo") == "fuse.mergerfs"
+    assert file_system_type(f"/missing/{os.fsdecode(name)}2", tmp_path / "mountinfo") == "ext4"
+
+
+def test_hidden_mount(tmp_path: Path) -> None:
+    """A mount that a later one hides does not count, although its mount point is the longest prefix."""
+    hidden = b"999999 1 8:1 / /proc/sys/kernel rw - ext4 /dev/sda1 rw\n"
+    (tmp_path / "mountinfo").write_bytes(hidden + Path("/proc/self/mountinfo").read_bytes())
+    assert file_system_type("/proc/sys/kernel", tmp_path / "mountinfo") == "proc"

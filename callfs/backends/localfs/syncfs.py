@@ -15,7 +15,7 @@ from functools import cached_property
 from math import inf
 
 from callfs.backends.localfs.system_calls import FileSystemSync
-from callfs.runtime.durable_files import file_system_type
+from callfs.runtime.mounts import file_system_type
 
 _FILE_SYSTEMS = frozenset({"ext4", "xfs"})
 """The supported file systems. On others, ``syncfs`` does less than an fsync (FUSE) or far more (btrfs)."""
