@@ -26,6 +26,7 @@ from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.raft.state_files import current_state, read_meta
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.runtime.file_owner import preserve_ownership
+from callfs.runtime.threads import ResilientThreadPool
 
 FAILURE_STATUS = 1
 _BUSY_TIMEOUT_SECONDS = 10.0
@@ -88,10 +89,10 @@ def run_with_store(command: str, job: Job, read_only: bool) -> None:
 
 
 async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_only: bool) -> None:
-    pool = ThreadPool(0, _THREADS, "callfs-metadata")
-    pool.start()
+    pool = ResilientThreadPool(_THREADS, "callfs-metadata")
     store = tool_store(config, reactor, pool, read_only=read_only)
     try:
+        pool.start()
         if config.raft_metadata and read_only:
             click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
         await job(store, reactor, pool)

@@ -17,8 +17,10 @@ from typing import Any
 from twisted.internet.interfaces import IReactorFromThreads
 
 from callfs.ids import TokenBytes
+from callfs.runtime.threads import ResilientThreadPool
 
 _RANDOM_BUFFER_BYTES = 4096
+_RESOLVER_THREADS = 10
 
 
 def raise_file_limit() -> int:
@@ -78,6 +80,11 @@ def prepare_reactor(reactor: Any) -> None:
     flight.
     """
     reactor.seconds = time.monotonic
+    if reactor.threadpool is None:
+        # The reactor resolves host names in this pool. Its own would raise if a thread can't start.
+        reactor.threadpool = pool = ResilientThreadPool(_RESOLVER_THREADS, "callfs-resolver")
+        reactor.callWhenRunning(pool.start)
+        reactor.addSystemEventTrigger("during", "shutdown", pool.stop)
 
 
 def on_hangup(reactor: IReactorFromThreads, call: Callable[[], None]) -> None:

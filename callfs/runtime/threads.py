@@ -14,6 +14,8 @@ from twisted.internet.interfaces import IReactorFromThreads
 from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
+from callfs.errors import StartupError
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -21,6 +23,71 @@ LINGER_SECONDS = 0.2
 """How long a thread waits for another job before it returns to the pool. Stopping the pool waits this long too."""
 
 _Job = tuple[Deferred[Any], Callable[[], Any]]
+
+
+def start_thread(name: str, target: Callable[..., object], *args: Any) -> threading.Thread:
+    """
+    Start a daemon thread that a component needs from its startup on.
+
+    :raises StartupError: the system does not allow another thread.
+    """
+    thread = threading.Thread(target=target, args=args, name=name, daemon=True)
+    try:
+        thread.start()
+    except RuntimeError as error:
+        raise _no_thread_error(name) from error
+    return thread
+
+
+def _no_thread_error(name: str | None) -> StartupError:
+    return StartupError(
+        f"the thread {name} can't start; raise the limit on tasks (pids.max, TasksMax or ulimit -u), or lower "
+        "server.workers"
+    )
+
+
+class ResilientThreadPool(ThreadPool):
+    """
+    A thread pool that keeps working if the system refuses more threads, as under a container's ``pids.max``.
+
+    The pool starts with one thread and grows on demand. If it cannot grow, work waits for the existing threads.
+
+    :ivar is_starved: whether work may be waiting because a thread could not start.
+    """
+
+    def __init__(self, max_threads: int, name: str) -> None:
+        super().__init__(1, max_threads, name)
+        self.is_starved = False
+
+    def start(self) -> None:
+        """
+        Start the pool and its first thread.
+
+        :raises StartupError: the system does not allow another thread.
+        """
+        try:
+            super().start()
+        except RuntimeError as error:
+            self._forget_unstarted()
+            raise _no_thread_error(self.name) from error
+
+    def callInThreadWithCallback(self, onResult: Any, func: Callable[..., Any], *args: Any, **kw: Any) -> None:
+        """Run a function in a thread of the pool. This never fails for lack of threads."""
+        try:
+            super().callInThreadWithCallback(onResult, func, *args, **kw)
+        except RuntimeError:
+            self._forget_unstarted()
+            self.is_starved = True
+            # A pool that is at its maximum queues the work.
+            maximum, self.max = self.max, 0
+            super().callInThreadWithCallback(onResult, func, *args, **kw)
+            self.max = maximum
+        else:
+            self.is_starved = self.is_starved and self.q.qsize() > 0
+
+    def _forget_unstarted(self) -> None:
+        """Drop a thread that failed to start, because :meth:`stop` could not join it."""
+        self.threads[:] = [thread for thread in self.threads if thread.ident is not None]
 
 
 class SynchronousRunner:
@@ -96,7 +163,13 @@ class ThreadRunner:
                 self._reactor.callFromThread(self._deliver)
             # Drop all references to the job before waiting for the next one.
             del job, deferred, function, outcome
+            if self._is_pool_starved():
+                break
         self._reactor.callFromThread(self._on_thread_exit)
+
+    def _is_pool_starved(self) -> bool:
+        """Return whether threads must return to the pool after each job, so that its other users get a share."""
+        return isinstance(self._pool, ResilientThreadPool) and self._pool.is_starved
 
     def _next(self, wake: threading.Lock) -> _Job | None:
         """
@@ -111,6 +184,8 @@ class ThreadRunner:
             try:
                 return self._queued.popleft()
             except IndexError:
+                if self._is_pool_starved():
+                    return None
                 self._idle.append(wake)
             if self._queued:
                 # A job arrived after the queue was checked but before this thread was listed as idle, so it woke no
@@ -219,8 +294,9 @@ class WorkerThread:
         self, on_done: Callable[[Any], None], function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> None:
         if self._queue is None:
-            self._queue = SimpleQueue()
-            threading.Thread(target=self._work, args=(self._queue,), name=self._name, daemon=True).start()
+            queue: SimpleQueue[_Call | None] = SimpleQueue()
+            start_thread(self._name, self._work, queue)
+            self._queue = queue
         self._queue.put((on_done, lambda: function(*args, **kwargs)))
 
     def stop(self) -> None:

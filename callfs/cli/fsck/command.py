@@ -37,6 +37,7 @@ from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.file_owner import preserve_ownership
+from callfs.runtime.threads import ResilientThreadPool
 from callfs.telemetry.metrics import Metrics
 
 FAILURE_STATUS = 1
@@ -264,11 +265,11 @@ async def _run_and_exit(run: Coroutine[Deferred[Any], Any, bool]) -> None:
 
 
 async def _run(reactor: Any, config: Config, options: Options) -> bool:
-    pool = ThreadPool(0, _THREADS, "callfs-fsck")
+    pool = ResilientThreadPool(_THREADS, "callfs-fsck")
     storage = select_storage(reactor, pool, config, options)
-    pool.start()
     store = tool_store(config, reactor, pool, read_only=not options.modifies)
     try:
+        pool.start()
         if options.modifies and storage.disk is not None:
             storage.disk.root.lock()
         identity = None if storage.disk is None else storage.disk.root.identity()

@@ -11,7 +11,6 @@ the next fsync may falsely report success.
 from __future__ import annotations
 
 import sqlite3
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -25,6 +24,7 @@ from callfs.ids import TokenBytes
 from callfs.raft.types import Write
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.sqlite_space import checkpoint_if_possible, diagnose_sqlite_error, is_failed_write
+from callfs.runtime.threads import start_thread
 
 BLOCKED_RETRY_SECONDS = 1.0
 
@@ -119,8 +119,8 @@ class DiskLog:
 
     def start(self, events: LogEvents) -> None:
         """Start the writer thread."""
+        start_thread("callfs-raft-log", self._run, events)
         self._started = True
-        threading.Thread(target=self._run, args=(events,), name="callfs-raft-log", daemon=True).start()
 
     def write(self, write: Write) -> None:
         """Queue a write. Its number is reported once it is durable."""

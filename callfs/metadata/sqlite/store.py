@@ -125,8 +125,9 @@ class SqliteStore(StoreReads):
             self._lock.release()
             raise
         if write_connection is not None:
-            self._writer = self._new_writer(write_connection)
-            self._writer.start()
+            writer = self._new_writer(write_connection)
+            writer.start()
+            self._writer = writer  # closing waits for the thread, so it must exist
 
     def _new_readers(self) -> Readers:
         return Readers(

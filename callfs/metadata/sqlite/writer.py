@@ -37,6 +37,7 @@ from callfs.metadata.sqlite.errors import is_damaged
 from callfs.metadata.sqlite.group_commit import GroupCommit, Outcome
 from callfs.runtime.batching import Batcher
 from callfs.runtime.failpoints import Failpoint
+from callfs.runtime.threads import start_thread
 from callfs.telemetry.metrics import Metrics
 
 MAX_BATCH = 512
@@ -106,7 +107,7 @@ class CommandWriter:
 
     def start(self) -> None:
         """Start the writer thread."""
-        threading.Thread(target=self._run, name="callfs-metadata-writer", daemon=True).start()
+        start_thread("callfs-metadata-writer", self._run)
 
     def submit(self, command: Command[Any]) -> Deferred[Any]:
         """
