@@ -61,7 +61,7 @@ def guide(heading: str) -> list[str]:
 
 def test_the_guide(start_daemon: StartDaemon, tmp_path: Path) -> None:
     """Two backups of a running node, then a restore: files that were changed or deleted since are back, whole."""
-    back_up, restore = guide("Backup and restore")[:2]
+    back_up, verify, restore = guide("Backup and restore")[:3]
     backups = tmp_path / "backups"
     backups.mkdir()
     daemon = start_daemon()
@@ -90,6 +90,7 @@ def test_the_guide(start_daemon: StartDaemon, tmp_path: Path) -> None:
     daemon.kill()
     daemon.database.unlink()
     shutil.rmtree(daemon.root)
+    run_script(verify)
     run_script(restore)
     assert list(daemon.database.parent.glob("*-wal.*")), "the last changes of a database that was only moved"
     daemon.start()
@@ -220,6 +221,57 @@ def test_damaged_file(start_daemon: StartDaemon, tmp_path: Path) -> None:
     done = command(daemon, "restore", "--deep", backups)
     assert (done.returncode, blob.read_bytes()) == (0, b"content"), done.stderr
     assert daemon.start().client().content("/later") == b"later"
+
+
+def test_damaged_backup(start_daemon: StartDaemon, tmp_path: Path) -> None:
+    """Both commands name damaged files and exit with 1. An older backup supplies what the newest one lacks."""
+    daemon, backups = start_daemon(), tmp_path / "backups"
+    for name in ("rotten", "intact"):
+        daemon.client().stored(f"/{name}", name.encode())
+    done = command(daemon, "backup", str(backups))
+    assert "the metadata of 2 files (12 B) and 2 blobs (12 B)" in done.stdout
+    (older,) = backups.iterdir()
+    daemon.client().stored("/hopeless", b"hopeless")
+    daemon.blob_of(b"hopeless").write_bytes(b"HOPELESS")
+    done = command(daemon, "backup", str(backups))
+    assert done.returncode == 1
+    assert re.findall(r"^damaged .*: (.*)", done.stderr, re.MULTILINE) == ["/hopeless"]
+    (newer,) = set(backups.iterdir()) - {older}
+    blob = newer / daemon.blob_of(b"rotten").relative_to(daemon.root)
+    blob.unlink()
+    blob.write_bytes(b"ROTTEN")
+    daemon.kill()
+    daemon.database.unlink()
+    shutil.rmtree(daemon.root)
+    for name, good in (("metadata.jsonl", "alice"), ("backup.json", '"store_id": "')):
+        text = (newer / name).read_text()
+        (newer / name).write_text(text.replace(good, f"{good}0"))
+        done = command(daemon, "restore", str(backups))
+        assert (done.returncode, name in done.stderr, daemon.root.exists()) == (1, True, False)
+        (newer / name).write_text(text)
+    done = command(daemon, "restore", str(backups))
+    assert (done.returncode, "Clean" in done.stdout) == (1, False)
+    assert re.findall(r"^damaged .*: (.*)", done.stderr, re.MULTILINE) == ["/hopeless", "/rotten"]
+    assert "the metadata of 3 files (20 B) and 1 blob (6 B)" in done.stdout
+    assert "Recovered and verified 1 blob (6 B)" in command(daemon, "restore", str(older)).stdout
+    assert daemon.start().client().content("/rotten") == b"rotten"
+
+
+def test_nothing_to_restore(start_daemon: StartDaemon, tmp_path: Path) -> None:
+    """A store that has its metadata does not get deleted files back, and says so. A lost disk is still restored."""
+    daemon, backups = start_daemon(), str(tmp_path / "backups")
+    for path in ("/kept", "/deleted"):
+        daemon.client().stored(path)
+    assert command(daemon, "backup", backups).returncode == 0
+    daemon.client().delete("/deleted")
+    daemon.terminate()
+    done = command(daemon, "restore", backups)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "nothing was restored" in done.stderr
+    shutil.rmtree(daemon.root)
+    done = command(daemon, "restore", backups)
+    assert done.returncode == 0, done.stderr
+    assert "Deleted files were not restored" in done.stdout
 
 
 @pytest.mark.timeout(300)

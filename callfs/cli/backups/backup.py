@@ -6,22 +6,24 @@ import fcntl
 import os
 import secrets
 import shutil
+import sys
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
+from click.core import ParameterSource
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.backup_hold import BackupInProgress, hold_deleted_blobs
 from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.backups.blob_tree import BlobTree, sync_disk
+from callfs.cli.backups.blob_tree import BlobTree, is_intact
+from callfs.cli.backups.durability import sync_tree
 from callfs.cli.backups.generation import (
     BLOBS,
     IDENTITY,
@@ -29,25 +31,29 @@ from callfs.cli.backups.generation import (
     METADATA,
     UNFINISHED,
     About,
-    blobs_of,
+    NoBackup,
+    future_date_warnings,
     generations,
+    history,
+    name_for,
 )
-from callfs.cli.metadata.export_file import Batches, open_input, open_output
+from callfs.cli.backups.inventory import FileBlob, Inventory, Total
+from callfs.cli.backups.verify import verify_backups
+from callfs.cli.metadata.export_file import open_output
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.store_job import CommandFailed, run_with_store
+from callfs.cli.output import count_text, os_error_text
+from callfs.cli.store_job import FAILURE_STATUS, CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.export.copy_store import export_metadata
-from callfs.metadata.export.format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import S3Placement
+from callfs.runtime.durable_files import make_directories, sync_directory, sync_path
 from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.mounts import missing_mount
 
 _PREFETCH_DIRECTORY = "early"
 """The directory for blobs that are collected before the metadata export shows which ones are referenced."""
-_BOOT_ID_FILE = "boot"
-"""The file that records the boot ID, so that a later run can detect a reboot."""
 _LOCK = f"{UNFINISHED}.lock"
 """The lock file for a backup in progress. It is outside the directory, which SMB cannot rename with a file open."""
 _MAX_ATTEMPTS = 5
@@ -62,17 +68,21 @@ class BackupBuilder:
     :param directory: the directory that contains all backups.
     :param root: the data directory, or ``None`` on a node without a local disk.
     :param instance_id: this node's ID.
-    :ivar lost: the paths of files whose content is missing from the disk.
-    :ivar rescued: the number of those blobs that were taken from earlier backups instead.
-    :ivar in_s3: the number of files whose content is stored only in S3.
+    :ivar inventory: the files in the exported metadata.
+    :ivar saved: the blobs in the backup, all of which were verified.
+    :ivar lost: the blobs that are missing or damaged on the node's disk.
+    :ivar rescued: the IDs of those blobs that were taken from earlier backups instead.
+    :ivar replaced: the paths of files that are damaged in the previous backup, and were copied again.
     """
 
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
         self.unfinished = directory / UNFINISHED
         self.metadata_file = self.unfinished / METADATA
-        self.lost: list[str] = []
-        self.rescued = 0
-        self.in_s3 = 0
+        self.inventory = Inventory(self.unfinished, instance_id)
+        self.saved = Total("blob")
+        self.lost: list[FileBlob] = []
+        self.rescued: set[str] = set()
+        self.replaced: list[str] = []
         self._lock: int | None = None
         self._directory = directory
         self._root = root
@@ -85,6 +95,7 @@ class BackupBuilder:
         Link or copy the blobs that exist now. Most will be referenced, which makes the second pass fast.
 
         :raises BackupInProgress: another process is creating a backup in this directory.
+        :raises CommandFailed: the disk for the backups appears not to be mounted.
         """
         self._acquire_lock()
         self._begin()
@@ -93,7 +104,7 @@ class BackupBuilder:
         live = BlobTree(self._root / BLOBS)
         previous = self._earlier[:1]
         for blob_id in live.ids():
-            self._prefetched.add(blob_id, [tree.path(blob_id) for tree in (*previous, live)])
+            self._prefetched.add_unverified(blob_id, [tree.path(blob_id) for tree in (*previous, live)])
 
     def close(self) -> None:
         """Release the lock on the backup directory."""
@@ -105,11 +116,20 @@ class BackupBuilder:
     @cached_property
     def _earlier(self) -> list[BlobTree]:
         """The blob trees of this node's earlier backups, newest first."""
-        return [BlobTree(each / BLOBS) for each in reversed(generations(self._directory, self._instance_id))]
+        return [BlobTree(each / BLOBS) for each in reversed(history(self._directory, self._instance_id))]
 
     def _acquire_lock(self) -> None:
+        if mount_point := missing_mount([self._directory]):
+            raise CommandFailed(
+                f"{mount_point} is in /etc/fstab but is not mounted; mount it. Nothing was backed up"
+            )
         if not self._directory.exists():
-            self._directory.mkdir(mode=0o700, parents=True)
+            if not self._directory.parent.is_dir():
+                raise CommandFailed(
+                    f"{self._directory.parent} does not exist; check that its disk is mounted, or create it. "
+                    "Nothing was backed up"
+                )
+            make_directories(self._directory)
             copy_owner(self._directory, self._root or self._directory.parent)
         path = self._directory / _LOCK
         lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
@@ -123,46 +143,46 @@ class BackupBuilder:
 
     def _begin(self) -> None:
         _remove_symlinks(self.unfinished)
-        # Copies left by a killed backup are complete, unless the machine went down before they reached the disk.
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text()
-        marker = self.unfinished / _BOOT_ID_FILE
-        if not marker.exists() or marker.read_text() != boot:
-            with suppress(FileNotFoundError):
-                shutil.rmtree(self.unfinished)
-            self.unfinished.mkdir(mode=0o700)
-            copy_owner(self.unfinished, self._directory)
-            marker.write_text(boot)
-            copy_owner(marker, self._directory)
+        self.unfinished.mkdir(mode=0o700, exist_ok=True)
+        copy_owner(self.unfinished, self._directory)
+        # The blobs of an interrupted backup are reused. They are verified like all others, so a crash is harmless.
         for blob_id in list(self._blobs.ids()):
-            self._prefetched.add(blob_id, [self._blobs.path(blob_id)])
-        shutil.rmtree(self._blobs.directory, ignore_errors=True)
+            self._prefetched.add_unverified(blob_id, [self._blobs.path(blob_id)])
+        for leftover in self.unfinished.iterdir():
+            if not leftover.is_dir():
+                leftover.unlink()
+            elif leftover != self._prefetched.directory:
+                shutil.rmtree(leftover)
 
     def collect(self, held: Path | None) -> None:
         """
-        Add every blob that the exported metadata references to the backup.
+        Verify the exported metadata, and add a verified copy of every blob that it references to the backup.
 
         :param held: the directory that retains the blobs deleted since the metadata export.
+        :raises NoBackup: the export is damaged.
         """
-        with open_input(str(self.metadata_file)) as stream:
-            batches = Batches(stream)
-            while records := batches.next():
-                for record in records:
-                    if isinstance(record, InodeRecord) and record.inode.blob is not None:
-                        stored = record.inode.blob.stored_blobs()
-                        self.in_s3 += bool(stored) and all(isinstance(e.placement, S3Placement) for e in stored)
-                        self._collect_blobs(record, held)
+        for each in self.inventory.blobs():
+            if self._root is not None and self._collect_blob(each, BlobTree(self._root / BLOBS), held):
+                self.saved.add(each.blob.size)
 
-    def _collect_blobs(self, record: InodeRecord, held: Path | None) -> None:
-        if self._root is None:
-            return
-        for each in blobs_of(record, self._instance_id):
-            sources = [self._prefetched.path(each.id), BlobTree(self._root / BLOBS).path(each.id)]
-            sources += [] if held is None else [held / each.id]
-            if not self._blobs.add(each.id, sources, each.size):
-                self.lost.append(record.inode.path)
-                # Carry the blob forward. Otherwise it would be lost when the earlier backups are pruned.
-                earlier = [tree.path(each.id) for tree in self._earlier]
-                self.rescued += self._blobs.add(each.id, earlier, each.size)
+    def _collect_blob(self, entry: FileBlob, live: BlobTree, held: Path | None) -> bool:
+        """Add one blob, and return whether there was an intact copy."""
+        blob = entry.blob
+        if self._blobs.take(blob, self._prefetched):
+            return True
+        on_node = [live.path(blob.id), *([] if held is None else [held / blob.id])]
+        earlier = [tree.path(blob.id) for tree in self._earlier]
+        if self._blobs.add_verified(blob, on_node):
+            if earlier and os.path.lexists(earlier[0]) and not is_intact(earlier[0], blob):
+                self.replaced.append(entry.path)
+            return True
+        self.lost.append(entry)
+        # Carry the blob forward. Otherwise it would be lost when the earlier backups are pruned.
+        if self._blobs.add_verified(blob, earlier):
+            self.rescued.add(blob.id)
+            return True
+        self._blobs.add_unverified(blob.id, on_node, damaged=True)
+        return False
 
     def finish(self, store_id: str, identity: Identity | None, at: int) -> Path:
         """
@@ -172,22 +192,29 @@ class BackupBuilder:
         :return: the path of the backup.
         """
         shutil.rmtree(self._prefetched.directory, ignore_errors=True)
-        about = About(instance_id=self._instance_id, store_id=store_id, at=at)
+        earlier = history(self._directory, self._instance_id).values()
+        about = About(
+            instance_id=self._instance_id,
+            store_id=store_id,
+            at=at,
+            sequence=1 + max((each.sequence for each in earlier), default=0),
+            follows_at=max((each.at for each in earlier), default=0),
+        )
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if identity is not None:
             (self.unfinished / IDENTITY).write_bytes(format_identity(identity))
         for filename in (MANIFEST, IDENTITY, METADATA):
             with suppress(FileNotFoundError):
                 copy_owner(self.unfinished / filename, self._directory)
-        sync_disk(self.unfinished)
-        name = datetime.fromtimestamp(at / 1_000_000, UTC).strftime("%Y-%m-%dT%H%M%SZ")
+        assert self._lock is not None
+        sync_tree(self.unfinished, self._lock)
+        name = name_for(at)
         taken = {generation.name for generation in generations(self._directory)}
         number = 1
         while (final := name if number == 1 else f"{name}-{number}") in taken:
             number += 1
         self.unfinished.rename(self._directory / final)
-        (self._directory / final / _BOOT_ID_FILE).unlink()
-        sync_disk(self._directory)
+        sync_directory(os.path.realpath(self._directory))
         self.close()
         return self._directory / final
 
@@ -216,36 +243,66 @@ def _remove_symlinks(path: Path) -> None:
 
 
 def prune_backups(directory: Path, keep: int, instance_id: str) -> int:
-    """Remove all but the newest ``keep`` backups of a node. Return the number removed."""
-    old = generations(directory, instance_id)[:-keep]
+    """
+    Remove all but the ``keep`` most recently created backups of a node, and return the number removed.
+
+    :raises OSError: a backup could not be removed.
+    """
+    for leftover in directory.glob("*.going"):
+        # It may belong to another node, which may be removing it right now.
+        shutil.rmtree(leftover, ignore_errors=True)
+    found = list(history(directory, instance_id))
+    old, kept = found[:-keep], found[-keep:]
+    if old and len(kept) > 1:
+        _repair_from(old, kept[0], kept[-1], instance_id)
     for generation in old:
         # Rename first, so that a partly deleted backup is not mistaken for a complete one.
-        to_delete = generation.with_name(f"{generation.name}.going")
-        generation.rename(to_delete)
-    for to_delete in directory.glob("*.going"):
-        shutil.rmtree(to_delete, ignore_errors=True)
+        to_delete = generation.rename(generation.with_name(f"{generation.name}.going"))
+        sync_directory(os.path.realpath(directory))
+        with suppress(FileNotFoundError):
+            shutil.rmtree(to_delete)
     return len(old)
+
+
+def _repair_from(old: list[Path], oldest_kept: Path, newest: Path, instance_id: str) -> None:
+    """Repair a backup from those about to be removed, which may have the last intact copy of a deleted file."""
+    tree, verified = BlobTree(oldest_kept / BLOBS), BlobTree(newest / BLOBS)
+    with suppress(NoBackup):
+        for _, blob in Inventory(oldest_kept, instance_id).blobs():
+            path = tree.path(blob.id)
+            if verified.has(blob.id, blob.size) or is_intact(path, blob):
+                continue
+            if tree.add_verified(blob, [BlobTree(each / BLOBS).path(blob.id) for each in old]):
+                for each in (path, *path.parents[:3]):
+                    sync_path(each)
 
 
 @click.command()
 @config_option
 @click.option("--keep", type=click.IntRange(min=1), default=7, show_default=True, help="Number of backups to keep.")
+@click.option(
+    "--verify", is_flag=True, help="Verify the backup DIR, or all backups in DIR, instead of creating one."
+)
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def backup(folder: Path, keep: int) -> None:
+def backup(folder: Path, keep: int, verify: bool) -> None:
     """
     Back up this node to a new directory in DIR while the daemon is running.
 
-    Each backup is self-contained: it has all metadata and the content on this node's disk. Content that the
-    previous backup already has is hard-linked instead of copied. If DIR is on the same disk as the data directory,
-    the content is hard-linked from there too; such a backup protects against mistakes, but not against the loss of
-    the disk.
+    Each backup is self-contained: it has all metadata and the content on this node's disk, verified against their
+    SHA-256. Content that the previous backup already has is hard-linked instead of copied. If DIR is on the same
+    disk as the data directory, the content is hard-linked from there too; such a backup protects against mistakes,
+    but not against the loss of the disk. The parent of DIR must exist.
 
     Content in S3 is not backed up. Each node with a disk needs its own backup. Run the command as the daemon's
-    user.
+    user. --verify changes nothing and needs no node or configuration.
 
-    Exit status: 0 on success, 1 on failure or if the content of some files is lost, 2 on a usage or configuration
-    error.
+    Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
+    configuration error.
     """
+    if verify:
+        if click.get_current_context().get_parameter_source("keep") is not ParameterSource.DEFAULT:
+            raise click.UsageError("--keep cannot be combined with --verify, which removes nothing")
+        sys.exit(_verify(folder))
     config: Config = load_configuration(config_path(), warn=False).config
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -270,22 +327,50 @@ def backup(folder: Path, keep: int) -> None:
                 await in_thread(builder.collect, held)
         except BackupInProgress as error:
             raise CommandFailed(str(error)) from error
-        done = await in_thread(builder.finish, store.store_id, identity, at)
-        pruned = await in_thread(prune_backups, folder, keep, instance_id)
-        click.echo(f"Backed up to {done}." + (f" Removed {pruned} older backup(s)." if pruned else ""))
-        if builder.in_s3:
-            click.echo(f"{builder.in_s3} files are stored only in S3; their content is not in the backup.")
+        except NoBackup as error:
+            raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
+        _report(builder, await in_thread(builder.finish, store.store_id, identity, at))
+        if pruned := await in_thread(prune_backups, folder, keep, instance_id):
+            click.echo(f"Removed {pruned} older backup(s).")
         if builder.lost:
-            rescued = (
-                f". The content of {builder.rescued} of them was carried over from earlier backups, and 'callfs "
-                "restore' recovers it"
-            )
+            files = count_text(len({each.path for each in builder.lost}), "file")
             raise CommandFailed(
-                f"the content of {len(builder.lost)} files, including {builder.lost[0]}, is missing from the disk; "
-                f"'callfs fsck' lists them{rescued if builder.rescued else ''}. Everything else was backed up"
+                f"the content of {files} is missing or damaged on this node's disk, as listed above. Everything "
+                "else was backed up"
+                + (". 'callfs restore --deep' recovers intact copies" if builder.rescued else "")
             )
 
     run_with_store("backup", job, read_only=True)
+
+
+def _report(builder: BackupBuilder, generation: Path) -> None:
+    click.echo(f"Backed up to {generation}.")
+    click.echo(f"Saved and verified the metadata of {builder.inventory.files} and {builder.saved}.")
+    if builder.inventory.in_s3:
+        click.echo(f"{builder.inventory.in_s3} files are stored only in S3; their content is not in the backup.")
+    for warning in future_date_warnings(generation.parent, wall_clock()):
+        click.echo(warning, err=True)
+    for path in builder.replaced:
+        click.echo(f"Warning: damaged in the previous backup, so it was copied again: {path}", err=True)
+    tree = BlobTree(generation / BLOBS)
+    for path, blob in builder.lost:
+        is_rescued = blob.id in builder.rescued
+        state = "intact copy kept from an earlier backup" if is_rescued else tree.describe_loss(blob.id)
+        click.echo(f"{state}: {path}", err=True)
+
+
+def _verify(directory: Path) -> int:
+    """Run ``--verify``, and return the exit status."""
+    try:
+        if verify_backups(directory, wall_clock()):
+            return 0
+        problem = "the problems listed above were found; check the disk, and create a new backup"
+    except NoBackup as error:
+        problem = str(error)
+    except OSError as error:
+        problem = os_error_text(error)
+    click.echo(f"callfs backup: {problem}", err=True)
+    return FAILURE_STATUS
 
 
 async def _write_metadata(store: IMetadataStore, builder: BackupBuilder) -> None:

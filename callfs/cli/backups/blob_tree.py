@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-import ctypes
 import hashlib
 import os
 import shutil
+import stat
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from callfs.backends.localfs.system_calls import READ_FLAGS
 from callfs.ids import is_blob_id
+from callfs.model import BlobRef
 from callfs.runtime.file_owner import copy_owner
 
 _COPY_SUFFIX = ".copy"
+_DAMAGED_SUFFIX = ".damaged"
 
 
 class BlobTree:
@@ -45,79 +48,99 @@ class BlobTree:
         except FileNotFoundError:
             return False
 
-    def add(self, blob_id: str, sources: Iterable[Path], size: int | None = None) -> bool:
-        """
-        Add a blob from the first source that exists, unless the tree already has it.
+    def describe_loss(self, blob_id: str) -> str:
+        """Describe a blob that is not intact, including the location of any damaged content."""
+        for path in (self.path(blob_id), self.path(blob_id).with_suffix(_DAMAGED_SUFFIX)):
+            if os.path.lexists(path):
+                return f"damaged ({path})"
+        return "missing"
 
-        :param size: the required size. A blob of a different size is replaced if a source has the right size.
-        :return: whether the tree now has the blob.
-        :raises OSError: a disk operation failed.
+    def add_verified(self, blob: BlobRef, sources: Iterable[Path]) -> Path | None:
         """
-        target = self.path(blob_id)
-        if target.exists() if size is None else self.has(blob_id, size):
-            return True
+        Add or replace a blob, using the first source that has the right size and SHA-256.
+
+        The checksum is computed from the new link or copy, so it also detects damage done while copying.
+
+        :return: the source that was used, or ``None`` if there is no intact one. The tree is then unchanged.
+        :raises OSError: the blob cannot be written.
+        """
+        for source in sources:
+            if temporary := self._stage(blob.id, source):
+                if is_intact(temporary, blob):
+                    temporary.rename(self.path(blob.id))
+                    return source
+                temporary.unlink()
+        return None
+
+    def add_unverified(self, blob_id: str, sources: Iterable[Path], *, damaged: bool = False) -> None:
+        """
+        Add a blob from the first readable source, unless the tree already has it.
+
+        :param damaged: whether the content is known to be damaged. It is then stored under another name, so that it
+            can be salvaged manually but is never mistaken for the blob.
+        :raises OSError: the blob cannot be written.
+        """
+        target = self.path(blob_id).with_suffix(_DAMAGED_SUFFIX if damaged else "")
+        if not os.path.lexists(target):
+            for source in sources:
+                if temporary := self._stage(blob_id, source):
+                    temporary.rename(target)
+                    return
+
+    def take(self, blob: BlobRef, other: BlobTree) -> bool:
+        """Move a blob here from another tree on the same disk if it is intact, and return whether it was."""
+        if not is_intact(other.path(blob.id), blob):
+            return False
+        self._make_directory(blob.id)
+        other.path(blob.id).rename(self.path(blob.id))
+        return True
+
+    def _stage(self, blob_id: str, source: Path) -> Path | None:
+        """Link or copy a source to a temporary name and return it, or ``None`` if the source is unreadable."""
+        if not os.path.isfile(source):
+            return None
+        self._make_directory(blob_id)
+        temporary = self.path(blob_id).with_suffix(_COPY_SUFFIX)
+        # An existing entry with this name could be a link, which the copy would follow.
+        temporary.unlink(missing_ok=True)
+        try:
+            _link_or_copy(source, temporary)
+        except OSError:
+            temporary.unlink(missing_ok=True)
+            # A bad sector in one source must not stop the command, but a failure of the target must.
+            if _sha256(source) is not None:
+                raise
+            return None
+        return temporary
+
+    def _make_directory(self, blob_id: str) -> None:
         if blob_id[-2:] not in self._created:
-            for directory in (self.directory, target.parent):
+            for directory in (self.directory, self.path(blob_id).parent):
                 if not directory.exists():
                     directory.mkdir(mode=0o700, parents=True)
                     copy_owner(directory, directory.parent)
             self._created.add(blob_id[-2:])
-        return any(_link_or_copy(source, target, size) for source in sources)
-
-    def repair(self, blob_id: str, source: Path, sha256: bytes) -> None:
-        """Replace a blob that has the wrong checksum with ``source``, if ``source`` has the right one."""
-        if not _has_content(self.path(blob_id), sha256) and _has_content(source, sha256):
-            _copy(source, self.path(blob_id))
 
 
-def _has_content(path: Path, sha256: bytes) -> bool:
+def is_intact(path: Path, blob: BlobRef) -> bool:
+    """Return whether a file is readable and has the content of a blob."""
+    return _sha256(path) == blob.sha256
+
+
+def _sha256(path: Path) -> bytes | None:
+    """Return the digest of a regular file, or ``None`` if there is none or it cannot be read."""
+    with suppress(OSError), open(path, "rb", opener=lambda name, _flags: os.open(name, READ_FLAGS)) as file:
+        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+            return hashlib.file_digest(file, "sha256").digest()
+    return None
+
+
+def _link_or_copy(source: Path, target: Path) -> None:
     try:
-        with path.open("rb") as file:
-            return hashlib.file_digest(file, "sha256").digest() == sha256
+        os.link(source, target, follow_symlinks=False)
     except OSError:
-        # Treat an unreadable blob as lost.
-        return False
-
-
-def _link_or_copy(source: Path, target: Path, size: int | None) -> bool:
-    try:
-        if size is not None and os.lstat(source).st_size != size:
-            return False
-        try:
-            os.link(source, target, follow_symlinks=False)
-        except FileNotFoundError:
-            raise
-        except OSError:
-            # The source is on another disk or owned by another user, the file system has no hard links, or the
-            # target exists with the wrong size.
-            _copy(source, target)
-    except FileNotFoundError:
-        return False
-    return True
-
-
-def _copy(source: Path, target: Path) -> None:
-    """Copy a blob under a temporary name, so that an interrupted copy never has the blob's name."""
-    temporary = target.with_name(target.name + _COPY_SUFFIX)
-    # An existing entry with this name could be a link, which the copy would follow.
-    temporary.unlink(missing_ok=True)
-    shutil.copy2(source, temporary, follow_symlinks=False)
-    if os.geteuid() == 0:
-        owner = os.lstat(source)
-        os.chown(temporary, owner.st_uid, owner.st_gid)
-    temporary.rename(target)
-
-
-def sync_disk(directory: Path) -> None:
-    """
-    Flush the whole file system that contains a directory to stable storage.
-
-    :raises OSError: some data could not be written.
-    """
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
-            error = ctypes.get_errno()
-            raise OSError(error, os.strerror(error), str(directory))
-    finally:
-        os.close(descriptor)
+        # The source is on another disk or owned by another user, or the file system has no hard links.
+        shutil.copy2(source, target, follow_symlinks=False)
+        if os.geteuid() == 0:
+            owner = os.lstat(source)
+            os.chown(target, owner.st_uid, owner.st_gid, follow_symlinks=False)

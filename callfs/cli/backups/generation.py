@@ -4,7 +4,7 @@ The on-disk layout of one backup: a self-contained directory with all of a node'
 ::
 
     2026-12-22T231500Z/
-        backup.json       identifies the node
+        backup.json       identifies the node, and numbers its backups
         identity.json     the identity of its data directory
         metadata.jsonl    the metadata, in the format of "callfs metadata export"
         blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
@@ -16,14 +16,14 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
 
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, parse_identity
-from callfs.metadata.export.format import InodeRecord, Record
-from callfs.model import BlobRef, LocalPlacement
 
 UNFINISHED = "unfinished"
 METADATA = "metadata.jsonl"
@@ -46,33 +46,58 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param instance_id: the node that was backed up.
     :param store_id: the identity of its metadata store.
     :param at: the timestamp at which the backup started.
+    :param sequence: the position among the node's backups, from 1. It orders them even if the clock was wrong.
+        Older versions of CallFS did not number their backups, which is represented as 0.
+    :param follows_at: the latest ``at`` of the backups that existed before this one. An unnumbered backup is newer
+        than this one only if it is later than both timestamps, which can happen after a rollback.
     """
 
     instance_id: str
     store_id: str
     at: int
+    sequence: int = 0
+    follows_at: int = 0
     version: int = _VERSION
 
 
-def generations(directory: Path, instance_id: str | None = None) -> list[Path]:
-    """
-    Return the completed backups in a directory, oldest first.
+def name_for(at: int) -> str:
+    """Return the name of a backup that started at a timestamp."""
+    return datetime.fromtimestamp(at // 1_000_000, UTC).strftime("%Y-%m-%dT%H%M%SZ")
 
-    :param instance_id: the node whose backups to return, or ``None`` for all nodes.
-    """
+
+def generations(directory: Path) -> list[Path]:
+    """Return the completed backups of all nodes in a directory, sorted by name."""
     try:
         names = os.listdir(directory)
     except FileNotFoundError:
         return []
-    found = [directory / name for name in sorted(names) if _NAME.fullmatch(name)]
-    return found if instance_id is None else [each for each in found if _belongs_to(each, instance_id)]
+    return [directory / name for name in sorted(names) if _NAME.fullmatch(name)]
 
 
-def _belongs_to(generation: Path, instance_id: str) -> bool:
-    try:
-        return read_manifest(generation).instance_id == instance_id
-    except NoBackup:
-        return False
+def history(directory: Path, instance_id: str) -> dict[Path, About]:
+    """Return a node's backups with their manifests, in order of creation. Unreadable manifests are skipped."""
+    found: dict[Path, About] = {}
+    for generation in generations(directory):
+        with suppress(NoBackup):
+            if (manifest := read_manifest(generation)).instance_id == instance_id:
+                found[generation] = manifest
+    return dict(sorted(found.items(), key=lambda item: _position(item[1], found.values())))
+
+
+def _position(manifest: About, others: Iterable[About]) -> tuple[int, bool, int]:
+    if manifest.sequence:
+        return manifest.sequence, False, manifest.at
+    follows = max((each.sequence for each in others if max(each.at, each.follows_at) < manifest.at), default=0)
+    return follows, True, manifest.at
+
+
+def future_date_warnings(directory: Path, now: int) -> list[str]:
+    """Return a warning for each backup in a directory that is dated after ``now``."""
+    return [
+        f"Warning: {each} is dated in the future; check this machine's clock."
+        for each in generations(directory)
+        if each.name.partition("Z")[0] > name_for(now)
+    ]
 
 
 def select_backup(directory: Path, instance_id: str) -> Path:
@@ -84,24 +109,16 @@ def select_backup(directory: Path, instance_id: str) -> Path:
     """
     if (directory / MANIFEST).is_file():
         return directory
-    found = generations(directory)
+    found, own = generations(directory), list(history(directory, instance_id))
     if not found:
         raise NoBackup(f"there is no completed backup in {directory}")
-    for generation in reversed(found):
+    # A backup without a readable manifest has only its name, which proves it older only if the clock was right.
+    for generation in found[found.index(own[-1]) :] if own and own == sorted(own) else found:
         try:
-            if read_manifest(generation).instance_id == instance_id:
-                return generation
+            read_manifest(generation)
         except NoBackup as error:
             raise NoBackup(f"{error}. To restore an older backup instead, specify its directory") from error
-    return found[-1]
-
-
-def blobs_of(record: Record, instance_id: str) -> Iterator[BlobRef]:
-    """Yield the blobs of a file that are stored on the given node's disk."""
-    if isinstance(record, InodeRecord) and record.inode.blob is not None:
-        for each in record.inode.blob.stored_blobs():
-            if each.placement == LocalPlacement(instance_id):
-                yield each
+    return (own or found)[-1]
 
 
 def read_manifest(generation: Path) -> About:

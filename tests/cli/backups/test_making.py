@@ -2,20 +2,40 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
+import json
+import os
 import shutil
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner, Result
 
+from callfs.backends.localfs import syncfs
 from callfs.backends.localfs.backup_hold import BackupInProgress
-from callfs.cli.backups.backup import BackupBuilder, prune_backups
+from callfs.backends.localfs.identity import Identity
+from callfs.backends.localfs.system_calls import FileSystemSync
+from callfs.cli.backups import backup as backup_module
+from callfs.cli.backups.backup import BackupBuilder, backup, prune_backups
 from callfs.cli.backups.blob_tree import BlobTree
-from callfs.cli.backups.generation import BLOBS, MANIFEST, NoBackup, read_manifest, select_backup
-from callfs.metadata.export.format import ExportWriter, Header, InodeRecord
-from callfs.model import FILE_MODE, ROOT_INODE, ROOT_INODE_ID, BlobRef, Inode, InodeType, LocalPlacement
+from callfs.cli.backups.generation import (
+    BLOBS,
+    IDENTITY,
+    MANIFEST,
+    METADATA,
+    NoBackup,
+    history,
+    read_manifest,
+    select_backup,
+)
+from callfs.cli.store_job import CommandFailed
+from callfs.metadata.export.format import ExportWriter, Header, InodeRecord, InstanceRecord
+from callfs.model import FILE_MODE, ROOT_INODE, ROOT_INODE_ID, BlobRef, Inode, InodeType, Instance, LocalPlacement
+from tests.support.disk_calls import DiskCall, DiskCalls
 
 STORE = "a" * 32
+ROOT = "b" * 32
 DAY = 24 * 3600 * 1_000_000
 
 
@@ -46,11 +66,12 @@ class Node:
     def finish(self, making: BackupBuilder) -> Path:
         """Make the rest of a backup that has gathered the bytes."""
         writer = ExportWriter(Header(store_id=STORE, at=0))
-        records = [InodeRecord(inode=ROOT_INODE), *(self._record(path) for path in self.contents)]
+        records = [InodeRecord(inode=ROOT_INODE), *(self._record(path) for path in sorted(self.contents))]
+        records.append(InstanceRecord(instance=Instance(self.name, ROOT, "https://localhost", 1)))
         making.metadata_file.write_bytes(writer.begin() + writer.records(records) + writer.end())
         making.collect(None)
         self.days += 1
-        return making.finish(STORE, None, self.days * DAY)
+        return making.finish(STORE, Identity(store_id=STORE, root_id=ROOT, version=1), self.days * DAY)
 
     def backup(self) -> tuple[BackupBuilder, Path]:
         """Make a backup."""
@@ -88,6 +109,32 @@ def saved(generation: Path, path: str) -> bytes:
     return BlobTree(generation / BLOBS).path(blob_id(path)).read_bytes()
 
 
+def lost(making: BackupBuilder) -> list[str]:
+    """Return the paths of the files that a backup reports as missing or damaged on the node."""
+    return [each.path for each in making.lost]
+
+
+def damage(tree: Path, path: str) -> None:
+    """Change the content of a file in one backup or data directory only, keeping its size."""
+    blob = BlobTree(tree / BLOBS).path(blob_id(path))
+    content = blob.read_bytes()
+    blob.unlink()
+    blob.write_bytes(content.swapcase())
+
+
+def verify(*arguments: Path | str) -> Result:
+    """Run ``callfs backup --verify``."""
+    return CliRunner().invoke(backup, ["--verify", *map(str, arguments)], catch_exceptions=False)
+
+
+def unnumber(generation: Path) -> Path:
+    """Reduce a manifest to the fields that CallFS 0.2.0 wrote."""
+    fields = json.loads((generation / MANIFEST).read_text())
+    old = {name: fields[name] for name in ("instance_id", "store_id", "at", "version")}
+    (generation / MANIFEST).write_text(json.dumps(old))
+    return generation
+
+
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
     """A node with one file."""
@@ -112,7 +159,7 @@ def test_lost_on_the_disk(node: Node) -> None:
     node.blob("/f").unlink()
     for _ in range(3):
         making, generation = node.backup()
-        assert (making.lost, making.rescued) == (["/f"], 1)
+        assert (lost(making), making.rescued) == (["/f"], {blob_id("/f")})
         prune_backups(node.backups, 1, node.name)
         assert saved(generation, "/f") == b"content"
 
@@ -132,16 +179,15 @@ def test_a_folder_for_several_nodes(node: Node, tmp_path: Path) -> None:
 
 
 def test_after_the_machine_went_down(node: Node) -> None:
-    """What an unfinished backup had before the machine started anew doesn't count: it may not be whole."""
+    """A copy from an interrupted backup is replaced if its content never reached the disk."""
     first = node.making()
     first.prefetch()
     first.close()
-    shutil.rmtree(node.root)
-    (node.backups / "unfinished" / "boot").write_text("before")
-    making = node.making()
-    making.prefetch()
-    node.finish(making)
-    assert making.lost == ["/f"]
+    copy = BlobTree(node.backups / "unfinished" / "early").path(blob_id("/f"))
+    copy.unlink()
+    copy.write_bytes(bytes(len(b"content")))
+    making, generation = node.backup()
+    assert (saved(generation, "/f"), making.lost, making.replaced) == (b"content", [], [])
 
 
 def test_newest_is_unreadable(node: Node) -> None:
@@ -183,3 +229,220 @@ def test_link_in_what_was_left(node: Node, tmp_path: Path, name: str, target: st
     link.symlink_to(elsewhere / target)
     assert saved(node.backup()[1], "/f") == b"content"
     assert {path.name: path.read_text() for path in elsewhere.iterdir()} == {"file": "precious"}
+
+
+def test_damage_is_not_inherited(node: Node) -> None:
+    """A blob that is damaged in the previous backup is copied from the node again, and reported."""
+    damage(node.backup()[1], "/f")
+    making, generation = node.backup()
+    assert (saved(generation, "/f"), making.replaced, making.lost) == (b"content", ["/f"], [])
+
+
+def test_intact_copy_survives_pruning(node: Node) -> None:
+    """If only the oldest backup has an intact copy, the new backup gets it before that one is pruned."""
+    node.backup()
+    damage(node.backup()[1], "/f")
+    damage(node.root, "/f")
+    making, generation = node.backup()
+    assert prune_backups(node.backups, 1, node.name) == 2
+    assert (saved(generation, "/f"), lost(making)) == (b"content", ["/f"])
+
+
+def test_intact_copy_of_a_deleted_file_survives_pruning(node: Node) -> None:
+    """A backup that is kept is repaired durably before the only intact copy is removed."""
+    node.backup()
+    kept = node.backup()[1]
+    damage(kept, "/f")
+    del node.contents["/f"]
+    node.backup()
+    with DiskCalls(node.backups) as calls:
+        prune_backups(node.backups, 2, node.name)
+    assert saved(kept, "/f") == b"content"
+    blob = BlobTree(Path(kept.name, BLOBS)).path(blob_id("/f"))
+    assert calls.of("fsync", "rename")[:3] == [
+        ("rename", str(blob)),
+        ("fsync", str(blob)),
+        ("fsync", str(blob.parent)),
+    ]
+
+
+def test_no_intact_copy(node: Node) -> None:
+    """Damaged content is reported by every backup, and is kept only under a name that no blob has."""
+    damage(node.root, "/f")
+    for _ in range(2):
+        making, generation = node.backup()
+        assert (lost(making), making.saved.count) == (["/f"], 0)
+        assert [(path.suffix, path.read_bytes()) for path in generation.glob("blobs/*/*")] == [
+            (".damaged", b"CONTENT")
+        ]
+
+
+@pytest.fixture
+def without_hard_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Behave as if the backups were on another disk."""
+
+    def refuse(*_arguments: object, **_options: object) -> None:
+        raise OSError(errno.EXDEV, os.strerror(errno.EXDEV))
+
+    monkeypatch.setattr(os, "link", refuse)
+
+
+@pytest.mark.usefixtures("without_hard_links")
+def test_damaged_while_copying(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The checksum covers the copy, not only its source."""
+    monkeypatch.setattr(shutil, "copy2", lambda _source, target, **_: target.write_bytes(b"CONTENT"))
+    assert lost(node.backup()[0]) == ["/f"]
+
+
+@pytest.mark.usefixtures("without_hard_links")
+def test_target_is_full(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A write error fails the backup. It is not mistaken for a lost blob."""
+    monkeypatch.setattr(shutil, "copy2", lambda *_, **__: Path("/dev/full").write_bytes(b"x"))
+    making = node.making()
+    with pytest.raises(OSError, match="No space"):
+        making.prefetch()
+    making.close()
+
+
+def test_unreadable_blob(node: Node) -> None:
+    """One blob that cannot be read does not stop the backup of the others."""
+    node.write("/g", b"other")
+    node.blob("/f").unlink()
+    node.blob("/f").mkdir()
+    making, generation = node.backup()
+    assert (lost(making), saved(generation, "/g")) == (["/f"], b"other")
+
+
+@pytest.mark.parametrize("numbered", [True, False])
+def test_clock_set_back(node: Node, numbered: bool) -> None:
+    """The last backup created is the newest, whatever its date."""
+    node.days = 100
+    future = [node.backup()[1] for _ in range(2)]
+    for each in () if numbered else future:
+        unnumber(each)
+    node.days = 0
+    new = node.backup()[1]
+    assert select_backup(node.backups, node.name) == new
+    assert prune_backups(node.backups, 2, node.name) == 1
+    assert set(node.backups.iterdir()) == {future[1], new}
+
+
+def test_clock_set_back_and_newest_is_unreadable(node: Node) -> None:
+    """If dates are out of order, any backup with an unreadable manifest may be the newest."""
+    for node.days in (100, 50, 0):
+        newest = node.backup()[1]
+    (newest / MANIFEST).write_text("{")
+    with pytest.raises(NoBackup, match=newest.name):
+        select_backup(node.backups, node.name)
+
+
+def test_order_after_a_rollback(node: Node) -> None:
+    """Unnumbered backups from an older version keep their place between numbered ones."""
+    created = [unnumber(node.backup()[1]), node.backup()[1], unnumber(node.backup()[1])]
+    assert select_backup(node.backups, node.name) == created[-1]
+    created.append(node.backup()[1])
+    assert list(history(node.backups, node.name)) == created
+
+
+def test_missing_parent(node: Node, tmp_path: Path) -> None:
+    """A target below a directory that does not exist is refused, because its disk is probably not mounted."""
+    node.backups = tmp_path / "usb" / "backups"
+    with pytest.raises(CommandFailed, match="usb does not exist"):
+        node.backup()
+    assert not (tmp_path / "usb").exists()
+
+
+def test_unmounted_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An empty mount point is refused if /etc/fstab lists it."""
+    monkeypatch.setattr(backup_module, "missing_mount", lambda paths: paths[0])
+    with pytest.raises(CommandFailed, match="is not mounted"):
+        node.backup()
+
+
+@pytest.mark.parametrize(("kind", "succeeds"), [("fuse.mergerfs", True), ("ext4", False), ("ext4", True)])
+def test_durable_before_published(node: Node, monkeypatch: pytest.MonkeyPatch, kind: str, succeeds: bool) -> None:
+    """Everything is synced before the backup gets its name, and that name before an older backup is removed."""
+    old = node.backup()[1].name
+    node.write("/g", b"new")
+    calls = DiskCalls(node.backups)
+    monkeypatch.setattr(syncfs, "file_system_type", lambda _: kind)
+    monkeypatch.setattr(FileSystemSync, "sync", lambda *_: calls.seen.append(DiskCall("syncfs", "")) or succeeds)
+    with calls:
+        new = node.backup()[1]
+        prune_backups(node.backups, 1, node.name)
+    seen = calls.of("rename", "fsync", "syncfs")
+    published = seen.index(("rename", new.name))
+    flush = seen[max(at for at in range(published) if seen[at].kind == "rename") + 1 : published]
+    if kind == "ext4" and succeeds:
+        assert flush == [("syncfs", ""), ("fsync", "unfinished")]
+    else:
+        assert set(flush) >= {
+            ("fsync", str("unfinished" / path.relative_to(new))) for path in (new, *new.rglob("*"))
+        }
+    assert seen[published + 1 :] == [("fsync", "."), ("rename", f"{old}.going"), ("fsync", ".")]
+
+
+def test_verify_intact(node: Node) -> None:
+    """Backups of this version and of older ones are verified, singly or together, without the node."""
+    old, new = unnumber(node.backup()[1]), node.backup()[1]
+    shutil.rmtree(node.root)
+    lines = [f"{each} is intact: the metadata of 1 file (7 B) and 1 blob (7 B).\n" for each in (old, new)]
+    for directory, expected in ((node.backups, "".join(lines)), (old, lines[0])):
+        result = verify(directory)
+        assert (result.exit_code, result.output) == (0, expected)
+
+
+def test_verify_names_every_file(node: Node) -> None:
+    """Damage is reported for each backup that has it, including backups that share a blob."""
+    node.write("/g", b"other")
+    node.write("/h", b"third")
+    old, new = node.backup()[1], node.backup()[1]
+    node.blob("/f").write_bytes(b"CONTENT")
+    damage(new, "/g")
+    BlobTree(new / BLOBS).path(blob_id("/h")).unlink()
+    result = verify(node.backups)
+    found = [(line.split()[0], line.split()[1], line.split()[-1]) for line in result.stderr.splitlines()[:-1]]
+    assert result.exit_code == 1
+    assert found == [
+        (f"{old}:", "damaged", "/f"),
+        (f"{new}:", "damaged", "/f"),
+        (f"{new}:", "damaged", "/g"),
+        (f"{new}:", "missing:", "/h"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("name", "before", "after"),
+    [
+        (METADATA, "alice", "alicf"),
+        (MANIFEST, STORE, "c" * 32),
+        (MANIFEST, "node-1", "node-3"),
+        (MANIFEST, "{", ""),
+        (IDENTITY, STORE, "c" * 32),
+        (IDENTITY, ROOT, "c" * 32),
+    ],
+)
+def test_verify_other_files(node: Node, name: str, before: str, after: str) -> None:
+    """Damage to the metadata, the manifest or the identity is detected."""
+    generation = node.backup()[1]
+    (generation / name).write_text((generation / name).read_text().replace(before, after))
+    result = verify(node.backups)
+    assert (result.exit_code, result.stdout) == (1, f"{generation} cannot be restored.\n")
+
+
+def test_verify_warns_of_future_dates(node: Node) -> None:
+    """A backup that is dated in the future is intact, but gets a warning."""
+    node.days = 100_000
+    generation = node.backup()[1]
+    result = verify(node.backups)
+    assert result.exit_code == 0
+    assert f"{generation} is dated in the future" in result.stderr
+
+
+def test_verify_nothing(tmp_path: Path) -> None:
+    """A directory without backups fails the verification, and --keep is refused."""
+    assert [verify(*each).exit_code for each in ([tmp_path], [tmp_path / "no"], [tmp_path, "--keep", "1"])] == [
+        1,
+        1,
+        2,
+    ]
