@@ -13,5 +13,7 @@ The PostgreSQL metadata store (``metadata_store.type: postgres``).
 - ``pool``, ``dsn``: the connection pool and the connection string
 - ``connection``: the connection type, and the adaptation of shared SQL to PostgreSQL
 - ``pooler_check``: detects a pooler, such as PgBouncer, that does not preserve sessions
+- ``standby``: handles a synchronous standby that is down
+- ``connect_failure``: decides whether a failure to connect is worth waiting out
 - ``errors``: classifies PostgreSQL errors
 """

@@ -77,6 +77,7 @@ class CommandExecutor:
         self._observer = observer
         self._failpoint = failpoint
         self._in_flight: set[Deferred[Any]] = set()
+        self._last_commit_was_in_doubt = False
 
     def submit(self, command: Command[Any]) -> Deferred[Any]:
         """
@@ -132,7 +133,7 @@ class CommandExecutor:
             command_id = self._token_bytes(COMMAND_ID_BYTES)
             attempt = pending.attempt = Attempt()
             try:
-                return await self._attempts.run_once(
+                applied = await self._attempts.run_once(
                     attempt,
                     pending.deadline,
                     apply_command,
@@ -145,7 +146,11 @@ class CommandExecutor:
                 break
             except Exception as error:
                 attempt_error = error
+            else:
+                self._last_commit_was_in_doubt = False
+                return applied
             if attempt.committing:
+                self._last_commit_was_in_doubt = True
                 # The COMMIT may have reached the server, so the outcome is unknown whatever the error says.
                 result = await self._look_up_outcome(pending.command, command_id, attempt.server_began)
                 if result is not None:
@@ -171,6 +176,7 @@ class CommandExecutor:
             seconds_left=self._attempts.seconds_left(pending.deadline),
             failpoint=self._failpoint,
             after_conflict=after_conflict,
+            after_doubt=self._last_commit_was_in_doubt,
         )
 
     async def _look_up_outcome(self, command: Command[Any], command_id: bytes, server_began: float) -> bytes | None:

@@ -4,7 +4,8 @@ Runs a single attempt to apply a command, and resolves the outcome of an attempt
 Each attempt has a unique ID, which its transaction records together with the result. If the connection breaks after
 the COMMIT was sent, another connection tries to insert a row with the same ID. There are three cases:
 
-- The row exists. The transaction committed, and the row holds the result.
+- The row exists. The transaction committed, and the row holds the result. The row is rewritten and committed
+  again, which proves that any synchronous standby has the earlier commit too.
 - The insert succeeds. The transaction did not commit and never can, because its own row would be a duplicate.
 - The insert blocks because the transaction is still running. The lookup is retried until one of the other cases
   applies.
@@ -27,6 +28,7 @@ from callfs.errors import CallFSError
 from callfs.metadata.commands import Command
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.pool import Attempt
+from callfs.metadata.postgres.standby import check_standby, commit
 from callfs.metadata.postgres.statements import Statement, execute_statements
 from callfs.metadata.postgres.transaction import Lock, NeedsTreeLock, decide, initial_lock
 from callfs.runtime.failpoints import Failpoint
@@ -34,9 +36,9 @@ from callfs.runtime.failpoints import Failpoint
 COMMAND_ID_BYTES = 16
 
 _RECORD_RESULT = "INSERT INTO callfs_applied_commands (id, result) VALUES (%s, %s)"
-_FENCE_ATTEMPT = "INSERT INTO callfs_applied_commands (id) VALUES (%s) ON CONFLICT (id) DO NOTHING"
 _SERVER_SECONDS = "extract(epoch FROM now())::float8"
-_RESULT = "SELECT result, extract(epoch FROM now())::float8 FROM callfs_applied_commands WHERE id = %s"
+_FENCE_ATTEMPT = """INSERT INTO callfs_applied_commands AS applied (id) VALUES (%s)
+    ON CONFLICT (id) DO UPDATE SET result = applied.result RETURNING result, extract(epoch FROM now())::float8"""
 _DELETE_EXPIRED = """DELETE FROM callfs_applied_commands WHERE id IN (
     SELECT id FROM callfs_applied_commands WHERE at < now() - interval '1 hour' ORDER BY at LIMIT %s)"""
 _NAMESPACE_LOCK_CLASS = 0x43414C46
@@ -58,6 +60,8 @@ class CommandAttempt(msgspec.Struct, frozen=True):
     :param seconds_left: the timeout for each statement.
     :param failpoint: called at the named steps of the commit.
     :param after_conflict: whether an earlier attempt hit a write conflict.
+    :param after_doubt: whether the latest commit was in doubt. If it is still waiting for a standby, this attempt
+        is rejected, because it would leave another session waiting.
     """
 
     command: Command[Any]
@@ -66,6 +70,7 @@ class CommandAttempt(msgspec.Struct, frozen=True):
     seconds_left: float
     failpoint: Failpoint
     after_conflict: bool = False
+    after_doubt: bool = False
 
 
 def apply_command(connection: Connection, attempt: Attempt, params: CommandAttempt) -> Any:
@@ -76,6 +81,8 @@ def apply_command(connection: Connection, attempt: Attempt, params: CommandAttem
     :raises callfs.errors.CallFSError: the command was rejected, and nothing was written.
     :raises psycopg.Error: a database error. Nothing was written unless ``attempt.committing`` is set.
     """
+    if params.after_doubt:
+        check_standby(connection)
     try:
         return _apply(connection, attempt, params, initial_lock(params.command))
     except NeedsTreeLock:
@@ -97,7 +104,7 @@ def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, loc
     execute_statements(connection, (*change.statements, record_result))
     attempt.begin_commit()
     params.failpoint("metadata.before_commit")
-    connection.execute("COMMIT")
+    commit(connection)
     params.failpoint("metadata.after_commit")
     return change.result
 
@@ -132,10 +139,9 @@ def resolve_outcome(connection: Connection, command_id: bytes, server_began: flo
     :return: the encoded result, or ``None`` if the attempt was not applied and never will be.
     :raises OutcomeExpired: the server may have deleted the record of the outcome.
     """
-    connection.execute(_FENCE_ATTEMPT, (command_id,))
-    row = connection.execute(_RESULT, (command_id,)).fetchone()
-    if row is None:
-        raise OutcomeExpired
+    connection.execute("BEGIN")
+    (row,) = connection.execute(_FENCE_ATTEMPT, (command_id,)).fetchall()
+    commit(connection)
     result: bytes | None = row[0]
     if result is None and row[1] - server_began >= _MAX_OUTCOME_AGE_SECONDS:
         raise OutcomeExpired

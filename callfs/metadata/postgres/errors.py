@@ -27,28 +27,16 @@ _ENVIRONMENT = ("08", "53", "54", "55", "57", "58", "28", "3D", "42501", "25")
 """SQLSTATE prefixes for errors caused by the server's state or configuration rather than by our statements."""
 
 
-_PERMANENT_MESSAGES = ("FATAL", "SSL", "invalid")
-_TRANSIENT_MESSAGES = (
-    "starting up",
-    "system is not yet accepting connections",
-    "system is not accepting connections",
-    "shutting down",
-    "recovery mode",
-    "too many clients",
-    "too many connections",
-    "connection slots",
-    "terminating connection",
-    "authentication due to timeout",
-)
-"""Messages from a server that is starting, recovering from a crash, stopping or overloaded."""
-
-
 class NotPrimary(psycopg.OperationalError):
     """The server is a standby, so its data may be stale."""
 
 
 class ConcurrentUpdate(Exception):
     """Another command changed the state that the decision was based on, so the decision must be repeated."""
+
+
+class UnconfirmedCommit(Exception):
+    """A transaction committed on the primary, but its synchronous standby may not have it."""
 
 
 class Cancelled(Exception):
@@ -63,18 +51,6 @@ def lost_connection(error: BaseException) -> bool:
     if error.sqlstate is not None:
         return error.sqlstate in _SESSION_TERMINATED or error.sqlstate.startswith("08")
     return isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
-
-
-def is_transient_connect_failure(reason: str) -> bool:
-    """
-    Return whether a failed connection attempt may succeed later without operator action.
-
-    libpq does not keep the SQLSTATE of a failed connection, so this inspects the message. FATAL means that the
-    server rejects this database, user or password, unless the server is starting, stopping or overloaded.
-    """
-    if any(fragment in reason for fragment in _TRANSIENT_MESSAGES):
-        return True
-    return not any(fragment in reason for fragment in _PERMANENT_MESSAGES)
 
 
 def is_write_conflict(error: BaseException) -> bool:

@@ -21,13 +21,13 @@ from psycopg.adapt import Loader
 from psycopg.pq import Format, TransactionStatus
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
-from twisted.python.threadpool import ThreadPool
 
+from callfs.metadata.postgres.connect_failure import may_connect_later
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString
 from callfs.metadata.postgres.errors import Cancelled, NotPrimary, is_read_only_server
 from callfs.runtime.deferreds import shielded
-from callfs.runtime.threads import ThreadRunner
+from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 
 T = TypeVar("T")
 
@@ -196,7 +196,7 @@ class ConnectionPool:
         self._dsn = dsn
         self._clock = clock
         self._op_timeout_seconds = op_timeout_seconds
-        self._threads = ThreadPool(0, size, "callfs-postgres")
+        self._threads = ResilientThreadPool(size, "callfs-postgres")
         self._runner = ThreadRunner(reactor, self._threads, _LINGER_SECONDS)
         self._local = _ThreadConnection()
         self._open: set[Connection] = set()
@@ -217,6 +217,12 @@ class ConnectionPool:
         done = self._runner.run(self._run, attempt, work, *args)
         self._in_flight.add(done)
         return shielded(done.addBoth(self._on_finished, done))
+
+    async def is_transient(self, error: psycopg.Error) -> bool:
+        """Return whether a connection that failed with ``error`` may succeed later without operator action."""
+        if error.sqlstate is not None or isinstance(error, NotPrimary | psycopg.errors.ConnectionTimeout):
+            return True
+        return await shielded(self._runner.run(may_connect_later, self._dsn.reveal, self._op_timeout_seconds))
 
     def replace_idle(self) -> None:
         """Mark all idle connections for replacement, because another connection has just stopped responding."""

@@ -16,6 +16,7 @@ from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import ReplicationBacklog, StoreStatistics
 from callfs.metadata.postgres import lookup, tree
 from callfs.metadata.postgres.connection import Connection, adapt_sql
+from callfs.metadata.postgres.standby import check_standby
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     ERASURE_KIND,
@@ -69,11 +70,12 @@ def probe(connection: Connection) -> None:
     """
     Check that the store is reachable and writable.
 
-    :raises callfs.errors.MetadataUnavailable: the store is read-only.
+    :raises callfs.errors.MetadataUnavailable: the store is read-only or is waiting for a standby.
     """
     rows = connection.execute("SELECT id, current_setting('transaction_read_only') FROM callfs_store").fetchall()
     if rows[0][1] != "off":
         raise MetadataUnavailable("the metadata store is currently read-only")
+    check_standby(connection)
 
 
 def list_children(connection: Connection, directory_id: str, after_name: str, limit: int) -> Sequence[Inode]:

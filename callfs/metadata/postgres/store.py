@@ -22,7 +22,7 @@ from callfs.metadata.postgres.apply import CommandExecutor
 from callfs.metadata.postgres.commit import prune_applied
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString
-from callfs.metadata.postgres.errors import error_text, is_transient_connect_failure, lost_connection
+from callfs.metadata.postgres.errors import error_text, lost_connection
 from callfs.metadata.postgres.export import Export
 from callfs.metadata.postgres.migrations import Opened, migrations, prepare
 from callfs.metadata.postgres.pool import Attempt, ConnectionPool
@@ -176,7 +176,7 @@ class PostgresStore(StoreReads):
             except psycopg.Error as error:
                 dsn.check_reason(error_text(error))
                 reason = dsn.redacted(error_text(error)).strip()
-                if not (lost_connection(error) and is_transient_connect_failure(reason)):
+                if not (lost_connection(error) and await pool.is_transient(error)):
                     raise StoreUnusable(f"can't use the PostgreSQL database: {reason}") from None
                 if not await attempts.wait_before_retry(delay, deadline):
                     raise MetadataUnavailable(f"can't reach the PostgreSQL database: {reason}") from None
@@ -204,9 +204,9 @@ class PostgresStore(StoreReads):
 
     def check(self) -> Deferred[None]:
         """
-        Check that the server responds and is writable.
+        Check that the server responds, is writable and is not waiting for a synchronous standby.
 
-        :raises callfs.errors.MetadataUnavailable: the server is unreachable or read-only.
+        :raises callfs.errors.MetadataUnavailable: the server is unreachable or cannot commit.
         """
         return self._threaded(queries.probe)
 
