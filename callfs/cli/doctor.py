@@ -32,6 +32,8 @@ from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance
+from callfs.runtime.copy_on_write import has_copy_on_write
+from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.telemetry.metrics import Metrics
 
 _MIN_OPEN_FILES = 4096
@@ -60,9 +62,9 @@ def doctor() -> None:
     """
     Check the configuration and everything that it refers to, and suggest fixes.
 
-    Checks directories, free space, certificates, the open file limit, the metadata store, S3, the local daemon, and
-    the other nodes and their clocks. The command changes nothing and can run while the daemon is running. Run it as
-    the daemon's user, so that it checks that user's permissions.
+    Checks directories, free space and quotas, certificates, the open file limit, the metadata store, S3, the local
+    daemon, and the other nodes and their clocks. The command changes nothing and can run while the daemon is
+    running. Run it as the daemon's user, so that it checks that user's permissions and quotas.
 
     Exit status: 0 if all checks pass, 1 if problems were found, 2 on a usage or configuration error.
     """
@@ -78,7 +80,14 @@ def doctor() -> None:
             problems += bool(each.problem)
 
     show(_to_findings("configuration", loaded.warnings))
-    show([*check_directories(config), *check_certificates(config), check_open_files(config)])
+    show(
+        [
+            *check_directories(config),
+            *check_copy_on_write(config),
+            *check_certificates(config),
+            check_open_files(config),
+        ]
+    )
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         nodes: list[Instance] = []
@@ -117,11 +126,29 @@ def check_directories(config: Config) -> Iterator[Finding]:
             )
         elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
             yield Finding(subject, "the current user cannot write to it; it must be owned by the daemon's user")
+        elif (state := disk_state(directory)) is DiskState.FULL:
+            yield Finding(subject, f"a test write failed with {describe_free_space(directory)}; free up space")
+        elif state is not DiskState.WRITABLE:
+            yield Finding(subject, f"a test write failed because the disk is {state.value}; check the kernel log")
         else:
             free = shutil.disk_usage(directory).free
             needed = config.server.min_free_bytes
             problem = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}; free up space"
             yield Finding(subject, problem if free < needed * 2 else "")
+
+
+def check_copy_on_write(config: Config) -> Iterator[Finding]:
+    """Check that no database directory has copy-on-write, which makes a full btrfs disk crash the daemon."""
+    if (path := config.metadata_path) is None:
+        return
+    top = path if config.raft_metadata else path.resolve().parent
+    databases = top.glob("**/*.sqlite3") if config.raft_metadata else ()
+    for directory in sorted(filter(has_copy_on_write, {top, *(each.parent for each in databases)})):
+        yield Finding(
+            f"database directory {directory}",
+            "it has copy-on-write enabled on btrfs, so a full disk or quota crashes the daemon; stop the daemon, "
+            f"run chattr +C {directory}, and start it again",
+        )
 
 
 def check_certificates(config: Config) -> Iterator[Finding]:

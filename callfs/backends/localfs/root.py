@@ -13,6 +13,7 @@ from typing import NoReturn
 from callfs.backends.localfs.identity import VERSION, Identity, UnreadableIdentity, format_identity, parse_identity
 from callfs.errors import StartupError
 from callfs.ids import new_store_id
+from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
 from callfs.runtime.durable_files import make_directory, replace_durably, sync_directory
 
@@ -113,6 +114,8 @@ class DataDirectory:
     def _create(self) -> None:
         path = str(self.path)
         if make_directory(path):
+            # Do not inherit the setting of a database's directory, which turns off btrfs checksums.
+            set_copy_on_write(self.path, True)
             sync_directory(os.path.dirname(os.path.abspath(path)))
         if not os.path.isdir(path):
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)

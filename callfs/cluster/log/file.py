@@ -29,6 +29,7 @@ from callfs.raft.durability import UNLIMITED
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.raft.messages import Entry
 from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write
+from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import make_directories, sync_path
 from callfs.runtime.sqlite_space import checkpoint_if_possible
 from callfs.runtime.sqlite_wal import first_lost_frame
@@ -203,6 +204,7 @@ class LogFile:
     def _prepare_directory(self) -> None:
         directory = self.path.absolute().parent
         make_directories(directory)
+        set_copy_on_write(directory, False)
         descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         os.close(descriptor)
         sync_path(directory)

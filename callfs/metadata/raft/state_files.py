@@ -23,6 +23,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import is_damaged, is_environmental
 from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.raft.membership import NO_MEMBERSHIP, Membership
+from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import make_directories, sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 
@@ -119,6 +120,7 @@ class StateDirectory:
         :raises OSError: the disk failed or is full.
         """
         make_directories(self.directory)
+        set_copy_on_write(self.directory, False)
         try:
             self._lock.acquire()
             name = self._current()

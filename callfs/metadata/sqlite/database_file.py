@@ -17,6 +17,7 @@ from callfs.metadata.sqlite.queries import unfinished_import
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
 from callfs.metadata.sqlite.statements import ADD_TOP
 from callfs.metadata.sqlite.upgrade import FORMAT_1, upgrade
+from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import sync_path
 from callfs.runtime.sqlite_wal import commits_in_log, first_lost_frame
 
@@ -143,6 +144,8 @@ class DatabaseFile:
             raise StoreUnusable(f"the database directory {directory} doesn't exist; create it")
         if os.statvfs(directory).f_flag & os.ST_RDONLY:
             self.is_unwritable = self.read_only = True
+        if not self.read_only and not os.path.exists(self.path):
+            set_copy_on_write(directory, False)
         try:
             flags = (os.O_RDONLY if self.read_only else os.O_RDWR | os.O_CREAT) | os.O_CLOEXEC
             descriptor = os.open(self.path, flags, 0o600)
