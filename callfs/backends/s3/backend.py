@@ -329,8 +329,7 @@ class S3Backend:
         removed = 0
         for prefix in (self._keys.blobs, self._keys.quarantine):
             for upload in await self._multipart.list_stale(prefix, before_at):
-                if upload.key not in own:
-                    await self._multipart.abort(upload.key, upload.upload_id)
+                if upload.key not in own and await self._multipart.abort(upload.key, upload.upload_id):
                     removed += 1
         return removed
 

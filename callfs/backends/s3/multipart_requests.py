@@ -94,8 +94,8 @@ class S3Multipart:
             if not await self._exists(key, size):
                 raise
 
-    async def abort(self, key: str, upload_id: str) -> None:
-        """Abort an upload. Never fails."""
+    async def abort(self, key: str, upload_id: str) -> bool:
+        """Abort an upload, and return whether it is gone. A failure is logged instead of raised."""
         request = S3Request(
             operation="AbortMultipartUpload", method="DELETE", key=key, query=[("uploadId", upload_id)]
         )
@@ -103,13 +103,15 @@ class S3Multipart:
             await self._client.request(request, self._client.read_policy, check_empty)
         except S3Fault as error:
             if _is_no_such_upload(error):
-                return
+                return True
             self._log.warn(
                 "could not abort the upload of {object}; its parts stay until the sweep removes them: {fault}",
                 event="s3_parts_left",
                 object=key,
                 fault=str(error),
             )
+            return False
+        return True
 
     async def copy(self, source: str, target: str, size: int, limits: CopyLimits) -> None:
         """Copy an object of any size in parts: server-side if supported, and through this node otherwise."""

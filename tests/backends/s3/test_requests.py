@@ -13,7 +13,7 @@ from twisted.trial.unittest import TestCase
 from callfs.backends.s3.settings import S3Keys
 from tests.backends.s3.support import FaultyServer, names_nothing, unread_bytes, unsent_bytes
 from tests.contract.backends import MIB, content, get, listed, new_id, put
-from tests.support.faulty_s3 import Held
+from tests.support.faulty_s3 import Held, reply
 from tests.support.signatures import is_signed
 
 PART = 8 * MIB
@@ -236,6 +236,17 @@ class StaleTests(FaultyServer, TestCase):
         backend.staged_elsewhere = lambda: succeed(other.staged)
         assert await backend.remove_stale_staged(1 << 60) == 0
         assert (await staged.commit()).size == 17 * MIB
+
+    async def test_failed_abort(self) -> None:
+        """An upload that could not be aborted is not counted as removed."""
+        await self.begin()
+        backend = self.backend()
+        self.server.client().create_multipart_upload(
+            Bucket=self.server.bucket, Key=S3Keys(self.prefix).blob(new_id())
+        )
+        self.faulty.on("DELETE .*uploadId", reply(403, "AccessDenied"))
+        assert await backend.remove_stale_staged(1 << 60) == 0
+        assert await backend.remove_stale_staged(1 << 60) == 1
 
     async def test_written_to_lately(self) -> None:
         """What counts is when an upload got its last part, not when it was begun."""
