@@ -11,9 +11,10 @@ import fcntl
 import select
 import socket
 import termios
-import threading
 import time
 from collections.abc import Callable
+
+from callfs.runtime.threads import start_thread
 
 MAX_MESSAGE_BYTES = 128 * 1024
 """The maximum size of one write. The default send buffer of Linux holds a message of this size."""
@@ -22,6 +23,8 @@ _BUFFER_BYTES = 1024 * 1024
 """The requested capacity of the socket. The kernel caps it at ``net.core.wmem_max``."""
 
 _RETRY_SECONDS = 0.005
+_MAX_CLOSE_SECONDS = 10.0
+"""The maximum time that a slow reader can delay a shutdown."""
 
 
 class LogRelay:
@@ -34,22 +37,37 @@ class LogRelay:
     :ivar sink: the socket that workers use as their standard output.
     :param offer: writes or buffers lines, and returns false if the backlog is full.
     :param flush: tries to write the backlog, and returns whether it is empty.
+    :param written: returns the number of bytes that the output has accepted so far.
     """
 
-    def __init__(self, offer: Callable[[bytes], bool], flush: Callable[[], bool]) -> None:
+    def __init__(
+        self, offer: Callable[[bytes], bool], flush: Callable[[], bool], written: Callable[[], int]
+    ) -> None:
+        self._written = written
         self._offer = offer
         self._flush = flush
         self._source, self.sink = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.sink.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
         self._closing = False
-        self._thread = threading.Thread(target=self._forward, name="callfs-log-relay", daemon=True)
-        self._thread.start()
+        self._thread = start_thread("callfs-log-relay", self._forward)
 
-    def close(self, timeout_seconds: float) -> None:
-        """Stop accepting lines, and block until the pending ones are written or the timeout expires."""
+    def close(self, timeout_seconds: float) -> bool:
+        """
+        Stop accepting lines, and block until the pending ones are written.
+
+        :param timeout_seconds: how long to wait for an output that accepts nothing.
+        :return: whether all lines were written.
+        """
         self._closing = True
         self.sink.shutdown(socket.SHUT_WR)
-        self._thread.join(timeout_seconds)
+        deadline = time.monotonic() + _MAX_CLOSE_SECONDS
+        while True:
+            written = self._written()
+            self._thread.join(timeout_seconds)
+            if not self._thread.is_alive():
+                return True
+            if self._written() == written or time.monotonic() >= deadline:
+                return False
 
     def _forward(self) -> None:
         readable = select.poll()

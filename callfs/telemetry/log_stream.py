@@ -19,6 +19,7 @@ from callfs.telemetry.log import LogObserver, timestamp
 from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES, LogRelay
 
 _STDOUT = 1
+_STDERR = 2
 _MAX_BATCH_BYTES = select.PIPE_BUF - 256
 """Maximum size of a batch of lines. A pipe accepts it atomically, even with a lost-events notice prepended."""
 _RELAY_BACKLOG_BYTES = 1024 * 1024
@@ -45,6 +46,7 @@ class LogStream:
         self._lines: deque[bytes] = deque()
         self._backlog = bytearray()
         self._max_backlog_bytes = 0
+        self._written_bytes = 0
         self._lost = 0
         self._reported = 0
 
@@ -55,7 +57,7 @@ class LogStream:
     def start_relay(self) -> LogRelay:
         """Start forwarding the lines of workers to this output."""
         self._max_backlog_bytes = 2 * _RELAY_BACKLOG_BYTES
-        return LogRelay(self._offer, self._flush)
+        return LogRelay(self._offer, self._flush, lambda: self._written_bytes)
 
     def _offer(self, data: bytes) -> bool:
         with self._lock:
@@ -111,6 +113,7 @@ class LogStream:
             except OSError:
                 return False
             del self._backlog[:written]
+            self._written_bytes += written
         return True
 
 
@@ -140,8 +143,18 @@ def observer_on(fd: int) -> LogObserver:
     return observer
 
 
-def _lost_events_notice(lost: int) -> bytes:
-    """Return the lost-events notice. It is JSON in either log format, so every line of a JSON log is an object."""
+def report_unwritten_lines() -> None:
+    """Report on standard error, without blocking, that the process is exiting with log lines still pending."""
+    if sys.stderr is not None:
+        LogStream(_STDERR).write(_lost_events_notice(None).decode())
+
+
+def _lost_events_notice(lost: int | None) -> bytes:
+    """
+    Return the lost-events notice. It is JSON in either log format, so every line of a JSON log is an object.
+
+    :param lost: the number of events, or ``None`` if it is unknown.
+    """
     event = {
         "time": timestamp(time.time()),
         "level": "warn",

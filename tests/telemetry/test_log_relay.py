@@ -14,7 +14,7 @@ from fcntl import F_SETPIPE_SZ, fcntl
 import pytest
 
 from callfs.telemetry.log_relay import MAX_MESSAGE_BYTES
-from callfs.telemetry.log_stream import LogStream, observer_on
+from callfs.telemetry.log_stream import LogStream, observer_on, report_unwritten_lines
 from tests.support.forking import begin
 from tests.support.waiting import eventually
 
@@ -133,3 +133,28 @@ def test_close_writes_pending_lines(output):
 def test_a_regular_file_needs_no_relay(tmp_path):
     with (tmp_path / "log").open("ab") as log:
         assert observer_on(log.fileno()).start_relay is None
+
+
+def test_close_waits_while_the_reader_makes_progress(output, monkeypatch):
+    line = "x" * LONG * 10 + "\n"
+    LogStream(output.sink).write(line)
+    join = output.relay._thread.join
+
+    def read_during_the_wait(_timeout):
+        before = output.stream._written_bytes
+        output.received += os.read(output.reader, 1 << 16)
+        eventually(lambda: output.stream._written_bytes > before or before == len(line))
+        if output.stream._written_bytes == len(line):
+            join(10)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(output.relay._thread, "join", read_during_the_wait)
+        assert output.relay.close(0)
+    assert output.read() == line.encode()
+
+
+def test_close_reports_lines_that_a_stalled_reader_never_got(output, capfd):
+    LogStream(output.sink).write("x" * LONG * 10 + "\n")
+    assert not output.relay.close(0.01)
+    report_unwritten_lines()
+    assert json.loads(capfd.readouterr().err)["event"] == "log_events_lost"
