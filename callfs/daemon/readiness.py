@@ -1,4 +1,4 @@
-"""Readiness checks for ``/health/ready``."""
+"""Readiness checks for ``/health/ready`` and the ``callfs_ready`` metric."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThreadPool
+from twisted.logger import Logger
 
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import RootUnusable
@@ -16,12 +17,18 @@ from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, StartupError
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.runtime.deferreds import returns_deferred, with_timeout
+from callfs.runtime.periodic_job import PeriodicJob
 
 if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership
 
 BUCKET_CACHE_SECONDS = 5.0
 """How long the result of an S3 check is cached. Several load balancers may each poll every second or two."""
+_MONITOR_SECONDS = 5.0
+_MONITOR_BUCKET_SECONDS = 60.0
+"""The interval between the S3 checks that are made only for the metric."""
+
+_log = Logger()
 
 
 class ReadinessChecks:
@@ -40,6 +47,24 @@ class ReadinessChecks:
         self._waiters: list[Deferred[Mapping[str, Mapping[str, Any]]]] = []
         self._bucket_state: Mapping[str, Any] | None = None
         self._bucket_checked_at = 0.0
+        self._monitor = PeriodicJob(
+            "readiness",
+            lambda: self._check_all(in_background=True),
+            interval_seconds=_MONITOR_SECONDS,
+            clock=reactor,
+            metrics=node.metrics,
+            on_failure=lambda _: _log.failure("the readiness check failed", event="readiness_check_failed"),
+        )
+
+    def start_monitoring(self) -> None:
+        """Keep the ``callfs_ready`` metric up to date, even if nobody requests ``/health/ready``."""
+        self._bucket_checked_at = self._reactor.seconds()
+        self._monitor.start()
+
+    def stop_monitoring(self) -> None:
+        """Report the node as not ready from now on. An in-flight check is not awaited."""
+        self._monitor.stop()
+        self._node.metrics.ready(False)
 
     def parts(self) -> Deferred[Mapping[str, Mapping[str, Any]]]:
         """
@@ -61,20 +86,22 @@ class ReadinessChecks:
                 each.callback(outcome)
 
     @returns_deferred
-    async def _check_all(self) -> Mapping[str, Mapping[str, Any]]:
+    async def _check_all(self, in_background: bool = False) -> Mapping[str, Mapping[str, Any]]:
         ready = self._node.site.ready
         metadata: dict[str, Any] = {"ok": ready, "type": self._config.metadata_store.type}
         locks: dict[str, Any] = {"ok": ready, "type": self._config.dlm.type}
         backends: dict[str, Any] = {"ok": ready}
         if ready:
             # Run the checks concurrently: each may take its full timeout, and the caller will not wait for the sum.
-            pending = (self._store_state(), self._locks_state(), self._backends_state())
+            pending = (self._store_state(), self._locks_state(), self._backends_state(in_background))
             states = await gatherResults([Deferred.fromCoroutine(each) for each in pending], consumeErrors=True)
             for part, state in zip((metadata, locks, backends), states, strict=True):
                 part |= state
         parts = {"metadata": metadata, "locks": locks, "backends": backends}
         if self._node.membership is not None:
             parts["raft"] = _raft_state(self._node.membership)
+        if self._monitor.is_running:
+            self._node.metrics.ready(all(part["ok"] for part in parts.values()))
         return parts
 
     async def _store_state(self) -> Mapping[str, Any]:
@@ -83,12 +110,12 @@ class ReadinessChecks:
     async def _locks_state(self) -> Mapping[str, Any]:
         return await _run_check(self._node.locks.service.check())
 
-    async def _backends_state(self) -> Mapping[str, Any]:
+    async def _backends_state(self, in_background: bool) -> Mapping[str, Any]:
         states: dict[str, Any] = {}
         if self._node.disk is not None:
             states[LOCAL_BACKEND] = await self._disk_state(self._node.disk)
         if self._node.bucket is not None:
-            states[S3_BACKEND] = await self._s3_state(self._node.bucket)
+            states[S3_BACKEND] = await self._s3_state(self._node.bucket, in_background)
         # A backend that only stores replicas is not required: replications stay queued until it recovers.
         needed = {LOCAL_BACKEND, self._config.backend.default_backend}
         unavailable = [name for name, state in states.items() if not state["ok"]]
@@ -107,15 +134,17 @@ class ReadinessChecks:
         )
         return {**state, "writable": False, "message": problem} if problem else state
 
-    async def _s3_state(self, bucket: SharedBucket) -> Mapping[str, Any]:
+    async def _s3_state(self, bucket: SharedBucket, in_background: bool) -> Mapping[str, Any]:
         """Check S3, or return a recent cached result, because S3 charges for each request."""
         if not bucket.gate.is_open:
             return {
                 "ok": False,
                 "message": "S3 has not responded since this node started, so content in S3 is unavailable",
             }
-        now_seconds = self._reactor.seconds()
-        if self._bucket_state is None or now_seconds >= self._bucket_checked_at + BUCKET_CACHE_SECONDS:
+        age_seconds = self._reactor.seconds() - self._bucket_checked_at
+        if in_background and age_seconds < _MONITOR_BUCKET_SECONDS:
+            return self._bucket_state or {"ok": True}  # S3 has responded, or the gate would not be open
+        if self._bucket_state is None or age_seconds >= BUCKET_CACHE_SECONDS:
             self._bucket_state = await _run_check(bucket.bucket.check())
             self._bucket_checked_at = self._reactor.seconds()
         return self._bucket_state

@@ -187,6 +187,7 @@ class NodeService(Service):
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True
+            self._checks.start_monitoring()
             self._supervisor.ready()
             if self._node.bucket is None or self._node.bucket.gate.is_open:
                 self._report_ready()
@@ -382,7 +383,7 @@ class NodeService(Service):
             await starting
         if self._awaiting_bucket is not None:
             await self._awaiting_bucket
-        node.metrics.ready(False)
+        self._checks.stop_monitoring()
         await gatherResults([maybeDeferred(port.stopListening) for port in self._ports])
         await shutdown.run(self._heartbeat)
         if self._http_3_port is not None:

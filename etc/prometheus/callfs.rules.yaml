@@ -4,13 +4,24 @@
 groups:
   - name: callfs
     rules:
+      - alert: CallFSDown
+        # A target is a node if its job's name contains "callfs", or if it was one within the last week.
+        expr: >-
+          up{job=~".*callfs.*"} == 0
+          or (up == 0 and on (job, instance) last_over_time(callfs_ready[7d]))
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is down or can't be scraped"
+          description: "Check that its machine is reachable, then run systemctl status callfs there."
+
       - alert: CallFSNotReady
         expr: callfs_ready == 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "Run systemctl status callfs to see what it is waiting for, and callfs doctor to diagnose it."
+          description: "Request /health/ready to see which component is unavailable, and callfs doctor to diagnose it."
 
       - alert: CallFSServerErrors
         expr: sum by (instance) (rate(callfs_http_requests_total{status_code=~"5.."}[5m])) > 0.1

@@ -14,7 +14,7 @@ import callfs
 from tests.support.published_names import Source
 
 ETC = Path(callfs.__file__).parents[1] / "etc"
-FROM_PROMETHEUS = {"instance", "le"}
+FROM_PROMETHEUS = {"instance", "job", "le"}
 MADE_WITH_A_NAME = re.compile(r'metric="(callfs_\w+)"')
 """Metrics that are declared in a table, where the source's reader doesn't look."""
 
@@ -48,3 +48,15 @@ def test_questions(exported: dict[str, list[str]]) -> None:
         labels = {label.strip() for group in grouped for label in group.split(",")}
         labels |= set(re.findall(r"(\w+)=~?\"", expression))
         assert labels <= known, expression
+
+
+def test_dead_node() -> None:
+    """A dead node exports nothing, so one alert must rely on Prometheus's own ``up`` series."""
+    assert any(re.search(r"\bup\b\S* == 0", expression) for expression in expressions())
+
+
+def test_journal_rate_limit() -> None:
+    """The unit raises journald's rate limit instead of setting it to 0, which means the default in systemd 252."""
+    unit = (ETC / "systemd" / "callfs.service").read_text()
+    limits = dict(re.findall(r"^LogRateLimit(\w+)=(\d+)", unit, re.MULTILINE))
+    assert int(limits["Burst"]) / int(limits["IntervalSec"]) >= 1_000_000
