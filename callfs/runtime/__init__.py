@@ -17,7 +17,9 @@ Low-level building blocks that the rest of CallFS runs on.
 ``disk_space.py``         Detects full disks and keeps an emergency reserve
 ``sqlite_space.py``       Diagnoses transient SQLite write failures
 ``written_file.py``       Tracks which file the current request is writing
-``mounts.py``             Detects disks that should be mounted but are not
+``mounts.py``             Reads the mount table and detects unmounted disks
+``copy_on_write.py``      Controls copy-on-write for directories on btrfs
+``shared_memory.py``      Memory that the processes of a node share
 ``file_owner.py``         Preserves file ownership when running as root
 ``sqlite_wal.py``         Detects lost commits in SQLite's write-ahead log
 ``failpoints.py``         Named steps at which tests can inject failures

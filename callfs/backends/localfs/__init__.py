@@ -6,6 +6,7 @@ The backend that stores blobs on the local disk.
 ``upload.py``           Staged blobs: buffering of writes on the reactor thread
 ``staged_file.py``      The blocking file operations of a staged blob
 ``commits.py``          Group commit of staged files
+``reservations.py``     Counts the space that the node's processes have reserved
 ``syncfs.py``           Flushes many files with one ``syncfs`` call
 ``partial_uploads.py``  Storage for resumable uploads
 ``partial_file.py``     The data file and log of one resumable upload

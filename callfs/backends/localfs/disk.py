@@ -9,6 +9,7 @@ from pathlib import Path
 
 from twisted.logger import Logger
 
+from callfs.backends.localfs.reservations import ReservationTable
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
 
@@ -27,7 +28,7 @@ class FreeSpace:
     Thread-safe accounting of the free space on a file system.
 
     *Reserved* bytes are bytes that in-flight uploads may still write and that the file system does not yet count as
-    used. Reservations prevent two uploads from relying on the same free space.
+    used. Reservations prevent two uploads from relying on the same free space, even in different processes.
 
     :param directory: any directory on the file system.
     :param min_free_bytes: the space that is kept free for the operator and the metadata.
@@ -39,14 +40,21 @@ class FreeSpace:
         self.min_free_bytes = min_free_bytes
         self.refused = False
         self._lock = threading.Lock()
-        self._reserved = 0
+        self._table = ReservationTable()
         self._last_available_bytes = 0
+
+    def share(self, table: ReservationTable) -> None:
+        """Count reservations together with the node's other processes. Call this before serving uploads."""
+        with self._lock:
+            table.reserve(self._table.held_since(self._table.mark()))
+            self._table = table
 
     def has_ample_space(self, wanted_bytes: int) -> bool:
         """
         Return whether ``wanted_bytes`` fit with a wide margin. Uses the last measurement, without a system call.
         """
-        return self._last_available_bytes - self._reserved - wanted_bytes > _AMPLE_MARGIN_BYTES
+        reserved = self._table.held_since(self._table.mark())
+        return self._last_available_bytes - reserved - wanted_bytes > _AMPLE_MARGIN_BYTES
 
     def reserve(self, wanted_bytes: int) -> None:
         """
@@ -54,17 +62,24 @@ class FreeSpace:
 
         :raises callfs.errors.InsufficientStorage: the reservation would leave less than ``min_free_bytes``.
         """
+        # Space that is released during the measurement may have been written too late to show up in it.
+        table = self._table
+        mark = table.mark()
         status = os.statvfs(self.directory)
+        available = self._last_available_bytes = status.f_bavail * status.f_frsize - self.min_free_bytes
         with self._lock:
-            self._last_available_bytes = status.f_bavail * status.f_frsize - self.min_free_bytes
-            if self._last_available_bytes - self._reserved < wanted_bytes:
+            if table.held_since(mark) + wanted_bytes > available:
                 raise no_space_error()
-            self._reserved += wanted_bytes
+            self._table.reserve(wanted_bytes)
+        # Another process may have passed the first check at the same time. At least one of the two notices here.
+        if table.held_since(mark) > available:
+            self.release(wanted_bytes)
+            raise no_space_error()
 
     def release(self, reserved_bytes: int) -> None:
         """Release reserved space, because it is now written or allocated, or is no longer needed."""
         with self._lock:
-            self._reserved -= reserved_bytes
+            self._table.release(reserved_bytes)
 
     def translate_write_error(self, error: OSError, operation: str, path: str) -> CallFSError:
         """

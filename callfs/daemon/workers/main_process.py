@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -10,6 +11,7 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
 from callfs.daemon.workers.channel import Channel
 from callfs.daemon.workers.cluster import cluster_handlers
 from callfs.daemon.workers.datagrams import PortConnectionTracker
@@ -20,17 +22,18 @@ from callfs.daemon.workers.semaphore import WorkerPermits
 from callfs.errors import CallFSError, InternalError
 from callfs.fs.context import Semaphore
 from callfs.metadata.raft.codec import decode_command, encode_error, encode_result
-from callfs.metadata.sqlite.activity import WriterActivity, shared_memory
+from callfs.metadata.sqlite.activity import COUNTER_BYTES, WriterActivity
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.ipc import IpcHandlers
+from callfs.runtime.shared_memory import shared_memory
 from callfs.telemetry.aggregation import AggregatingCollector
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.registry import exposition
 from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.resources.system import Render
 
-_RATE_LIMIT_COUNT = 3
+_RATE_LIMIT_COUNT = 5
 _SAMPLES_TIMEOUT_SECONDS = 1.0
 
 _log = Logger()
@@ -41,22 +44,31 @@ class MainProcessModel(ProcessModel):
     The process model of a main process that has workers, including the handlers for their calls.
 
     :param reactor: the clock used for timeouts.
+    :param children: the maximum number of worker processes.
+    :ivar reservations: the disk space that all processes have reserved. This process has the first slot.
     :ivar memory: the file descriptors of the memory that all processes share.
     :ivar serving: the channels to the workers that have finished starting.
     """
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: Any, children: int) -> None:
         self._reactor = reactor
         self._tables = shared_tables(_RATE_LIMIT_COUNT)
-        activity = shared_memory()
+        activity = shared_memory("callfs-activity", COUNTER_BYTES)
+        reservations = shared_memory("callfs-reservations", (children + 1) * SLOT_BYTES)
+        self.reservations = ReservationTable(reservations)
         self.writer_activity = WriterActivity(activity)
-        self.memory = (self._tables, activity)
+        self.memory = (self._tables, activity, reservations)
         self.serving: list[Channel] = []
         self._next_table = iter(range(_RATE_LIMIT_COUNT))
         self._listeners: dict[str, Callable[[], None]] = {}
         self._resources: dict[str, object] = {}
         self._semaphore: DeferredSemaphore
         self._metrics: AggregatingCollector
+
+    def close_memory(self) -> None:
+        """Close the descriptors that are needed only to start workers. The rate limiters still lock theirs."""
+        for descriptor in set(self.memory) - {self._tables}:
+            os.close(descriptor)
 
     # Shared state
 

@@ -30,13 +30,14 @@ from callfs.runtime.cores import usable_cores
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_relay import LogRelay
+from callfs.telemetry.log_stream import report_unwritten_lines
 
 _REPLACEMENT_DELAY_SECONDS = 1.0
 """Delay before replacing a worker that never served. A worker that did serve is replaced immediately."""
 _EXIT_GRACE_SECONDS = 3.0
 """Extra time that workers get to exit after their grace period."""
 _LOG_FLUSH_SECONDS = 0.5
-"""How long a shutdown waits for a full output to accept the workers' last log lines."""
+"""How long a shutdown waits for a full output to accept any more of the workers' last log lines."""
 
 _log = Logger()
 
@@ -46,10 +47,12 @@ class _Worker:
     The main process's record of one worker.
 
     :param port: the UDP port, if the worker serves that instead of connections.
+    :param slot: the worker's slot in the table of disk space reservations.
     """
 
-    def __init__(self, port: DelegatedPort | None) -> None:
+    def __init__(self, port: DelegatedPort | None, slot: int) -> None:
         self.port = port
+        self.slot = slot
         self.connections = WorkerConnections()
         self.channel: Channel
         self.store: StoreShare
@@ -70,7 +73,7 @@ class WorkerPool(MainProcessModel):
     def __init__(
         self, size: int, config: Config, reactor: Any, observer: LogObserver, fork_server: ForkServer
     ) -> None:
-        super().__init__(reactor)
+        super().__init__(reactor, size + 1)  # one more may serve HTTP/3
         self._config = config
         self._size = size
         self._store_connections = ConnectionBudget(
@@ -110,6 +113,7 @@ class WorkerPool(MainProcessModel):
             self._log_relay = self._observer.start_relay()
         if node.disk is not None:
             node.disk.raw_backend.staged_elsewhere = self._staged
+            node.disk.raw_backend.space.share(self.reservations)
         if node.bucket is not None:
             node.bucket.bucket.staged_elsewhere = self._staged
             publish_bucket_events(node.bucket, self._broadcast_bucket_event)
@@ -140,7 +144,7 @@ class WorkerPool(MainProcessModel):
 
     @returns_deferred
     async def _start_worker(self, port: DelegatedPort | None = None) -> None:
-        worker = _Worker(port)
+        worker = _Worker(port, min(set(range(1, self._size + 2)) - {each.slot for each in self._workers}))
         clients = worker.connections.source if port is None else port.socket
         log = self._observer.descriptor if self._log_relay is None else self._log_relay.sink.fileno()
         channel = self._fork_server.fork_worker(clients, log, self.memory)
@@ -149,7 +153,8 @@ class WorkerPool(MainProcessModel):
         worker.store = self._store_connections.allocate(self._node.raw_store)
         self._workers.append(worker)
         connect(self._reactor, channel, worker.channel)
-        startup_args = pack(self._size, self._config, initial_bucket_events(self._node.bucket), worker.store)
+        bucket_events = initial_bucket_events(self._node.bucket)
+        startup_args = pack(self._size, self._config, bucket_events, worker.store, worker.slot)
         try:
             worker.pid = int(await worker.channel.call("begin", startup_args))
         except MetadataUnavailable:
@@ -182,6 +187,7 @@ class WorkerPool(MainProcessModel):
     def _worker_exited(self, worker: _Worker) -> None:
         self._workers.remove(worker)
         self._store_connections.release(worker.store)
+        self.reservations.release_slot(worker.slot)
         self._distribution.remove_worker(worker.connections)
         if not self._stopping:
             self._reactor.callLater(_REPLACEMENT_DELAY_SECONDS, reap, worker.pid)
@@ -224,8 +230,9 @@ class WorkerPool(MainProcessModel):
                 limit_seconds = grace_seconds + _EXIT_GRACE_SECONDS
                 await with_timeout(self._all_exited.wait(), limit_seconds, self._reactor, TimeoutError)
         self._fork_server.kill()
-        if self._log_relay is not None:
-            self._log_relay.close(_LOG_FLUSH_SECONDS)
+        self.close_memory()
+        if self._log_relay is not None and not self._log_relay.close(_LOG_FLUSH_SECONDS):
+            report_unwritten_lines()
 
 
 def build_process_model(

@@ -60,6 +60,7 @@ class ProcessModel:
     :ivar writer_activity: see :class:`callfs.metadata.sqlite.store.SqliteStore`.
     """
 
+    is_worker = False
     writer_activity: WriterActivity | None = None
 
     def process_config(self, config: Config) -> Config:

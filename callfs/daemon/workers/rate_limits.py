@@ -5,11 +5,11 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import mmap
-import os
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from callfs.runtime.shared_memory import shared_memory
 from callfs.web.access.rate_limit import RateLimiter, client_key
 
 _BUCKET = struct.Struct("=8sd")
@@ -71,6 +71,4 @@ def _client_key(client: str) -> bytes:
 
 def shared_tables(count: int) -> int:
     """Create the shared file for ``count`` rate limits, and return a close-on-exec descriptor."""
-    descriptor = os.memfd_create("callfs-limits", os.MFD_CLOEXEC)
-    os.ftruncate(descriptor, count * TABLE_BYTES)
-    return descriptor
+    return shared_memory("callfs-limits", count * TABLE_BYTES)

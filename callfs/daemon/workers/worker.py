@@ -16,6 +16,7 @@ from twisted.logger import Logger, globalLogBeginner
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.disk_watch import INTERVAL_SECONDS, DiskWatch
+from callfs.backends.localfs.reservations import ReservationTable
 from callfs.config.schema import Config
 from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
@@ -100,6 +101,8 @@ class WorkerProcessModel(ProcessModel):
     :param activity: the descriptor of the memory for :class:`callfs.metadata.sqlite.activity.WriterActivity`.
     :param shared: the worker's share of the metadata store, if that is on a database server.
     """
+
+    is_worker = True
 
     def __init__(
         self,
@@ -204,8 +207,8 @@ class Worker:
 
     @returns_deferred
     async def _start(self, startup_args: bytes) -> bytes:
-        workers, config, bucket_events, store = unpack(startup_args)
-        limits, activity = self._shared
+        workers, config, bucket_events, store, slot = unpack(startup_args)
+        limits, activity, reservations = self._shared
         self._config = config
         self._observer = standard_output()
         self._apply_log_settings(config)
@@ -215,6 +218,10 @@ class Worker:
         node = build(
             config, self._reactor, _readiness_unavailable, no_failpoint, self._exit_with_error, process_model
         )
+        if node.disk is not None:
+            node.disk.raw_backend.space.share(ReservationTable(reservations, slot))
+        os.close(reservations)
+        os.close(activity)
         node.metrics.lost_log_events(self._observer.lost_events)
         if config.log.audit_path is not None:
             self._audit = AuditLog(config.log.audit_path, self._observer.mask_known_secrets)
@@ -299,8 +306,8 @@ def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequenc
     """
     Run a worker until the main process stops it or exits.
 
-    :param shared: the descriptors that all processes of the node share: the rate limit tables and the metadata
-        writer's activity counter.
+    :param shared: the descriptors that all processes of the node share: the rate limit tables, the metadata
+        writer's activity counter and the disk space reservations.
     """
     from twisted.internet import reactor
 

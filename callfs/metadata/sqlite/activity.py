@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import mmap
-import os
 from types import TracebackType
 
-_COUNTER_BYTES = 8
+COUNTER_BYTES = 8
 
 
 class WriterActivity:
@@ -16,12 +15,12 @@ class WriterActivity:
     The counter is odd during a commit and never repeats a value. If a reader sees the same even value as at its
     last query, nothing has been committed since and no commit is about to become visible.
 
-    :param descriptor: the file descriptor of the memory shared by the node's processes; see :func:`shared_memory`.
-        Omit it for a single process.
+    :param descriptor: the memory that the node's processes share, of :data:`COUNTER_BYTES`. The caller may close it
+        afterwards. Omit it for a single process.
     """
 
     def __init__(self, descriptor: int = -1) -> None:
-        self._counter = memoryview(mmap.mmap(descriptor, _COUNTER_BYTES)).cast("Q")
+        self._counter = memoryview(mmap.mmap(descriptor, COUNTER_BYTES)).cast("Q")
 
     def __enter__(self) -> None:
         """Mark the start of a commit. Called on the writer thread."""
@@ -37,10 +36,3 @@ class WriterActivity:
         """Return the counter, or ``None`` while a commit is in progress."""
         counter = self._counter[0]
         return None if counter % 2 else counter
-
-
-def shared_memory() -> int:
-    """Create the shared memory for a multi-process node and return its close-on-exec file descriptor."""
-    descriptor = os.memfd_create("callfs-activity", os.MFD_CLOEXEC)
-    os.ftruncate(descriptor, _COUNTER_BYTES)
-    return descriptor

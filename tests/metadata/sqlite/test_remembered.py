@@ -12,11 +12,12 @@ from twisted.internet.threads import blockingCallFromThread
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.interfaces import StoredFile
-from callfs.metadata.sqlite.activity import WriterActivity, shared_memory
+from callfs.metadata.sqlite.activity import COUNTER_BYTES, WriterActivity
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import INLINE, Principal
 from callfs.permissions import visible
+from callfs.runtime.shared_memory import shared_memory
 from tests.contract.metadata_machine import MachineContract, MetadataMachine
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.commands import Commands
@@ -82,7 +83,7 @@ class RememberedTests(SqliteBinding, MachineContract, TestCase):
     async def test_a_process_that_is_left_over(self) -> None:
         """One that stood still while the daemon was killed and started again sees what the new one commits."""
         make, clock = Commands(), Clock()
-        path, memory = self.folder() / "callfs.sqlite3", shared_memory()
+        path, memory = self.folder() / "callfs.sqlite3", shared_memory("activity", COUNTER_BYTES)
         self.addCleanup(os.close, memory)
         former = await self.opened(path, activity=WriterActivity(memory))
         reading = SharedSqliteStore(

@@ -9,8 +9,9 @@ from twisted.internet import reactor
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.sqlite.activity import WriterActivity, shared_memory
+from callfs.metadata.sqlite.activity import COUNTER_BYTES, WriterActivity
 from callfs.metadata.sqlite.shared_store import SharedSqliteStore
+from callfs.runtime.shared_memory import shared_memory
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
@@ -38,7 +39,7 @@ class SharedStoreTests(
         path = self.folder() / "callfs.sqlite3"
         if self.database is None:
             self.database = path
-        memory = shared_memory()
+        memory = shared_memory("activity", COUNTER_BYTES)
         self.addCleanup(os.close, memory)
         writing = await self.opened(path, activity=WriterActivity(memory))
         given: dict[str, Any] = {"token_bytes": Commands().token_bytes, "op_timeout_seconds": 20.0}
