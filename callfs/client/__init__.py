@@ -11,7 +11,8 @@ The package depends only on the standard library and imports no server code.
 
 =======================  ==================================================================
 ``client.py``            :class:`Client`
-``values.py``            Return values: :class:`Entry`, :class:`Stored`, :class:`Link`, :class:`OwnLink`
+``values.py``            Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
+``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
 ``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections
 ``local_files.py``       Saves downloads to local files and resumes interrupted ones
@@ -72,7 +73,7 @@ from callfs.client.errors import (
     UnsupportedMediaType,
     UriTooLong,
 )
-from callfs.client.values import Entry, Link, OwnLink, Stored
+from callfs.client.values import Entry, Link, OwnLink, Stored, User
 
 __all__ = [
     "ApiError",
@@ -123,4 +124,5 @@ __all__ = [
     "Unavailable",
     "UnsupportedMediaType",
     "UriTooLong",
+    "User",
 ]

@@ -91,6 +91,11 @@ def body_of(content: Content, progress: Progress | None = None) -> Body:
     if isinstance(untyped, str | io.TextIOBase):
         raise TypeError("the content must be bytes: encode the text, or open the file in binary mode")
     if not hasattr(content, "read"):
+        if not isinstance(untyped, Iterable):
+            raise TypeError(
+                f"the content must be bytes, a binary file or an iterable of bytes, not {type(content).__name__}; "
+                "to send a local file by its path, use upload()"
+            )
         return Body(lambda: content, None, repeatable=False, progress=progress)
     file: BinaryIO = content  # type: ignore[assignment]
     if not (hasattr(file, "seekable") and file.seekable()):

@@ -2,30 +2,33 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
 import ssl
 import stat
 from base64 import b64encode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, BinaryIO, Self
 from urllib.parse import quote, unquote, urlencode
 
 from callfs.client import local_files, piped_uploads, resumed_uploads
-from callfs.client.bodies import Body, Content, Progress, body_of, content_type_of
+from callfs.client.arguments import ServerPath, mode_text, path_text, time_text
+from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, body_of, content_type_of, part_of
 from callfs.client.connections import ConnectionPool, Request, Response
 from callfs.client.downloads import Download
 from callfs.client.errors import (
     ApiError,
     CallFSError,
     ContentDamaged,
+    FileNotFound,
     NotAFile,
     NotCallFS,
     NotFound,
@@ -39,10 +42,12 @@ from callfs.client.values import (
     Link,
     OwnLink,
     Stored,
+    User,
     from_headers,
     from_listing,
     from_microseconds,
     parse_own_link,
+    parse_user,
 )
 
 PAGE_ENTRIES = 1000
@@ -51,14 +56,15 @@ MAX_DEPTH = 1000
 _KEY = re.compile(r"[\x21-\x7e]+")
 _FILES = "/v1/files"
 _LINKS = "/v1/links"
+_MUST_EXIST = {"If-Match": "*"}
 
 
 class Client:
     """
     A client for one server and one API key. It can be shared between threads.
 
-    Paths are server paths, such as ``/docs/report.pdf``. Every method raises a subclass of
-    :class:`~callfs.client.CallFSError` that identifies the cause of a failure.
+    Paths are server paths, such as ``/docs/report.pdf``, as strings or path objects. Every method raises a subclass
+    of :class:`~callfs.client.CallFSError` that identifies the cause of a failure.
 
     If the server or the network is temporarily unavailable, requests that are safe to repeat are retried: reads,
     ``mkdir``, ``change``, an unconditional ``write``, and any request that the server reports it did not execute.
@@ -83,7 +89,7 @@ class Client:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         # Validate here, because the error that http.client raises for an invalid header would reveal the key.
-        if _KEY.fullmatch(key) is None:
+        if not isinstance(key, str) or _KEY.fullmatch(key) is None:
             raise ValueError("an API key must consist of visible ASCII characters without spaces")
         self._connections = ConnectionPool(url, {"Authorization": f"Bearer {key}"}, timeout_seconds, tls)
         self._retries = Retries(patience_seconds)
@@ -103,7 +109,7 @@ class Client:
 
     # Metadata
 
-    def stat(self, path: str) -> Entry:
+    def stat(self, path: ServerPath) -> Entry:
         """Return the metadata of a file or directory, including the SHA-256 of a file."""
         target = _target(path)
         try:
@@ -116,30 +122,43 @@ class Client:
                 Request(method="GET", target=target, headers={"Range": "bytes=0-0"}, repeatable=True)
             )
         response.close()
-        return from_headers(path, response.headers)
+        return from_headers(path_text(path), response.headers)
 
-    def list(self, path: str = "/", *, recursive: bool = False, max_depth: int = MAX_DEPTH) -> Iterator[Entry]:
+    def list(
+        self, path: ServerPath = "/", *, recursive: bool = False, max_depth: int | None = None
+    ) -> Iterator[Entry]:
         """
         Yield the entries of a directory in bytewise path order, using constant memory.
 
-        :param recursive: whether to include all descendants.
+        :param recursive: whether to include all descendants. A directory that the caller cannot read appears empty.
         :param max_depth: the maximum depth of a recursive listing. 0 lists only the directory's direct children.
         """
-        query = {"limit": str(PAGE_ENTRIES)}
-        if recursive:
-            query |= {"recursive": "true", "max_depth": str(max_depth)}
-        while True:
-            page = self._json(
-                Request(method="GET", target=_target(path, query, "/v1/directories"), repeatable=True)
-            )
-            yield from map(from_listing, page["items"])
-            if "next_cursor" not in page:
-                return
-            query["cursor"] = page["next_cursor"]
+        if not recursive:
+            yield from self._list(path, {})
+            return
+        is_limited = max_depth is not None and max_depth <= MAX_DEPTH
+        remaining = None if max_depth is None else max_depth - MAX_DEPTH - 1
+        # The directories at the server's depth limit. Each is listed where its contents sort, the last one first.
+        deepest: list[str] = []
+        top = 0
+        for entry in self._list(
+            path, {"recursive": "true", "max_depth": str(max_depth if is_limited else MAX_DEPTH)}
+        ):
+            while deepest and deepest[-1] < entry.path:
+                yield from self.list(deepest.pop(), recursive=True, max_depth=remaining)
+            yield entry
+            top = top or entry.path.count("/")
+            if not is_limited and entry.is_directory and entry.path.count("/") - top == MAX_DEPTH:
+                deepest.append(f"{entry.path}/")
+        while deepest:
+            yield from self.list(deepest.pop(), recursive=True, max_depth=remaining)
+
+    def _list(self, path: ServerPath, query: Mapping[str, str]) -> Iterator[Entry]:
+        return map(from_listing, self._pages(_target(path, route="/v1/directories"), query, "items"))
 
     # Reading
 
-    def open(self, path: str, *, start: int = 0, end: int | None = None) -> Download:
+    def open(self, path: ServerPath, *, start: int = 0, end: int | None = None) -> Download:
         """
         Open a file for reading as a non-seekable binary stream.
 
@@ -148,39 +167,55 @@ class Client:
         """
         return self._open(path, start, end, None)
 
-    def read(self, path: str) -> bytes:
+    def read(self, path: ServerPath) -> bytes:
         """Read the whole content of a file into memory."""
         with self.open(path) as file:
             return file.readall()
 
-    def download(self, path: str, target: str | os.PathLike[str], *, progress: Progress | None = None) -> Entry:
+    def download(
+        self,
+        path: ServerPath,
+        target: str | os.PathLike[str],
+        *,
+        overwrite: bool = True,
+        private: bool | None = None,
+        dir_fd: int | None = None,
+        progress: Progress | None = None,
+    ) -> Entry:
         """
         Download a file to a local path, preserving its modification time.
 
         An existing local file is replaced only once the download is complete. If a large download is interrupted,
         calling this method again resumes it.
 
+        :param overwrite: whether to replace an existing file. If false, it raises :class:`FileExistsError`.
+        :param private: whether to keep other local users from reading the file. By default this is true if the
+            file's mode on the server is private.
+        :param dir_fd: an open directory that ``target`` is relative to. With it, a ``target`` that is a symlink,
+            pipe or device raises :class:`FileExistsError`. Without it, a pipe or device is written to.
         :param progress: called with the number of bytes just received.
         :raises OSError: the local file cannot be written.
         """
-        return local_files.save(Path(target), lambda start, etag: self._open(path, start, None, etag), progress)
+        destination = local_files.Target(Path(target), dir_fd, overwrite, private)
+        return local_files.save(destination, lambda start, etag: self._open(path, start, None, etag), progress)
 
-    def _open(self, path: str, start: int, end: int | None, etag: str | None) -> Download:
+    def _open(self, path: ServerPath, start: int, end: int | None, etag: str | None) -> Download:
         def request(headers: Mapping[str, str]) -> Response:
             return self._send(Request(method="GET", target=_target(path), headers=headers, repeatable=True))
 
-        return Download(path, request, start, end, {} if etag is None else {"If-Match": etag})
+        return Download(path_text(path), request, start, end, {} if etag is None else {"If-Match": etag})
 
     # Writing
 
     def write(
         self,
-        path: str,
+        path: ServerPath,
         content: Content,
         *,
         content_type: str | None = None,
         overwrite: bool = True,
         if_match: str | None = None,
+        private: bool = False,
         progress: Progress | None = None,
     ) -> Stored:
         """
@@ -194,11 +229,22 @@ class Client:
         :param overwrite: whether to replace an existing file. If false, an existing file raises
             :class:`~callfs.client.PreconditionFailed`.
         :param if_match: the entity tag that the file must still have.
+        :param private: whether to make the file private. Other users cannot read the new content at any time.
         :param progress: called with the number of bytes just sent.
         """
-        body = body_of(content, progress)
-        media_type = content_type or content_type_of(path)
-        headers = _if_match(if_match) if overwrite else {"If-None-Match": "*", **_if_match(if_match)}
+        path = path_text(path)
+        body, media_type = body_of(content, progress), content_type or content_type_of(path)
+
+        def send(path: str, conditions: Mapping[str, str]) -> Stored:
+            return self._write(path, body, media_type, conditions)
+
+        conditions = _conditions(overwrite, if_match)
+        return (
+            self._write_private(path, conditions, send, os.urandom(8).hex()) if private else send(path, conditions)
+        )
+
+    def _write(self, path: str, body: Body, media_type: str, conditions: Mapping[str, str]) -> Stored:
+        headers = dict(conditions)
         if not body.repeatable:
             metadata = {"path": path, "filetype": media_type, "overwrite": "true"}
             sent = piped_uploads.send(self._send_once, self._retries, body, _target(path), metadata, headers)
@@ -208,67 +254,133 @@ class Client:
         headers["Content-Type"] = media_type
         if body.repeatable:
             headers["Content-Digest"] = f"sha-256=:{b64encode(body.digest()).decode()}:"
-        idempotent = overwrite and if_match is None
+        idempotent = conditions in ({}, _MUST_EXIST)
         stored = self._store(
             Request(method="PUT", target=_target(path), headers=headers, body=body, repeatable=idempotent)
         )
         return stored if body.repeatable else self._verify(path, stored, body)
 
+    def _write_private(
+        self, path: str, conditions: Mapping[str, str], send: Callable[[str, Mapping[str, str]], Stored], token: str
+    ) -> Stored:
+        """
+        Write a file that is private before it receives its content.
+
+        The API creates every file readable by all users. A new file is therefore created empty under a temporary
+        name, made private, filled and then renamed.
+
+        :param send: writes the content to a path, with the given precondition headers.
+        :param token: 16 hexadecimal digits for the temporary name.
+        """
+        try:
+            entry = self.stat(path)
+        except FileNotFound:
+            entry = None
+        if path.endswith("/") or (entry is not None and entry.is_directory):
+            raise NotAFile(f"{path} is a directory")
+        if entry is not None:
+            if not entry.is_private:
+                self._patch(path, {"mode": mode_text(entry.mode & 0o700)}, conditions, True)
+            # If the file is deleted in the meantime, the write must not create a public one.
+            return send(path, {**_MUST_EXIST, **conditions})
+        if "If-Match" in conditions:
+            raise PreconditionFailed(f"{path} does not exist")
+        temporary = f"{path.rpartition('/')[0]}/.{token}{local_files.PARTIAL_SUFFIX}"
+        # Never reuse a file that an interrupted attempt left, because another user could have created it instead.
+        with suppress(FileNotFound):
+            self.remove(temporary)
+        try:
+            empty = self.write(temporary, b"", overwrite=False)
+            self.change(temporary, mode=0o600, if_match=empty.etag)
+            stored = send(temporary, _MUST_EXIST)
+            fields = {"destination": path, "overwrite": not conditions}
+            moved = self._json(_json_request("PATCH", _target(temporary), fields, _if_match(stored.etag)))
+        except BaseException:
+            with suppress(CallFSError):
+                self._send_once(Request(method="DELETE", target=_target(temporary))).read()
+            raise
+        return Stored(moved["path"], stored.etag, True)
+
     def upload(
         self,
         source: str | os.PathLike[str],
-        path: str,
+        path: ServerPath,
         *,
         content_type: str | None = None,
         overwrite: bool = True,
+        private: bool = False,
         progress: Progress | None = None,
     ) -> Stored:
         """
         Upload a local file, preserving its modification time. The parameters are the same as for :meth:`write`.
 
-        If a large upload is interrupted, calling this method again resumes it.
+        If a large upload is interrupted, calling this method again resumes it. If the file grows during the upload,
+        the stored file has the length that it had at the start.
 
         :raises OSError: the local file cannot be read.
+        :raises ChecksumMismatch: the file was modified during the upload, and nothing was stored.
         """
+        path = path_text(path)
+        media_type, conditions = content_type or content_type_of(path), _conditions(overwrite, None)
         with Path(source).open("rb") as file:
-            # Read the mtime before the content. Otherwise old content could get the mtime of a later change and
-            # appear up to date.
-            status = os.fstat(file.fileno())
-            mtime = from_microseconds(status.st_mtime_ns // 1000)
-            if stat.S_ISREG(status.st_mode) and status.st_size >= resumed_uploads.MIN_RESUMABLE_BYTES:
-                metadata = {"filetype": content_type or content_type_of(path), "mtime": mtime.isoformat()}
-                uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries, progress)
-                # Fall back to a single request if the server does not support resumable uploads.
-                with suppress(NotFound):
-                    return uploader.send(file, path, _target(path), metadata, overwrite)
-                file.seek(0)
-            stored = self.write(path, file, content_type=content_type, overwrite=overwrite, progress=progress)
+
+            def send(path: str, conditions: Mapping[str, str]) -> Stored:
+                return self._upload(file, path, media_type, conditions, progress)
+
+            if not private:
+                return send(path, conditions)
+            # Every attempt uses the same temporary name, so that it can resume the previous one.
+            token = hashlib.sha256(os.fsencode(f"{os.uname().nodename}:{os.path.abspath(source)}:{path}"))
+            return self._write_private(path, conditions, send, token.hexdigest()[:16])
+
+    def _upload(
+        self, file: BinaryIO, path: str, media_type: str, conditions: Mapping[str, str], progress: Progress | None
+    ) -> Stored:
+        # Read the mtime before the content. Otherwise old content could get the mtime of a later change and appear
+        # up to date.
+        status = os.fstat(file.fileno())
+        mtime = from_microseconds(status.st_mtime_ns // 1000)
+        if stat.S_ISREG(status.st_mode) and status.st_size >= resumed_uploads.MIN_RESUMABLE_BYTES:
+            overwrite = "false" if "If-None-Match" in conditions else "true"
+            metadata = {"path": path, "overwrite": overwrite, "filetype": media_type, "mtime": mtime.isoformat()}
+            uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries, progress)
+            # Fall back to a single request if the server does not support resumable uploads.
+            with suppress(NotFound):
+                return uploader.send(file, status.st_size, _target(path), metadata, conditions)
+        # Pipes, devices and the files in /proc report no size although they have content.
+        body = (
+            part_of(file, 0, status.st_size, progress)
+            if stat.S_ISREG(status.st_mode) and status.st_size
+            else body_of(iter(lambda: file.read(CHUNK_BYTES), b""), progress)
+        )
+        stored = self._write(path, body, media_type, conditions)
         # If another client has already replaced the file, leave the mtime of its content alone.
         with suppress(PreconditionFailed):
             self.change(path, mtime=mtime, if_match=stored.etag)
         return stored
 
-    def mkdir(self, path: str) -> bool:
+    def mkdir(self, path: ServerPath) -> bool:
         """Create a directory and any missing parents. Return whether the directory was created."""
         request = Request(method="POST", target=_target(path).rstrip("/") + "/", repeatable=True)
         return self._execute(request).status == HTTPStatus.CREATED
 
-    def copy(self, source: str, path: str, *, overwrite: bool = False) -> Stored:
+    def copy(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> Stored:
         """Copy a file on the server."""
-        target = _target(path, {"copy_from": source})
+        target = _target(path, {"copy_from": path_text(source)})
         return self._store(Request(method="PUT" if overwrite else "POST", target=target, repeatable=overwrite))
 
     # Other operations
 
-    def move(self, source: str, path: str, *, overwrite: bool = False) -> None:
+    def move(self, source: ServerPath, path: ServerPath, *, overwrite: bool = False) -> None:
         """Move or rename a file or a directory tree, creating any missing parent directories."""
-        self._patch(source, {"destination": path, "overwrite": overwrite, "create_parents": True}, {}, False)
+        fields = {"destination": path_text(path), "overwrite": overwrite, "create_parents": True}
+        self._patch(source, fields, {}, False)
 
     def change(
         self,
-        path: str,
+        path: ServerPath,
         *,
-        mode: int | None = None,
+        mode: int | str | None = None,
         mtime: datetime | None = None,
         content_type: str | None = None,
         headers: Mapping[str, str] | None = None,
@@ -278,7 +390,7 @@ class Client:
         """
         Change the metadata of a file or directory.
 
-        :param mode: permission bits, such as ``0o600``.
+        :param mode: permission bits, such as ``0o600`` or ``"0600"``.
         :param mtime: the modification time, as a timezone-aware value.
         :param headers: response headers to serve with the file: ``Cache-Control``, ``Content-Disposition``,
             ``Content-Encoding`` and ``Content-Language``. An empty string removes a header.
@@ -286,8 +398,8 @@ class Client:
         :param if_match: the entity tag that the file must still have.
         """
         fields = {
-            "mode": None if mode is None else f"{mode:04o}",
-            "mtime": None if mtime is None else mtime.isoformat(),
+            "mode": None if mode is None else mode_text(mode),
+            "mtime": None if mtime is None else time_text(mtime),
             "content_type": content_type,
             "headers": headers,
             "owner": owner,
@@ -296,7 +408,7 @@ class Client:
         changes = {name: value for name, value in fields.items() if value is not None}
         self._patch(path, changes, _if_match(if_match), True)
 
-    def remove(self, path: str, *, recursive: bool = False, if_match: str | None = None) -> None:
+    def remove(self, path: ServerPath, *, recursive: bool = False, if_match: str | None = None) -> None:
         """
         Delete a file or a directory.
 
@@ -308,7 +420,7 @@ class Client:
 
     def share(
         self,
-        path: str,
+        path: ServerPath,
         *,
         seconds: int = 86_400,
         max_uses: int | None = None,
@@ -326,7 +438,7 @@ class Client:
         :param upload: whether to create an upload link. It lets others upload any number of files to the directory
             without seeing its contents.
         """
-        payload = {"path": path, "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
+        payload = {"path": path_text(path), "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
         if upload:
             payload["kind"] = "upload"
         payload = {name: value for name, value in payload.items() if value is not None}
@@ -345,9 +457,22 @@ class Client:
         """Revoke a link."""
         self._execute(Request(method="DELETE", target=f"{_LINKS}/{quote(link_id)}"))
 
+    # Users
+
+    def whoami(self) -> User:
+        """Return the user that the API key belongs to."""
+        return parse_user(self._json(Request(method="GET", target="/v1/whoami", repeatable=True)))
+
+    def users(self) -> Sequence[User]:
+        """Return all users that have an API key. Only administrators can list them."""
+        response = self._json(Request(method="GET", target="/v1/users", repeatable=True))
+        return [parse_user(item) for item in response["users"]]
+
     # Requests
 
-    def _patch(self, path: str, fields: Mapping[str, Any], headers: Mapping[str, str], repeatable: bool) -> None:
+    def _patch(
+        self, path: ServerPath, fields: Mapping[str, Any], headers: Mapping[str, str], repeatable: bool
+    ) -> None:
         self._execute(replace(_json_request("PATCH", _target(path), fields, headers), repeatable=repeatable))
 
     def _verify(self, path: str, stored: Stored, body: Body) -> Stored:
@@ -362,6 +487,16 @@ class Client:
         response = self._execute(request)
         path = unquote(response.headers["Location"]).partition(_FILES)[2]
         return Stored(path, response.headers["ETag"], response.status == HTTPStatus.CREATED)
+
+    def _pages(self, target: str, query: Mapping[str, str], field: str) -> Iterator[Any]:
+        """Yield the items in ``field`` of every page of a listing."""
+        query = {"limit": str(PAGE_ENTRIES), **query}
+        while True:
+            page = self._json(Request(method="GET", target=f"{target}?{urlencode(query)}", repeatable=True))
+            yield from page[field]
+            if not page.get("next_cursor"):
+                return
+            query["cursor"] = page["next_cursor"]
 
     def _json(self, request: Request) -> Any:
         body = self._retries.run(lambda: self._send_once(request).read(), self._retry_predicate(request))
@@ -393,14 +528,18 @@ class Client:
         return should_retry
 
 
-def _target(path: str, query: Mapping[str, str] | None = None, route: str = _FILES) -> str:
+def _target(path: ServerPath, query: Mapping[str, str] | None = None, route: str = _FILES) -> str:
     # Send local names that are not valid UTF-8 unchanged, so that the server reports the problem.
-    quoted = quote(path.lstrip("/"), errors="surrogateescape")
-    return f"{route}/{quoted}" + (f"?{urlencode(query)}" if query else "")
+    quoted = quote(path_text(path)[1:], errors="surrogateescape")
+    return f"{route}/{quoted}" + (f"?{urlencode(query, errors='surrogateescape')}" if query else "")
 
 
 def _if_match(etag: str | None) -> dict[str, str]:
     return {} if etag is None else {"If-Match": etag}
+
+
+def _conditions(overwrite: bool, etag: str | None) -> dict[str, str]:
+    return _if_match(etag) if overwrite else {"If-None-Match": "*", **_if_match(etag)}
 
 
 def _json_request(

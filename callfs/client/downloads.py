@@ -52,7 +52,11 @@ class Download(io.RawIOBase):
         super().__init__()
         self._fetch = ask
         self._hash = hashlib.sha256()
-        range_header = {} if start == 0 and end is None else {"Range": _range(start, end)}
+        if start < 0 or (end is not None and end < start):
+            raise ValueError(f"start={start} and end={end} are not a byte range; use 0 <= start <= end")
+        # HTTP cannot express an empty range, so request one byte and leave it unread.
+        last = None if end is None else max(end, start + 1)
+        range_header = {} if start == 0 and end is None else {"Range": _range(start, last)}
         self._response = ask({**range_header, **(headers or {})})
         self.entry = from_headers(path, self._response.headers)
         if self.entry.is_directory:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import unquote
 
-from callfs.client.bodies import Progress, body_of, part_of
+from callfs.client.bodies import Progress, part_of
 from callfs.client.connections import Request, Response
 from callfs.client.errors import ApiError, CallFSError, ChecksumMismatch, ConnectionFailed, NotFound
 from callfs.client.retries import GATEWAY_STATUSES, Retries
@@ -51,24 +51,30 @@ class Uploader:
         self._progress = progress or (lambda _: None)
 
     def send(
-        self, file: BinaryIO, path: str, target: str, extra_metadata: Mapping[str, str], overwrite: bool
+        self, file: BinaryIO, size: int, target: str, metadata: Mapping[str, str], conditions: Mapping[str, str]
     ) -> Stored:
         """
         Upload a file, resuming an earlier upload if there is one.
 
+        :param size: the number of bytes to upload. Data that is appended to the file later is ignored.
         :param target: the request target of the file.
-        :param extra_metadata: upload metadata in addition to the path and the overwrite flag.
+        :param metadata: the upload metadata.
+        :param conditions: the precondition headers for the write.
         :raises callfs.client.errors.NotFound: the server does not support resumable uploads.
         """
         replaces = self._retries.run(lambda: etag_of(self._send_once, target), is_transient) is not None
-        metadata = {"path": path, "overwrite": "true" if overwrite else "false", **extra_metadata}
         source = os.path.abspath(os.fsdecode(file.name))
-        file.seek(0)
         # Identify the upload by digest. The content can change while the size and mtime stay the same, and the
         # server verifies the digest that it was given when the upload was created.
-        digest = b64encode(body_of(file).digest()).decode()
+        digest = b64encode(part_of(file, 0, size).digest()).decode()
+        headers = {
+            **conditions,
+            "Upload-Length": str(size),
+            "Upload-Metadata": encode_metadata(metadata),
+            "Repr-Digest": f"sha-256=:{digest}:",
+        }
         with _open_state((self._url, source, digest, *metadata.values())) as state:
-            upload = _Upload(self._send_once, self._retries, file, digest, metadata, state, self._progress)
+            upload = _Upload(self._send_once, self._retries, file, size, headers, state, self._progress)
             try:
                 if state.url:
                     self._retries.run(lambda: self._discard_if_replaced(state, target), is_transient)
@@ -162,24 +168,27 @@ def _delete_expired(directory: Path) -> None:
 
 
 class _Upload:
-    """The upload of one file."""
+    """
+    The upload of one file.
+
+    :param headers: the headers of the request that creates the upload.
+    """
 
     def __init__(
         self,
         send_once: SendOnce,
         retries: Retries,
         file: BinaryIO,
-        digest: str,
-        metadata: Mapping[str, str],
+        size: int,
+        headers: Mapping[str, str],
         state: _UploadState,
         progress: Progress,
     ) -> None:
         self._send_once = send_once
         self._retries = retries
         self._file = file
-        self._size = os.fstat(file.fileno()).st_size
-        self._digest = digest
-        self._metadata = metadata
+        self._size = size
+        self._headers = headers
         self._state = state
         self._progress = progress
         self._reported = 0
@@ -215,12 +224,7 @@ class _Upload:
         return response
 
     def _create(self) -> Response:
-        headers = {
-            "Upload-Length": str(self._size),
-            "Upload-Metadata": encode_metadata(self._metadata),
-            "Repr-Digest": f"sha-256=:{self._digest}:",
-        }
-        response = self._execute(Request(method="POST", target=UPLOADS, headers=headers))
+        response = self._execute(Request(method="POST", target=UPLOADS, headers=self._headers))
         # Drop any proxy path prefix, since the connection pool adds it to each request.
         self._state.save(f"{UPLOADS}/{response.headers['Location'].rpartition('/')[2]}")
         return response

@@ -1,4 +1,4 @@
-"""The values that the client returns: directory entries, write results and links."""
+"""The values that the client returns: directory entries, write results, links, uploads and users."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from callfs.client.errors import NotCallFS
 
 NOT_CALLFS = "the server at this URL is not a CallFS server"
+OTHERS_MAY_READ = 0o004
 _SHA256 = "sha-256=:"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -57,6 +58,11 @@ class Entry:
     def name(self) -> str:
         """The last segment of the path, or an empty string for the root."""
         return self.path.rpartition("/")[2]
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the entry's own mode denies access to other users. A private ancestor also denies it."""
+        return not self.mode & OTHERS_MAY_READ
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +109,19 @@ class OwnLink:
     uses: int
     has_password: bool
     expires_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class User:
+    """A user who has an API key."""
+
+    id: str
+    is_admin: bool
+
+
+def parse_user(item: Mapping[str, Any]) -> User:
+    """Parse the description of a user."""
+    return User(item["user"], item["is_admin"])
 
 
 def parse_own_link(item: Mapping[str, Any]) -> OwnLink:
