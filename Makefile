@@ -20,6 +20,7 @@ help: ## list the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
 
 run: $(VENV)/.run-installed ## install CallFS, start a development node and print a curl command
+	@test -e $(DEV)/config.yaml || $(BIN)/callfs config init --directory $(DEV) >/dev/null
 	@exec $(BIN)/callfs serve $(DEV)
 
 # Two processes per core, because most integration tests wait for fsync, an election or a daemon.
@@ -84,6 +85,7 @@ servers:
 	@command -v npm >/dev/null || etc/dev/apt-install npm
 	@command -v rsync >/dev/null && command -v sqlite3 >/dev/null || etc/dev/apt-install rsync sqlite3
 	@for each in litmus rclone cadaver; do command -v $$each; done >/dev/null || etc/dev/apt-install litmus rclone cadaver
+	@export PATH="$$PATH:/usr/sbin"; command -v mkfs.exfat >/dev/null && command -v mount.exfat-fuse >/dev/null || etc/dev/apt-install exfatprogs exfat-fuse
 	@command -v systemd-analyze >/dev/null || etc/dev/apt-install systemd
 
 bench: $(VENV)/.test-installed ## run the benchmarks, which print ratios; installs nginx and wrk if missing

@@ -4,15 +4,21 @@ The file commands, which work with any CallFS server from any machine.
 They use :mod:`callfs.client` and import no server code, so that they start quickly.
 
 ====================  ===============================================================
-``login.py``          ``callfs login``
+``login.py``          ``callfs login`` and ``whoami``
 ``browse.py``         ``callfs ls``, ``tree`` and ``cat``
 ``change.py``         ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
+``attributes.py``     ``callfs chmod`` and ``chown``
 ``share.py``          ``callfs share``
 ``transfer.py``       ``callfs get``, ``put`` and ``sync``
 ``servers.py``        Stores server URLs and API keys by name
 ``remote_paths.py``   Parses ``NAME:PATH`` and expands ``*`` and ``?``
-``trees.py``          Walks local and remote directory trees in the same order
-``sync.py``           Synchronizes one tree with another
+``trees.py``          The interface of directory trees, and the walk that all commands use
+``local_tree.py``     A tree on this machine
+``remote_tree.py``    A tree on a server
+``pairing.py``        Matches the entries of two directories by name
+``excludes.py``       The patterns of ``sync --exclude``
+``copiers.py``        Copies single files between trees
+``sync.py``           Copies one tree to another, and deletes extraneous entries
 ``transfer_pool.py``  Runs transfers concurrently
 ``progress.py``       Shows the progress of transfers
 ``failures.py``       Maps errors to messages and exit statuses
@@ -26,6 +32,7 @@ _PACKAGE = "callfs.cli.files"
 
 COMMANDS = {
     "login": (f"{_PACKAGE}.login", "login", "Save a server's URL and API key."),
+    "whoami": (f"{_PACKAGE}.login", "whoami", "Show which user you are."),
     "ls": (f"{_PACKAGE}.browse", "ls", "List directories."),
     "tree": (f"{_PACKAGE}.browse", "tree", "Show a directory as a tree."),
     "cat": (f"{_PACKAGE}.browse", "cat", "Write files to standard output."),
@@ -36,6 +43,8 @@ COMMANDS = {
     "mv": (f"{_PACKAGE}.change", "mv", "Move or rename files and directories."),
     "rm": (f"{_PACKAGE}.change", "rm", "Delete files and directories."),
     "mkdir": (f"{_PACKAGE}.change", "mkdir", "Create directories."),
+    "chmod": (f"{_PACKAGE}.attributes", "chmod", "Change modes, for example to make files private."),
+    "chown": (f"{_PACKAGE}.attributes", "chown", "Change the owner of files and directories."),
     "share": (f"{_PACKAGE}.share", "share", "Create, list and revoke share links."),
 }
 """The file commands. Each maps to its module, its attribute name in that module, and its summary in the help."""

@@ -4,26 +4,39 @@ from __future__ import annotations
 
 import shutil
 import sys
+from collections.abc import Iterable
+from dataclasses import dataclass
 
 import click
 
-from callfs.cli.files.common import json_option, local_time, print_entry, printable
-from callfs.cli.files.failures import STATUS_HELP, report_failures
+from callfs.cli.files.common import implied_option, json_option, local_time, print_entry, printable
+from callfs.cli.files.failures import STATUS_HELP, Failures, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
-from callfs.cli.files.trees import warn_if_unreadable
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.trees import Item, walk
 from callfs.cli.output import count_text, size_text
 from callfs.client import Entry
 
 _MIDDLE, _LAST, _LINE, _SPACE = "├── ", "└── ", "│   ", "    "
 
 
-@click.command(epilog=STATUS_HELP)
+@click.command(epilog=STATUS_HELP, context_settings={"help_option_names": ["--help"]})
 @click.argument("paths", nargs=-1, metavar="[[NAME:]PATH]...")
 @click.option("-l", "--long", "as_long", is_flag=True, help="Show mode, owner, size and modification time.")
 @click.option("-r", "-R", "--recursive", is_flag=True, help="List subdirectories recursively.")
+@implied_option("-a", "--all", help="Include names that start with a dot (always on).")
+@click.option(
+    "-h", "has_h", is_flag=True, help="With -l: show sizes with units (always on). Without -l: show this message."
+)
 @json_option
-def ls(paths: tuple[str, ...], as_long: bool, recursive: bool, as_json: bool) -> None:
+@click.pass_context
+def ls(
+    ctx: click.Context, paths: tuple[str, ...], as_long: bool, recursive: bool, has_h: bool, as_json: bool
+) -> None:
     """List directories on a server. PATH defaults to the root and can contain the wildcards '*' and '?'."""
+    if has_h and not as_long:
+        click.echo(ctx.get_help())
+        return
 
     def show(entry: Entry, path: str) -> None:
         if as_json:
@@ -37,66 +50,92 @@ def ls(paths: tuple[str, ...], as_long: bool, recursive: bool, as_json: bool) ->
 
     with report_failures("ls") as failures:
         servers = Servers()
-        remotes = [found for text in paths or ("/",) for found in servers.glob(parse(text))]
+        remotes = servers.glob_all(paths or ("/",), failures, unique=False)
         for remote in remotes:
-            client = servers.client(remote)
-            entry = client.stat(remote.path)
-            if not entry.is_directory:
-                show(entry, entry.path if len(remotes) > 1 else entry.name)
-                continue
-            start = len(entry.path.rstrip("/")) + 1
-            if len(remotes) > 1 and not as_json:
-                click.echo(f"{printable(entry.path)}:")
-            for each in client.list(remote.path, recursive=recursive):
-                show(each, each.path[start:])
-                if recursive:
-                    warn_if_unreadable(client, each, failures.add)
+            with failures.continuing(remote.path):
+                listed = RemoteTree(servers.client(remote), remote.path)
+                root = listed.stat("")
+                assert root.entry is not None
+                if not root.is_directory:
+                    show(root.entry, root.entry.path if len(remotes) > 1 else root.entry.name)
+                    continue
+                if len(remotes) > 1 and not as_json:
+                    click.echo(f"{printable(root.entry.path)}:")
+                if not recursive:
+                    for entry in listed.client.list(remote.path):
+                        show(entry, entry.name)
+                    continue
+                for item in listed.walk(root, failures.add):
+                    if item.path and item.entry is not None:
+                        show(item.entry, item.path)
+
+
+@dataclass(frozen=True)
+class _Branch:
+    """
+    A line of ``callfs tree``.
+
+    :param prefix: the text before the name.
+    :param indent: the start of the children's prefixes.
+    """
+
+    item: Item
+    prefix: str = ""
+    indent: str = ""
+    depth: int = 0
+
+    @property
+    def path(self) -> str:
+        return self.item.path
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("path", default="/", metavar="[[NAME:]PATH]")
-@click.option("-d", "--depth", type=click.IntRange(1), help="Maximum depth to show.")
+@click.option("-d", "-L", "--depth", type=click.IntRange(1), help="Maximum depth to show.")
 def tree(path: str, depth: int | None) -> None:
     """Show a directory on a server and its contents as a tree."""
-    with report_failures("tree"):
-        servers = Servers()
+    with report_failures("tree") as failures:
         remote = parse(path)
-        click.echo(printable(path))
-        directory_count, files, size = _print_tree(servers, remote, "", depth)
+        listed = RemoteTree(Servers().client(remote), f"{remote.path.rstrip('/')}/")
+
+        def children(branch: _Branch) -> list[_Branch]:
+            items = [] if branch.depth == depth else listed.children(branch.item)
+            return [
+                _Branch(item, branch.indent + prefix, branch.indent + indent, branch.depth + 1)
+                for item in items
+                for prefix, indent in [(_LAST, _SPACE) if item is items[-1] else (_MIDDLE, _LINE)]
+            ]
+
+        def on_error(error: Exception, branch: _Branch) -> None:
+            failures.add(error, listed.locate(branch.path))
+
+        directory_count = files = size = 0
+        for branch in walk(_Branch(listed.stat("")), children, on_error, key=lambda each: each.path.split("/")):
+            item = branch.item
+            if not item.path:
+                click.echo(printable(path))
+            elif item.is_directory:
+                click.echo(f"{branch.prefix}{printable(item.name)}/")
+                directory_count += 1
+            else:
+                click.echo(f"{branch.prefix}{printable(item.name)}")
+                files, size = files + 1, size + item.size
         directories = count_text(directory_count, "directory", "directories")
         click.echo(f"\n{directories}, {count_text(files, 'file')}, {size_text(size)}")
-
-
-def _print_tree(servers: Servers, remote: RemotePath, indent: str, depth: int | None) -> tuple[int, int, int]:
-    """Print the contents of a directory. Return the number of directories, the number of files, and their size."""
-    entries = sorted(servers.client(remote).list(remote.path), key=lambda entry: entry.name)
-    directory_count = files = size = 0
-    for entry in entries:
-        last = entry is entries[-1]
-        click.echo(
-            f"{indent}{_LAST if last else _MIDDLE}{printable(entry.name)}{'/' if entry.is_directory else ''}"
-        )
-        if not entry.is_directory:
-            files, size = files + 1, size + entry.size
-            continue
-        directory_count += 1
-        if depth is None or depth > 1:
-            child_indent = indent + (_SPACE if last else _LINE)
-            totals = _print_tree(
-                servers, RemotePath(remote.server, entry.path), child_indent, None if depth is None else depth - 1
-            )
-            directory_count, files, size = directory_count + totals[0], files + totals[1], size + totals[2]
-    return directory_count, files, size
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 def cat(paths: tuple[str, ...]) -> None:
     """Concatenate files on a server and write them to standard output."""
-    with report_failures("cat"):
+    with report_failures("cat") as failures:
         servers = Servers()
-        for text in paths:
-            for remote in servers.glob(parse(text)):
-                with servers.client(remote).open(remote.path) as file:
-                    shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
-        sys.stdout.buffer.flush()
+        write_to_stdout(servers, servers.glob_all(paths, failures, unique=False), failures)
+
+
+def write_to_stdout(servers: Servers, remotes: Iterable[RemotePath], failures: Failures) -> None:
+    """Write the content of files to standard output."""
+    for remote in remotes:
+        with failures.continuing(remote.path), servers.client(remote).open(remote.path) as file:
+            shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
+    sys.stdout.buffer.flush()

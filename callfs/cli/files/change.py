@@ -2,47 +2,54 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import os
+from contextlib import AbstractContextManager, suppress
 from posixpath import normpath
 
 import click
 
-from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
-from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, parse
-from callfs.cli.files.trees import server_items
-from callfs.client import ApiError, Client, FileNotFound
+from callfs.cli.files.common import implied_option, jobs_option
+from callfs.cli.files.copiers import RemoteCopier
+from callfs.cli.files.failures import FORCE_HINT, STATUS_HELP, Failures, UsageFailure, hint, report_failures
+from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, parse, require_target
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.sync import Synchronizer, SyncOptions
+from callfs.cli.files.transfer_pool import TransferPool
+from callfs.cli.interrupt import exit_on_signals
+from callfs.client import DirectoryNotEmpty, FileAlreadyExists, FileNotFound
 
 
 @click.command(epilog=STATUS_HELP)
-@click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE...")
-@click.argument("target", metavar="[NAME:]TARGET")
+@click.argument("sources", nargs=-1, metavar="[NAME:]SOURCE...")
+@click.argument("target", required=False, metavar="[NAME:]TARGET")
 @click.option("-r", "-R", "--recursive", is_flag=True, help="Copy directories recursively.")
 @click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
-def cp(sources: tuple[str, ...], target: str, recursive: bool, force: bool) -> None:
+@jobs_option
+def cp(sources: tuple[str, ...], target: str | None, recursive: bool, force: bool, jobs: int) -> None:
     """
     Copy files on a server, or from one server to another.
 
-    If TARGET is a directory or ends with '/', the sources are copied into it. Otherwise TARGET is the new name.
+    If TARGET is a directory or ends with '/', the sources are copied into it. Otherwise TARGET is the new name. The
+    copy of a private file or directory, or of anything in a private directory, is private.
     """
+    exit_on_signals("cp")
     with report_failures("cp") as failures:
         servers = Servers()
-        for source, destination in _pairs(servers, sources, parse(target)):
-            entry = servers.client(source).stat(source.path)
-            if entry.is_directory and not recursive:
-                raise UsageFailure(f"{entry.path} is a directory; use -r to copy it")
-            if not entry.is_directory:
-                _copy(servers, source, destination, force)
-                continue
-            if _is_inside(servers, destination, source):
-                raise UsageFailure(f"cannot copy {entry.path} into itself")
-            servers.client(destination).mkdir(destination.path)
-            for each in server_items(servers.client(source), normpath(entry.path).rstrip("/"), failures.add):
-                copy_to = RemotePath(destination.server, destination.join(each.path))
-                if each.is_directory:
-                    servers.client(copy_to).mkdir(copy_to.path)
-                else:
-                    _copy(servers, RemotePath(source.server, source.join(each.path)), copy_to, force)
+        pairs = _pairs(servers, sources, parse(require_target("cp", sources, target, "/archive/")), failures)
+        with TransferPool(jobs, failures) as pool:
+            for source, destination in pairs:
+                with pool.continuing(source.path):
+                    tree = RemoteTree(servers.client(source), source.path)
+                    with _hint_if_local(source, sources):
+                        root = tree.stat("")
+                    if root.is_directory and not recursive:
+                        raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
+                    if root.is_directory and _is_inside(servers, destination, source):
+                        raise UsageFailure(f"cannot copy {source.path} into itself")
+                    copier = RemoteCopier(tree, RemoteTree(servers.client(destination), destination.path), force)
+                    Synchronizer(copier, pool, SyncOptions(skip_unchanged=False)).run(
+                        root, hidden=servers.is_hidden(source), merge=destination.path.endswith("/")
+                    )
 
 
 def _is_inside(servers: Servers, remote: RemotePath, directory: RemotePath) -> bool:
@@ -52,49 +59,50 @@ def _is_inside(servers: Servers, remote: RemotePath, directory: RemotePath) -> b
     return f"{normpath(remote.path)}/".startswith(f"{normpath(directory.path).rstrip('/')}/")
 
 
-def _copy(servers: Servers, source: RemotePath, target: RemotePath, force: bool) -> None:
-    if source.server == target.server:
-        servers.client(source).copy(source.path, target.path, overwrite=force)
-        return
-    with servers.client(source).open(source.path) as file:
-        content_type = file.entry.content_type
-        servers.client(target).write(target.path, file, content_type=content_type, overwrite=force)
+def _hint_if_local(source: RemotePath, arguments: tuple[str, ...]) -> AbstractContextManager[None]:
+    """Suggest ``callfs put`` if a source is missing on the server but exists on this machine."""
+    is_local = any(os.path.lexists(text) and parse(text) == source for text in arguments)
+    return hint(FileNotFound if is_local else (), "to upload a local file, use 'callfs put'")
 
 
 @click.command(epilog=STATUS_HELP)
-@click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE...")
-@click.argument("target", metavar="[NAME:]TARGET")
+@click.argument("sources", nargs=-1, metavar="[NAME:]SOURCE...")
+@click.argument("target", required=False, metavar="[NAME:]TARGET")
 @click.option("-f", "--force", is_flag=True, help="Overwrite existing files.")
-def mv(sources: tuple[str, ...], target: str, force: bool) -> None:
+def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
     """
     Move or rename files and directories on a server.
 
     Each move is atomic, regardless of the size of the directory. If TARGET is a directory or ends with '/', the
     sources are moved into it. Otherwise TARGET is the new name.
     """
-    with report_failures("mv"):
+    with report_failures("mv") as failures:
         servers = Servers()
-        for source, destination in _pairs(servers, sources, parse(target)):
-            servers.common_client(source, destination).move(source.path, destination.path, overwrite=force)
+        for source, destination in _pairs(
+            servers, sources, parse(require_target("mv", sources, target, "/archive/")), failures
+        ):
+            with failures.continuing(source.path):
+                if source.server != destination.server:
+                    raise UsageFailure(
+                        "source and target must be on the same server; use 'callfs cp' and then 'rm'"
+                    )
+                if normpath(source.path) == normpath(destination.path):
+                    raise UsageFailure(f"{source.path} is already there; choose another target")
+                with hint(() if force else FileAlreadyExists, FORCE_HINT), _hint_if_local(source, sources):
+                    servers.client(source).move(source.path, destination.path, overwrite=force)
 
 
-def _pairs(servers: Servers, sources: tuple[str, ...], target: RemotePath) -> list[tuple[RemotePath, RemotePath]]:
+def _pairs(
+    servers: Servers, sources: tuple[str, ...], target: RemotePath, failures: Failures
+) -> list[tuple[RemotePath, RemotePath]]:
     """Pair each source with its destination path."""
-    matches = list(dict.fromkeys(remote for text in sources for remote in servers.glob(parse(text))))
-    if target.path.endswith("/") or is_directory(servers.client(target), target.path):
+    matches = servers.glob_all(sources, failures)
+    if servers.is_directory(target):
         check_unique_names(each.name for each in matches)
         return [(each, RemotePath(target.server, target.join(each.name))) for each in matches]
-    if len(matches) > 1:
+    if len(matches) > 1 or len(set(sources)) > 1:
         raise UsageFailure(f"{target.path} is not a directory; multiple sources require a directory as the target")
     return [(each, target) for each in matches]
-
-
-def is_directory(client: Client, path: str) -> bool:
-    """Return whether the path is an existing directory."""
-    try:
-        return client.stat(path).is_directory
-    except FileNotFound:
-        return False
 
 
 @click.command(epilog=STATUS_HELP)
@@ -102,34 +110,32 @@ def is_directory(client: Client, path: str) -> bool:
 @click.option("-r", "-R", "--recursive", is_flag=True, help="Delete directories and their contents.")
 @click.option("-f", "--force", is_flag=True, help="Ignore paths that do not exist.")
 def rm(paths: tuple[str, ...], recursive: bool, force: bool) -> None:
-    """Delete files and empty directories on a server. Paths can contain the wildcards '*' and '?'."""
+    """
+    Delete files and empty directories on a server. Paths can contain the wildcards '*' and '?'.
+
+    With -r, each directory is deleted atomically: either completely or not at all.
+    """
+    ignored = (FileNotFound,) if force else ()
     with report_failures("rm") as failures:
         servers = Servers()
-        for text in paths:
-            with _report_and_continue(failures, force):
-                for remote in list(servers.glob(parse(text))):
-                    # Continue with the rest if a directory is not empty or another client has already removed the
-                    # path.
-                    with _report_and_continue(failures, force):
+        for pattern in [parse(text) for text in paths]:
+            with failures.continuing(), suppress(*ignored):
+                for remote in list(servers.glob(pattern)):
+                    with (
+                        failures.continuing(remote.path),
+                        suppress(*ignored),
+                        hint(DirectoryNotEmpty, "use -r to delete it with its contents"),
+                    ):
                         servers.client(remote).remove(remote.path, recursive=recursive)
-
-
-@contextmanager
-def _report_and_continue(failures: Failures, force: bool) -> Iterator[None]:
-    """Report an API error and continue. With ``force``, a missing path is not reported."""
-    try:
-        yield
-    except ApiError as error:
-        if not (force and isinstance(error, FileNotFound)):
-            failures.add(error)
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
+@implied_option("-p", "--parents", help="Create missing parents (always on).")
 def mkdir(paths: tuple[str, ...]) -> None:
     """Create directories on a server, including missing parents. An existing directory is not an error."""
-    with report_failures("mkdir"):
+    with report_failures("mkdir") as failures:
         servers = Servers()
-        for text in paths:
-            remote = parse(text)
-            servers.client(remote).mkdir(remote.path)
+        for remote in [parse(text) for text in paths]:
+            with failures.continuing(remote.path):
+                servers.client(remote).mkdir(remote.path)

@@ -31,6 +31,11 @@ def jobs_option(function: F) -> F:
     )(function)
 
 
+def implied_option(*names: str, help: str) -> Callable[[F], F]:
+    """Accept a flag of the Unix command of the same name that requests what this command always does."""
+    return click.option(*names, is_flag=True, expose_value=False, help=help)
+
+
 def print_json(**fields: Any) -> None:
     """Print a JSON object on one line. Bytes of a local name that are not valid UTF-8 become JSON escapes."""
     click.echo(json.dumps(fields, ensure_ascii=False).encode("utf-8", "backslashreplace"))
@@ -45,12 +50,17 @@ def print_entry(entry: Entry) -> None:
         size=entry.size,
         mode=f"{entry.mode:04o}",
         owner=entry.owner,
-        mtime=entry.mtime.isoformat().replace("+00:00", "Z"),
+        mtime=utc_time(entry.mtime),
         etag=entry.etag,
         content_type=entry.content_type,
         backend=entry.backend,
         instance_id=entry.instance_id,
     )
+
+
+def utc_time(when: datetime) -> str:
+    """Format a UTC time as the API does."""
+    return when.isoformat().replace("+00:00", "Z")
 
 
 def local_time(when: datetime) -> str:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import ssl
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 
 import click
 
@@ -16,12 +17,17 @@ from callfs.client import (
     CallFSError,
     Conflict,
     ConnectionFailed,
+    ContentChanged,
+    InsufficientStorage,
+    MetadataUnavailable,
     NotFound,
     OutcomeUnknown,
     PermissionDenied,
     PreconditionFailed,
+    ServiceUnavailable,
     Unavailable,
 )
+from callfs.client.retries import GATEWAY_STATUSES
 
 FAILURE_STATUS = 1
 USAGE_STATUS = 2
@@ -34,6 +40,7 @@ _STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (Conflict, 5),
     (PreconditionFailed, 5),
     (FileExistsError, 5),
+    (ContentChanged, 5),
     (ConnectionFailed, 6),
     (Unavailable, 6),
     (OutcomeUnknown, 7),
@@ -49,6 +56,66 @@ class UsageFailure(Exception):
     """The command cannot be run as given. The message says what to do."""
 
 
+class Skipped(Exception):
+    """An entry was left out because of its type. Unlike other errors, this does not prevent deletions."""
+
+
+class NameCollision(FileExistsError):
+    """The name of a new entry resolves to another entry in the target."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "not copied because its name resolves to another entry in the target, which may ignore case or Unicode "
+            "normalization; rename one of them"
+        )
+
+
+class ChangedSinceListing(ContentChanged):
+    """An entry is no longer the one that was listed."""
+
+    def __init__(self) -> None:
+        super().__init__("changed after it was listed and was left alone; run the command again")
+
+
+EXPECTED_ERRORS = (CallFSError, OSError, EOFError, ValueError, UsageFailure, Skipped)
+"""The errors that do not indicate a bug."""
+
+FORCE_HINT = "use --force to overwrite a file"
+
+
+def is_fatal(error: Exception) -> bool:
+    """Return whether an error would also affect every other entry, so that a command should stop."""
+    if isinstance(error, OSError):
+        return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EPIPE)
+    if isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES:
+        return True
+    return isinstance(
+        error,
+        ConnectionFailed | AuthenticationFailed | InsufficientStorage | MetadataUnavailable | ServiceUnavailable,
+    )
+
+
+@contextmanager
+def hint(kinds: type[Exception] | tuple[type[Exception], ...], advice: str) -> Iterator[None]:
+    """Add advice to the message of certain errors in the block."""
+    try:
+        yield
+    except kinds as error:
+        error.add_note(advice)
+        raise
+
+
+@contextmanager
+def continuing(report: Callable[[Exception, str], object], label: str = "") -> Iterator[None]:
+    """Report an error in the block and continue after it, unless the error is fatal."""
+    try:
+        yield
+    except EXPECTED_ERRORS as error:
+        if is_fatal(error):
+            raise
+        report(error, label)
+
+
 def exit_status_for(error: Exception) -> int:
     """Return the exit status for an error."""
     if isinstance(error, UsageFailure):
@@ -57,7 +124,11 @@ def exit_status_for(error: Exception) -> int:
 
 
 def format_error(error: Exception) -> str:
-    """Format an error as one line."""
+    """Format an error and its hints as one line."""
+    return "; ".join([_message(error), *getattr(error, "__notes__", ())])
+
+
+def _message(error: Exception) -> str:
     if isinstance(error, AuthenticationFailed):
         return f"{error}; enter the key again with 'callfs login URL'"
     if isinstance(error, ConnectionFailed) and isinstance(error.__cause__, ssl.SSLCertVerificationError):
@@ -66,7 +137,7 @@ def format_error(error: Exception) -> str:
         return f"{error} ({error.request_id})"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
-    if isinstance(error, CallFSError | OSError | EOFError | ValueError | UsageFailure):
+    if isinstance(error, EXPECTED_ERRORS):
         return str(error)
     return f"unexpected error: {error!r}"
 
@@ -83,9 +154,19 @@ class Failures:
         self._statuses: set[int] = set()
 
     def add(self, error: Exception, label: str = "") -> None:
-        """Print an error and record its exit status."""
-        self.note(f"{label}: {format_error(error)}" if label else format_error(error))
+        """
+        Print an error and record its exit status.
+
+        :param label: the path that the error concerns. It is printed unless the message already names it.
+        """
+        text = format_error(error)
+        is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, UsageFailure)
+        self.note(f"{label}: {text}" if label and not is_named else text)
         self._statuses.add(exit_status_for(error))
+
+    def continuing(self, label: str = "") -> AbstractContextManager[None]:
+        """Add an error in the block and continue after it, unless the error is fatal."""
+        return continuing(self.add, label)
 
     def note(self, text: str) -> None:
         """Print a one-line message, with control characters in file names replaced."""
@@ -115,7 +196,7 @@ def report_failures(command: str) -> Iterator[Failures]:
     except BrokenPipeError:
         # The reader closed the pipe. This is not an error to report here.
         raise
-    except (CallFSError, OSError, EOFError, ValueError, UsageFailure) as error:
+    except EXPECTED_ERRORS as error:
         failures.add(error)
     if failures:
         sys.exit(failures.status)

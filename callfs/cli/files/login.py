@@ -1,16 +1,18 @@
-"""``callfs login``: saves the URLs and API keys of servers."""
+"""``callfs login`` and ``callfs whoami``: save the URLs and API keys of servers, and show a key's user."""
 
 from __future__ import annotations
 
 import os
-import sys
+from dataclasses import replace
 from pathlib import Path
 
 import click
 
 from callfs.cli.files import servers
-from callfs.cli.files.common import json_option, print_json
-from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
+from callfs.cli.files.common import json_option, print_json, printable
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_failures
+from callfs.cli.files.remote_paths import RemotePath, Servers
+from callfs.client import NotFound
 
 
 @click.command(epilog=STATUS_HELP)
@@ -33,9 +35,13 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
     with report_failures("login"):
         path = servers.store_path(os.environ)
         known = servers.load(path)
+        if forget and url is not None:
+            raise UsageFailure("--forget takes no URL; select the server with --name, as listed by 'callfs login'")
+        if ca_file is not None and url is None:
+            raise UsageFailure("--ca-file requires the server's URL: callfs login --ca-file FILE URL")
         if forget:
             if known.pop(name, None) is None:
-                raise UsageFailure(f"unknown server {name}")
+                raise UsageFailure(f"unknown server {name}; 'callfs login' lists the saved ones")
             servers.save(path, known)
         elif url is None:
             for each, server in sorted(known.items()):
@@ -50,7 +56,12 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
                     "letter or digit"
                 )
             trusted = None if ca_file is None else str(Path(ca_file).resolve())
-            server = servers.Server(url.rstrip("/"), _read_key(), trusted)
+            if "://" not in url:
+                raise UsageFailure(f"the URL {url} has no scheme; use https://{url}, or http://{url} without TLS")
+            server = servers.Server(url.rstrip("/"), "placeholder", trusted)
+            # Check the URL and the CA file before asking for the key.
+            server.client()
+            server = replace(server, key=servers.clean_key(servers.read_secret("API key")))
             with server.client() as client:
                 client.stat("/")
             # Reload the file, since other servers may have been saved while this command waited for the key.
@@ -58,7 +69,16 @@ def login(url: str | None, name: str, ca_file: str | None, forget: bool, as_json
             click.echo(f"Saved {server.url} as {name}.", err=True)
 
 
-def _read_key() -> str:
-    if sys.stdin.isatty():
-        return str(click.prompt("API key", hide_input=True, err=True)).strip()
-    return servers.clean_key(sys.stdin.readline())
+@click.command(epilog=STATUS_HELP)
+@click.argument("name", default="", metavar="[NAME]")
+@json_option
+def whoami(name: str, as_json: bool) -> None:
+    """Show the user that your API key belongs to, on the default server or on the server NAME."""
+    with report_failures("whoami"):
+        client = Servers().client(RemotePath(name.removesuffix(":"), "/"))
+        with hint(NotFound, "this command needs a newer version of the server"):
+            user = client.whoami()
+        if as_json:
+            print_json(user=user.id, is_admin=user.is_admin, url=client.url)
+        else:
+            click.echo(f"{printable(user.id)}{' (administrator)' if user.is_admin else ''} on {client.url}")

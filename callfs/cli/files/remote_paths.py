@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import re
-from collections.abc import Iterable, Iterator
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
 from callfs.cli.files import servers
-from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.client import Client, Entry, FileNotFound, NotADirectory
 
 
@@ -27,8 +29,9 @@ class RemotePath:
 
     @cached_property
     def name(self) -> str:
-        """The last segment of the path."""
-        return self.path.rstrip("/").rpartition("/")[2]
+        """The last segment of the path. It is empty for the root, ``.`` and ``..``, which have no name to copy."""
+        name = self.path.rstrip("/").rpartition("/")[2]
+        return "" if name in (".", "..") else name
 
     def join(self, relative: str) -> str:
         """Return the path of a descendant."""
@@ -36,7 +39,17 @@ class RemotePath:
 
 
 def parse(text: str) -> RemotePath:
-    """Parse ``[NAME:]PATH``. Text that starts with a slash has no server name."""
+    """
+    Parse ``[NAME:]PATH``. Text that starts with a slash has no server name.
+
+    :raises UsageFailure: the text is empty or a URL.
+    """
+    if not text:
+        raise UsageFailure("a path is empty; use '/' for the root directory")
+    if text.startswith(("http://", "https://")):
+        raise UsageFailure(
+            f"{text} is a URL; save the server with 'callfs login URL', then use paths such as /docs or NAME:/docs"
+        )
     name, colon, path = text.partition(":")
     if not colon or (name and servers.NAME.fullmatch(name) is None):
         name, path = "", text
@@ -47,6 +60,25 @@ def is_remote(text: str) -> bool:
     """Return whether an argument is a remote path, that is, whether it starts with ``NAME:`` or ``:``."""
     name, colon, _ = text.partition(":")
     return bool(colon) and (not name or servers.NAME.fullmatch(name) is not None)
+
+
+def require_target(command: str, sources: Sequence[str], target: str | None, example: str) -> str:
+    """
+    Return the last argument of ``SOURCE... TARGET``.
+
+    Click assigns a single argument to ``TARGET`` and would report ``SOURCE`` as missing.
+
+    :param example: a target to suggest.
+    :raises UsageFailure: there are fewer than two arguments.
+    """
+    if target is None:
+        raise UsageFailure(f"SOURCE and TARGET are missing; see 'callfs {command} --help'")
+    if not sources:
+        raise UsageFailure(
+            "TARGET is missing; add a path on the server, for example: "
+            f"callfs {command} {shlex.quote(target)} {example}"
+        )
+    return target
 
 
 def check_unique_names(names: Iterable[str]) -> None:
@@ -70,6 +102,7 @@ class Servers:
 
     def __init__(self) -> None:
         self._clients: dict[str, Client] = {}
+        self._is_private: dict[RemotePath, bool] = {}
 
     def client(self, remote: RemotePath) -> Client:
         """
@@ -81,15 +114,36 @@ class Servers:
             self._clients[remote.server] = servers.find_server(remote.server, os.environ).client()
         return self._clients[remote.server]
 
-    def common_client(self, *remotes: RemotePath) -> Client:
-        """
-        Return the client for remote paths that must be on the same server.
+    def is_directory(self, remote: RemotePath) -> bool:
+        """Return whether a path ends with a slash or is an existing directory."""
+        try:
+            return remote.path.endswith("/") or self.client(remote).stat(remote.path).is_directory
+        except FileNotFound:
+            return False
 
-        :raises UsageFailure: the paths are on different servers.
+    def is_hidden(self, remote: RemotePath) -> bool:
+        """Return whether an ancestor of an existing path is private."""
+        ancestor = RemotePath(remote.server, "")
+        for name in posixpath.normpath(remote.path).split("/")[1:-1]:
+            ancestor = RemotePath(remote.server, ancestor.join(name))
+            if ancestor not in self._is_private:
+                self._is_private[ancestor] = self.client(remote).stat(ancestor.path).is_private
+            if self._is_private[ancestor]:
+                return True
+        return False
+
+    def glob_all(self, patterns: Iterable[str], failures: Failures, *, unique: bool = True) -> list[RemotePath]:
         """
-        if len({remote.server for remote in remotes}) > 1:
-            raise UsageFailure("source and target must be on the same server")
-        return self.client(remotes[0])
+        Return the paths that match any of the arguments. A pattern without matches is added to ``failures``.
+
+        :param unique: whether to omit repetitions.
+        """
+        found: list[RemotePath] = []
+        for pattern in [parse(text) for text in patterns]:
+            self.client(pattern)
+            with failures.continuing():
+                found += self.glob(pattern)
+        return list(dict.fromkeys(found)) if unique else found
 
     def glob(self, remote: RemotePath) -> Iterator[RemotePath]:
         """

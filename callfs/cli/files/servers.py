@@ -6,13 +6,17 @@ For scripts, the environment variables ``CALLFS_CLIENT_URL`` and ``CALLFS_CLIENT
 
 from __future__ import annotations
 
+import codecs
 import json
 import os
 import re
 import ssl
+import sys
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
+
+import click
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.client import Client
@@ -42,11 +46,28 @@ class Server:
         try:
             tls = None
             if self.ca_file is not None:
-                tls = ssl.create_default_context()
-                tls.load_verify_locations(self.ca_file)
+                tls = _trusting(self.ca_file)
             return Client(self.url, self.key, tls=tls)
         except (ValueError, OSError) as error:
             raise UsageFailure(str(error)) from error
+
+
+def _trusting(ca_file: str) -> ssl.SSLContext:
+    """Return a TLS context that trusts the certificates in a file in addition to the system's."""
+    tls = ssl.create_default_context()
+    try:
+        try:
+            tls.load_verify_locations(ca_file)
+        except ssl.SSLError:
+            # OpenSSL cannot read UTF-16, which Windows editors and PowerShell write.
+            data = Path(ca_file).read_bytes()
+            text = data.decode(json.detect_encoding(data), "ignore")
+            tls.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())
+    except (ssl.SSLError, ValueError) as error:
+        raise UsageFailure(f"the CA file {ca_file} contains no certificate in PEM format") from error
+    except OSError as error:
+        raise UsageFailure(f"cannot read the CA file {ca_file}: {error.strerror}") from error
+    return tls
 
 
 def store_path(environ: Mapping[str, str]) -> Path:
@@ -57,7 +78,28 @@ def store_path(environ: Mapping[str, str]) -> Path:
 
 def clean_key(text: str) -> str:
     """Return a key without the surrounding whitespace and byte order mark that an editor may have added."""
-    return text.strip().removeprefix("\ufeff")
+    return text.removeprefix("\ufeff").strip()
+
+
+def read_secret(label: str, *, confirm: bool = False) -> str:
+    """
+    Prompt for a secret, or read the first line of standard input if that is not a terminal.
+
+    :raises UsageFailure: the line is empty or its encoding is unknown.
+    """
+    if sys.stdin.isatty():
+        return str(click.prompt(label, hide_input=True, confirmation_prompt=confirm, err=True))
+    line = sys.stdin.buffer.readline()
+    encoding = json.detect_encoding(line)
+    is_utf8 = encoding.startswith("utf-8")
+    try:
+        # In UTF-16 the line can end in the middle of its newline character, which this decoder leaves pending.
+        text = codecs.getincrementaldecoder(encoding)().decode(line, is_utf8).rstrip("\r\n")
+    except UnicodeDecodeError:
+        raise UsageFailure(f"{label}: standard input is neither UTF-8 nor UTF-16; save the file as UTF-8") from None
+    if not text:
+        raise UsageFailure(f"{label}: standard input is empty; pipe it in, or run the command in a terminal")
+    return text
 
 
 def load(path: Path) -> dict[str, Server]:
@@ -99,8 +141,12 @@ def find_server(name: str, environ: Mapping[str, str]) -> Server:
     url = environ.get("CALLFS_CLIENT_URL")
     if not name and url:
         key = clean_key(environ.get("CALLFS_CLIENT_KEY", ""))
+        if not key:
+            raise UsageFailure("CALLFS_CLIENT_URL is set but CALLFS_CLIENT_KEY is not; set it to your API key")
         return Server(url, key, environ.get("CALLFS_CLIENT_CA_FILE") or None)
     servers = load(store_path(environ))
+    if not servers and name:
+        raise UsageFailure(f"unknown server {name}; add it with 'callfs login --name {name} URL'")
     if not servers:
         raise UsageFailure("no server is configured; add one with 'callfs login URL'")
     found = servers.get(name or DEFAULT_NAME)

@@ -3,37 +3,42 @@
 from __future__ import annotations
 
 import re
-import sys
 from contextlib import suppress
-from datetime import datetime
 
 import click
+from click.core import ParameterSource
 
-from callfs.cli.files.common import json_option, local_time, print_json, printable
-from callfs.cli.files.failures import STATUS_HELP, report_failures
+from callfs.cli.files.common import json_option, local_time, print_json, printable, utc_time
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
+from callfs.cli.files.servers import read_secret
 from callfs.client import LinkNotFound, OwnLink
 
-_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
+_MAX_SECONDS = 86_400
+_CREATION_OPTIONS = {"seconds": "--for", "uses": "--uses", "has_password": "--password", "upload": "--upload"}
 
 
 def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str) -> int:
     """Parse a duration such as ``90s``, ``10m``, ``2h`` or ``1d`` into seconds."""
-    match = re.fullmatch(r"(\d+)([smhd]?)", text)
+    match = re.fullmatch(r"(\d+)([smhdw]?)", text)
     if match is None:
         raise click.BadParameter(f"{text} is not a duration such as 90s, 10m, 2h or 1d")
-    return int(match[1]) * _UNITS[match[2]]
+    seconds = int(match[1]) * _UNITS[match[2]]
+    if not 1 <= seconds <= _MAX_SECONDS:
+        raise click.BadParameter(f"a link can be valid for 1s to 1d (24h), not for {text}")
+    return seconds
 
 
 @click.command(epilog=STATUS_HELP)
-@click.argument("path", metavar="[NAME:]PATH")
+@click.argument("path", required=False, metavar="[NAME:]PATH")
 @click.option(
     "--for",
     "seconds",
     callback=_parse_duration,
     default="1d",
     show_default=True,
-    help="How long the link is valid.",
+    help="How long the link is valid, at most 1d.",
 )
 @click.option(
     "--uses",
@@ -49,11 +54,11 @@ def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str)
 @click.option(
     "--upload", is_flag=True, help="Let others upload files to the directory without seeing its contents."
 )
-@click.option("--list", "listed", is_flag=True, help="List the links for PATH and everything below it.")
+@click.option("--list", "listed", is_flag=True, help="List the links for PATH (default /) and everything below it.")
 @click.option("--end", is_flag=True, help="Revoke the links for PATH and everything below it.")
 @json_option
 def share(
-    path: str,
+    path: str | None,
     seconds: int,
     uses: int | None,
     has_password: bool,
@@ -68,7 +73,8 @@ def share(
     By default the link allows one download; --uses allows more. A directory is downloaded as a ZIP archive.
     """
     with report_failures("share"):
-        remote = parse(path)
+        _check_options(path, listed, end)
+        remote = parse("/" if path is None else path)
         client = Servers().client(remote)
         if listed or end:
             prefix = remote.path.rstrip("/")
@@ -80,10 +86,10 @@ def share(
                             client.unshare(own.id)
                     _show(own, as_json)
             return
-        password = _read_password() if has_password else None
+        password = read_secret("Password for the link", confirm=True) if has_password else None
         link = client.share(remote.path, seconds=seconds, max_uses=uses, password=password, upload=upload)
         if as_json:
-            print_json(url=link.url, token=link.token, expires_at=_utc(link.expires_at))
+            print_json(url=link.url, token=link.token, expires_at=utc_time(link.expires_at))
         else:
             click.echo(link.url)
             uses_text = (
@@ -92,10 +98,13 @@ def share(
             click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
 
 
-def _read_password() -> str:
-    if sys.stdin.isatty():
-        return str(click.prompt("Password for the link", hide_input=True, confirmation_prompt=True, err=True))
-    return sys.stdin.readline().rstrip("\r\n")
+def _check_options(path: str | None, listed: bool, end: bool) -> None:
+    if path is None and (end or not listed):
+        raise UsageFailure("PATH is missing; specify a file or directory on the server")
+    context = click.get_current_context()
+    for name, option in _CREATION_OPTIONS.items():
+        if (listed or end) and context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise UsageFailure(f"{option} applies only to a new link and cannot be combined with --list or --end")
 
 
 def _show(own: OwnLink, as_json: bool) -> None:
@@ -107,12 +116,8 @@ def _show(own: OwnLink, as_json: bool) -> None:
             uses=own.uses,
             max_uses=own.max_uses,
             has_password=own.has_password,
-            expires_at=_utc(own.expires_at),
+            expires_at=utc_time(own.expires_at),
         )
         return
     kind = "upload" if own.is_upload else "download"
     click.echo(f"{local_time(own.expires_at)}  {kind:8}  {own.uses}/{own.max_uses}  {printable(own.path)}")
-
-
-def _utc(when: datetime) -> str:
-    return when.isoformat().replace("+00:00", "Z")

@@ -1,133 +1,48 @@
-"""Synchronizes a directory on a server with a local directory, in either direction."""
+"""Copies one tree to another, for ``callfs get``, ``put``, ``sync`` and ``cp``."""
 
 from __future__ import annotations
 
-import hashlib
-import os
-import shutil
 import threading
-from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
-from typing import Self
+from functools import partial
 
-from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.copiers import Copier
+from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.failures import NameCollision, Skipped, UsageFailure, is_fatal
+from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import Item, Warn, empty_if_missing, local_items, merge_trees, server_items
-from callfs.client import ApiError, Client, FileNotFound
+from callfs.cli.files.trees import Item, Kind, parent, walk
+from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
-from callfs.client.local_files import PARTIAL_SUFFIX
-from callfs.client.values import from_microseconds
+from callfs.client.local_files import PARTIAL_NAME
 
 Report = Callable[[str, Item], object]
-"""A callback for the start of each change. It receives the action (``copy`` or ``delete``) and the item."""
+"""A callback for the start of each change: ``copy``, ``delete``, ``rename`` or ``chmod``, and the item."""
 
 
-class SyncDirection(ABC):
+@dataclass(frozen=True, kw_only=True)
+class SyncOptions:
     """
-    The direction of a sync: which tree is the source and which is the target.
+    The options of a run.
 
-    :param directory: the local directory.
-    :param root: the directory on the server, without a trailing slash. It is empty for the root.
+    :param delete: whether to delete target entries that are not in the source or that have a conflicting type.
+    :param allow_empty: whether to delete even if the source contains no files.
+    :param dry_run: whether to only report what would be done.
+    :param skip_unchanged: whether to leave identical files alone instead of copying them.
+    :param keep_private: whether the copy of a private entry is made private.
+    :param excludes: the entries that are neither copied nor deleted.
+    :param conflict_hint: the advice for a path that is a file in one tree and a directory in the other.
     """
 
-    def __init__(self, client: Client, directory: str, root: str) -> None:
-        self.client = client
-        self.directory = directory
-        self.root = root
-
-    def subdirectory(self, path: str) -> Self:
-        """Return the same direction for a subdirectory of both trees."""
-        return type(self)(self.client, os.path.join(self.directory, path), f"{self.root}/{path}")
-
-    @abstractmethod
-    def source(self, warn: Warn) -> Iterator[Item]:
-        """Walk the source tree."""
-
-    @abstractmethod
-    def target(self, warn: Warn) -> Iterator[Item]:
-        """Walk the target tree. Yield nothing if it does not exist."""
-
-    @abstractmethod
-    def copy(self, item: Item, progress: Progress) -> None:
-        """Copy a file, preserving its modification time."""
-
-    @abstractmethod
-    def make_directory(self, item: Item) -> None:
-        """Create a directory in the target."""
-
-    @abstractmethod
-    def copy_mtime(self, item: Item, target_item: Item) -> None:
-        """Set the modification time of a target file with identical content to that of the source."""
-
-    @abstractmethod
-    def remove(self, item: Item) -> None:
-        """Remove a file or a directory tree from the target."""
-
-    def same_content(self, item: Item) -> bool:
-        """Return whether the local and remote files have the same checksum."""
-        hasher = hashlib.sha256()
-        with self._local(item).open("rb", buffering=0) as file:
-            buffer = memoryview(bytearray(256 * 1024))
-            while count := file.readinto(buffer):
-                hasher.update(buffer[:count])
-        return self.client.stat(self._remote(item)).sha256 == hasher.digest()
-
-    def _local(self, item: Item) -> Path:
-        return Path(self.directory, item.path)
-
-    def _remote(self, item: Item) -> str:
-        return f"{self.root}/{item.path}"
-
-
-class LocalToRemote(SyncDirection):
-    """A sync from a local directory to a server."""
-
-    def source(self, warn: Warn) -> Iterator[Item]:
-        return local_items(self.directory, warn)
-
-    def target(self, warn: Warn) -> Iterator[Item]:
-        return empty_if_missing(server_items(self.client, self.root))
-
-    def copy(self, item: Item, progress: Progress) -> None:
-        self.client.upload(self._local(item), self._remote(item), progress=progress)
-
-    def make_directory(self, item: Item) -> None:
-        self.client.mkdir(self._remote(item))
-
-    def copy_mtime(self, item: Item, target_item: Item) -> None:
-        self.client.change(self._remote(item), mtime=from_microseconds(item.mtime), if_match=target_item.etag)
-
-    def remove(self, item: Item) -> None:
-        self.client.remove(self._remote(item), recursive=item.is_directory, if_match=item.etag)
-
-
-class RemoteToLocal(SyncDirection):
-    """A sync from a server to a local directory."""
-
-    def source(self, warn: Warn) -> Iterator[Item]:
-        return server_items(self.client, self.root, warn)
-
-    def target(self, warn: Warn) -> Iterator[Item]:
-        return empty_if_missing(local_items(self.directory, warn))
-
-    def copy(self, item: Item, progress: Progress) -> None:
-        self._local(item).parent.mkdir(parents=True, exist_ok=True)
-        self.client.download(self._remote(item), self._local(item), progress=progress)
-
-    def make_directory(self, item: Item) -> None:
-        self._local(item).mkdir(parents=True, exist_ok=True)
-
-    def copy_mtime(self, item: Item, target_item: Item) -> None:
-        os.utime(self._local(item), ns=(item.mtime * 1000, item.mtime * 1000))
-
-    def remove(self, item: Item) -> None:
-        if item.is_directory:
-            shutil.rmtree(self._local(item))
-        else:
-            self._local(item).unlink()
+    delete: bool = False
+    allow_empty: bool = False
+    dry_run: bool = False
+    skip_unchanged: bool = True
+    keep_private: bool = True
+    excludes: Excludes = field(default_factory=Excludes)
+    conflict_hint: str = "remove or rename it first"
 
 
 @dataclass
@@ -147,179 +62,284 @@ class SyncTotals:
 
 class Synchronizer:
     """
-    One sync run.
+    One run that makes a target tree match a source tree.
 
     Files with the same size and modification time are assumed to be identical. If only the time differs, their
-    checksums are compared, and the time is corrected if they match. Entries that exist only in the target are
-    deleted last, and only if there were no errors.
+    checksums are compared, and the time is corrected if they match. Modes are only ever made more restrictive.
+
+    Entries are deleted last, one by one, and only as they were listed. An error prevents all deletions, because the
+    entry that was not copied may be the new location of one that would be deleted. A skipped entry does not.
 
     :param report: called for each change, or ``None`` for no reports.
-    :param delete: whether to delete target entries that are not in the source or that have a conflicting type.
-    :param dry_run: whether to only report what would be done.
     """
 
     def __init__(
-        self,
-        direction: SyncDirection,
-        pool: TransferPool,
-        report: Report | None = None,
-        *,
-        delete: bool = False,
-        dry_run: bool = False,
+        self, copier: Copier, pool: TransferPool, options: SyncOptions, report: Report | None = None
     ) -> None:
-        self._direction = direction
+        self._copier = copier
+        self._source, self._target = copier.source, copier.target
         self._pool = pool
+        self._options = options
         self._on_change = report
-        self._delete = delete
-        self._dry_run = dry_run
-        self._extraneous: list[Item] = []
-        self._type_conflicts: list[tuple[Item, Item]] = []
-        self._handled: set[str] = set()
-        self._source_items = 0
+        self._removals: dict[str, Item] = {}
+        """The target entries to delete, by path. A directory precedes its contents."""
+        self._type_conflicts: list[Pair] = []
+        self._has_files = False
+        self._is_incomplete = False
+        """Whether an existing target directory could not be compared, so that it may have entries to delete."""
         self.totals = SyncTotals()
 
-    def run(self) -> None:
+    def run(self, source: Item, destination: str = "", *, hidden: bool = False, merge: bool = False) -> None:
         """
-        Compare the trees and start the transfers. Call :meth:`delete` after they have finished.
+        Compare the trees and start the transfers. An error on an entry is reported, and the run continues.
 
-        :raises OSError: the local directory cannot be read.
-        :raises callfs.client.CallFSError: the remote directory cannot be listed.
+        :param source: the root of the source tree.
+        :param destination: the path of the root's counterpart in the target tree.
+        :param hidden: whether an ancestor of the source is private.
+        :param merge: whether only the contents of the source are copied, so that the target keeps its mode.
         """
-        direction = self._direction
-        for source_item, target_item in merge_trees(direction.source(self._warn), direction.target(self._warn)):
-            self._source_items += source_item is not None and not source_item.skipped
-            if self._handled and self._is_handled(source_item or target_item):
-                continue
-            if source_item is not None and source_item.skipped:
-                # The source has this name, so the target's entries under it are not extraneous.
-                self._handled.add(source_item.path)
-                self._skip(source_item)
-            elif source_item is None:
-                assert target_item is not None
-                if target_item.skipped:
-                    continue
-                self._extraneous.append(target_item)
-                if target_item.is_directory:
-                    self._handled.add(target_item.path)
-            elif (
-                target_item is not None
-                and not target_item.skipped
-                and source_item.is_directory != target_item.is_directory
-            ):
-                self._replace(source_item, target_item)
-            elif source_item.is_directory:
-                if target_item is None or target_item.skipped:
-                    self._make_directory(source_item)
-            elif target_item is None or target_item.skipped or source_item.size != target_item.size:
-                self._copy(source_item)
-            elif source_item.mtime != target_item.mtime:
-                self._compare(source_item, target_item)
-            else:
-                self.totals.add("same")
-
-    def delete(self, pool: TransferPool) -> None:
-        """
-        Delete the entries that exist only in the target, and replace those that have a conflicting type.
-
-        :param pool: a new pool. The transfers of the first pool must have finished.
-        """
-        self._pool = pool
-        if not self._delete or not (self._extraneous or self._type_conflicts):
+        if not source.is_directory:
+            self._copy(Pair(source, None, destination, must_be_private=hidden), is_new=False)
             return
-        if self._pool.failures:
-            raise UsageFailure("nothing was deleted because of earlier errors")
-        if not self._source_items:
-            # An empty source is more likely an unmounted disk than a request to delete everything.
-            raise UsageFailure("nothing was deleted because the source is empty")
-        for item in self._extraneous:
-            self._remove(item)
-        for source_item, target_item in self._type_conflicts:
-            if not self._remove(target_item):
-                continue
-            if source_item.is_directory:
-                self._copy_directory(source_item)
-            else:
-                self._copy(source_item)
+        try:
+            target = self._target.stat(destination)
+        except (FileNotFound, FileNotFoundError):
+            target = None
+        top = Pair(source, target, destination, must_be_private=hidden)
+        self._walk(top, lambda pair: self._visit(pair, keeps_mode=merge and pair is top))
 
-    def _copy_directory(self, directory: Item) -> None:
-        self._make_directory(directory)
-        for found in self._direction.subdirectory(directory.path).source(self._warn):
-            item = replace(found, path=f"{directory.path}/{found.path}")
-            if item.skipped:
-                self._skip(item)
-            elif item.is_directory:
-                self._make_directory(item)
-            else:
-                self._copy(item)
+    def delete(self) -> None:
+        """
+        Wait for the transfers, delete the entries that exist only in the target, and replace conflicting ones.
+
+        :raises UsageFailure: it is not safe to delete anything.
+        """
+        self._pool.drain()
+        if not (self._removals or (self._options.delete and self._is_incomplete)):
+            return
+        if self._pool.has_errors:
+            raise UsageFailure("nothing was deleted because of earlier errors; fix them or use --exclude")
+        if not self._has_files and not self._options.allow_empty:
+            # A source without files is more likely an unmounted disk than a request to delete everything.
+            raise UsageFailure(
+                "nothing was deleted because the source is empty or has only directories; check that it is "
+                "mounted, or use --allow-empty"
+            )
+        remaining = self._remove_all()
+        for pair in self._type_conflicts:
+            if pair.destination not in remaining:
+                self._walk(replace(pair, target=None), self._visit)
+
+    # Copying
+
+    def _walk(self, top: Pair, visit: Callable[[Pair], Sequence[Pair]]) -> None:
+        def on_error(error: Exception, pair: Pair) -> None:
+            if pair.target is not None and pair.target.is_directory and pair.source.is_directory:
+                self._is_incomplete = True
+            self._pool.report_error(error, self._source.locate(pair.path))
+
+        for _ in walk(top, visit, on_error):
+            if self._pool.is_aborted:
+                return
+
+    def _visit(self, pair: Pair, keeps_mode: bool = False) -> Sequence[Pair]:
+        """Synchronize one entry, and return its children."""
+        source, target = pair.source, pair.target
+        self._has_files |= source.kind is Kind.FILE
+        if pair.collides:
+            raise NameCollision
+        if not source.is_copyable:
+            raise Skipped(f"skipped because it is {source.kind.value}")
+        if target is not None and not target.is_copyable:
+            raise Skipped(
+                f"skipped because {self._target.locate(target.path)} is {target.kind.value}; remove it first"
+            )
+        if target is not None and target.path != pair.destination:
+            pair = self._rename(pair, target)
+        if target is None and self._options.dry_run:
+            self._check_name(pair.destination)
+        if pair.target is not None and pair.target.kind is not source.kind:
+            self._plan_replacement(pair, pair.target)
+        elif source.is_directory:
+            return self._visit_directory(pair, keeps_mode)
+        elif pair.target is None or pair.target.size != source.size or not self._options.skip_unchanged:
+            self._copy(pair, is_new=target is None)
+        elif pair.target.mtime != source.mtime or (self._is_private(pair) and not pair.target.private):
+            self._submit(source, partial(self._reconcile, pair, pair.target))
+        else:
+            self.totals.add("same")
+        return []
+
+    def _visit_directory(self, pair: Pair, keeps_mode: bool) -> Sequence[Pair]:
+        # List the source first, so that an unreadable directory does not get an empty copy.
+        sources = self._list_source(pair.source)
+        private = self._is_private(pair)
+        if pair.target is None:
+            self._report("copy", pair.source)
+            if not self._options.dry_run:
+                self._target.mkdir(pair.destination, private)
+        elif private and not keeps_mode and not pair.target.private:
+            self._report("chmod", pair.target)
+        directory = pair.target or Item(pair.destination, Kind.DIRECTORY)
+        is_exposed = private and (keeps_mode or not self._restrict(directory))
+        targets = [] if pair.target is None else self._target.children(pair.target)
+        pairs, extraneous = pair_entries(sources, targets, self._target, pair.destination)
+        excludes = self._options.excludes
+        for item in extraneous if self._options.delete else ():
+            if item not in excludes:
+                self._removals |= self._list_removable(item)
+        return [
+            replace(child, must_be_private=is_exposed)
+            for child in pairs
+            # An excluded name that resolves to an unidentified entry must still prevent the deletion of that entry.
+            if (child.source not in excludes and (child.target is None or child.target not in excludes))
+            or (child.collides and extraneous)
+        ]
+
+    def _list_source(self, directory: Item) -> list[Item]:
+        """Return the entries of a source directory, without the temporary files of unfinished transfers."""
+        items = self._source.children(directory)
+        return [item for item in items if item.is_directory or not PARTIAL_NAME.fullmatch(item.name)]
+
+    def _rename(self, pair: Pair, target: Item) -> Pair:
+        self._report("rename", pair.source)
+        if self._options.dry_run:
+            return replace(pair, destination=target.path)
+        self._target.rename(target, pair.destination)
+        return replace(pair, target=self._target.stat(pair.destination))
+
+    def _check_name(self, path: str) -> None:
+        """Raise the error that creating an entry with a suspicious name would raise."""
+        if "\\" in path or not path.isprintable():
+            try:
+                self._target.stat(path)
+            except (FileNotFound, OSError):
+                return
+
+    def _copy(self, pair: Pair, *, is_new: bool) -> None:
+        self._report("copy", pair.source)
+        self._submit(pair.source, partial(self._transfer, pair, is_new))
+
+    def _submit(self, source: Item, job: Callable[[Progress], object]) -> None:
+        self._pool.submit(self._source.locate(source.path), source.size, job)
+
+    def _transfer(self, pair: Pair, is_new: bool, progress: Progress) -> None:
+        private = self._is_private(pair)
+        if not self._options.dry_run:
+            self._copier.copy(pair.source, pair.destination, progress, private=private, is_new=is_new)
+        self.totals.add("copied", pair.source.size)
+        if private:
+            # Verify the result, because a local file system may not support modes.
+            self._restrict(Item(pair.destination, Kind.FILE, private=True))
+
+    def _reconcile(self, pair: Pair, target: Item, progress: Progress) -> None:
+        """Synchronize a file whose counterpart has the same size but another modification time or mode."""
+        source = pair.source
+        if source.mtime != target.mtime:
+            if self._source.sha256(source) != self._target.sha256(target):
+                self._report("copy", source)
+                self._transfer(pair, False, progress)
+                return
+            if not self._options.dry_run:
+                self._target.set_mtime(target, source.mtime)
+        if self._is_private(pair) and not target.private:
+            self._report("chmod", target)
+            self._restrict(target)
+        progress(source.size)
+        self.totals.add("same")
+
+    def _is_private(self, pair: Pair) -> bool:
+        return self._options.keep_private and (pair.source.private or pair.must_be_private)
+
+    def _restrict(self, item: Item) -> bool:
+        """Make a target entry private. Return whether it is private now."""
+        try:
+            return self._options.dry_run or self._target.restrict(item)
+        except (ApiError, OSError) as error:
+            if is_fatal(error):
+                raise
+            self._pool.report_skipped(error, f"cannot make {self._target.locate(item.path)} private")
+            return False
 
     def _report(self, action: str, item: Item) -> None:
-        if report := self._on_change:
+        if item.path and (report := self._on_change):
             self._pool.meter.print_above(lambda: report(action, item))
 
-    def _skip(self, item: Item) -> None:
-        if not item.path.endswith(PARTIAL_SUFFIX):
-            self._pool.report_skipped(item.path)
+    # Deleting
 
-    def _is_handled(self, item: Item | None) -> bool:
-        """Return whether an ancestor directory has already been handled as a whole."""
-        path = "" if item is None else item.path
-        return any(path[:index] in self._handled for index, character in enumerate(path) if character == "/")
-
-    def _warn(self, error: Exception) -> None:
-        self._pool.report_error(error)
-
-    def _copy(self, item: Item) -> None:
-        def transfer(progress: Progress) -> None:
-            self._direction.copy(item, progress)
-            self.totals.add("copied", item.size)
-
-        self._report("copy", item)
-        if self._dry_run:
-            self.totals.add("copied", item.size)
-        else:
-            self._pool.submit(item.path, item.size, transfer)
-
-    def _compare(self, source_item: Item, target_item: Item) -> None:
-        def transfer(progress: Progress) -> None:
-            if not self._direction.same_content(source_item):
-                self._report("copy", source_item)
-                if not self._dry_run:
-                    self._direction.copy(source_item, progress)
-                self.totals.add("copied", source_item.size)
-                return
-            progress(source_item.size)
-            if not self._dry_run:
-                self._direction.copy_mtime(source_item, target_item)
-            self.totals.add("same")
-
-        self._pool.submit(source_item.path, source_item.size, transfer)
-
-    def _make_directory(self, item: Item) -> None:
-        self._report("copy", item)
-        if not self._dry_run:
-            self._direction.make_directory(item)
-
-    def _replace(self, source_item: Item, target_item: Item) -> None:
+    def _plan_replacement(self, pair: Pair, target: Item) -> None:
         """Handle a path that is a file in one tree and a directory in the other."""
-        self._handled.add(source_item.path)
-        if self._delete:
-            self._type_conflicts.append((source_item, target_item))
-        else:
-            kind = "a directory" if target_item.is_directory else "a file"
-            self._pool.report_error(
-                FileExistsError(f"the target is {kind}; use --delete to replace it"), source_item.path
-            )
+        problem = f"{self._target.locate(target.path)} is {target.kind.value}"
+        if not target.path:
+            raise FileExistsError(f"{problem}; choose another target")
+        if not self._options.delete:
+            raise FileExistsError(f"{problem}; {self._options.conflict_hint}")
+        removable = self._list_removable(target)
+        if target.path not in removable:
+            raise FileExistsError(f"{problem} with entries that are excluded or unreadable; remove it first")
 
-    def _remove(self, item: Item) -> bool:
-        """Remove an entry from the target. Return whether it is gone."""
-        self._report("delete", item)
-        try:
-            if not self._dry_run:
-                self._direction.remove(item)
-        except (FileNotFound, FileNotFoundError):
-            return True
-        except (ApiError, OSError) as error:
-            self._pool.report_error(error, item.path)
-            return False
-        self.totals.add("deleted")
-        return True
+        def children(item: Item) -> list[Item]:
+            return [child for child in self._list_source(item) if child not in self._options.excludes]
+
+        # Read the replacement now, so that its errors and its files count before anything is deleted.
+        for item in walk(
+            pair.source,
+            children,
+            lambda error, item: self._pool.report_error(error, self._source.locate(item.path)),
+        ):
+            self._has_files |= item.kind is Kind.FILE
+        self._removals |= removable
+        self._type_conflicts.append(pair)
+
+    def _list_removable(self, top: Item) -> dict[str, Item]:
+        """Return the entries of a target subtree, except excluded and unreadable ones and their ancestors."""
+        kept: set[str] = set()
+
+        def children(item: Item) -> list[Item]:
+            found = self._target.children(item)
+            included = [child for child in found if child not in self._options.excludes]
+            if len(included) < len(found):
+                _add_with_ancestors(kept, item.path)
+            return included
+
+        def on_error(error: Exception, item: Item) -> None:
+            _add_with_ancestors(kept, item.path)
+            self._pool.report_skipped(error, f"cannot delete {self._target.locate(item.path)}")
+
+        items = list(walk(top, children, on_error))
+        return {item.path: item for item in items if item.path not in kept}
+
+    def _remove_all(self) -> set[str]:
+        """Delete the planned entries. Return the paths of those that still exist."""
+        removed: set[str] = set()
+
+        def remove(item: Item, _progress: Progress) -> None:
+            try:
+                if not self._options.dry_run:
+                    self._target.remove(item)
+            except (FileNotFound, FileNotFoundError):
+                pass
+            removed.add(item.path)
+
+        # A directory that is deleted with its contents is reported and counted as one entry.
+        tops = [item for item in self._removals.values() if parent(item.path) not in self._removals]
+        for item in tops:
+            self._report("delete", item)
+        for item in self._removals.values():
+            if not item.is_directory:
+                self._pool.submit(self._target.locate(item.path), 0, partial(remove, item))
+        self._pool.drain()
+        remaining: set[str] = set()
+        for item in reversed(self._removals.values()):
+            if item.is_directory and item.path not in remaining:
+                self._pool.run(self._target.locate(item.path), partial(remove, item))
+            if item.path not in removed:
+                _add_with_ancestors(remaining, item.path)
+        self.totals.counts["deleted"] = sum(item.path in removed for item in tops)
+        return remaining
+
+
+def _add_with_ancestors(paths: set[str], path: str) -> None:
+    while path and path not in paths:
+        paths.add(path)
+        path = parent(path)

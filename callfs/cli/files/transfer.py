@@ -3,33 +3,49 @@
 from __future__ import annotations
 
 import os
-import shutil
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 
 import click
 
-from callfs.cli.files.change import is_directory
-from callfs.cli.files.common import jobs_option, json_option, print_json, printable
-from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
-from callfs.cli.files.remote_paths import RemotePath, Servers, check_unique_names, is_remote, parse
-from callfs.cli.files.sync import LocalToRemote, RemoteToLocal, SyncDirection, Synchronizer, SyncTotals
+from callfs.cli.files.browse import write_to_stdout
+from callfs.cli.files.common import F, implied_option, jobs_option, json_option, print_json, printable
+from callfs.cli.files.copiers import Copier, Downloader, Uploader
+from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.failures import STATUS_HELP, Failures, NameCollision, UsageFailure, hint, report_failures
+from callfs.cli.files.local_tree import LocalTree, fold
+from callfs.cli.files.remote_paths import (
+    RemotePath,
+    Servers,
+    check_unique_names,
+    is_remote,
+    parse,
+    require_target,
+)
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.sync import Synchronizer, SyncOptions, SyncTotals
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item
 from callfs.cli.interrupt import exit_on_signals
-from callfs.cli.output import size_text
-from callfs.client import ApiError, Client
+from callfs.cli.output import count_text, size_text
 
 STDIO = "-"
+
+_recursive_option = implied_option("-r", "-R", "--recursive", help="Copy directories recursively (always on).")
+
+
+def _default_modes_option(function: F) -> F:
+    return click.option(
+        "--default-modes", is_flag=True, help="Do not make the copies of private files and directories private."
+    )(function)
 
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE... [TARGET]")
+@_default_modes_option
+@_recursive_option
 @jobs_option
-def get(sources: tuple[str, ...], jobs: int) -> None:
+def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
     """
     Download files and directories from a server.
 
@@ -43,13 +59,16 @@ def get(sources: tuple[str, ...], jobs: int) -> None:
     exit_on_signals("get")
     with report_failures("get") as failures:
         *patterns, destination = sources if len(sources) > 1 else (*sources, ".")
+        _check_not_empty(destination)
+        if is_remote(destination) and ":/" in destination and not os.path.lexists(destination.partition("/")[0]):
+            raise UsageFailure(
+                f"the last argument is the local TARGET, but {destination} is a path on a server; add a local "
+                "directory such as '.', or use 'callfs cp' to copy on servers"
+            )
         servers = Servers()
-        remotes = list(dict.fromkeys(found for text in patterns for found in servers.glob(parse(text))))
+        remotes = servers.glob_all(patterns, failures)
         if destination == STDIO:
-            for remote in remotes:
-                with servers.client(remote).open(remote.path) as file:
-                    shutil.copyfileobj(file, sys.stdout.buffer, 256 * 1024)
-            sys.stdout.buffer.flush()
+            write_to_stdout(servers, remotes, failures)
             return
         target_is_directory = destination.endswith("/") or Path(destination).is_dir()
         if len(remotes) > 1 and not target_is_directory:
@@ -59,34 +78,54 @@ def get(sources: tuple[str, ...], jobs: int) -> None:
         check_unique_names(remote.name for remote in remotes)
         if len(remotes) > 1:
             destination = _as_directory(destination)
+        options = SyncOptions(keep_private=not default_modes)
+        similar: dict[str, list[str]] = {}
         with TransferPool(jobs, failures) as pool:
             for remote in remotes:
-                with _report_and_continue(pool):
-                    _get(servers.client(remote), remote, destination, target_is_directory, pool)
+                with pool.continuing(remote.path):
+                    earlier = similar.setdefault(fold(remote.name), [])
+                    if earlier:
+                        pool.drain()
+                        _check_distinct(destination, remote.name, earlier)
+                    earlier.append(remote.name)
+                    _get(servers, remote, destination, target_is_directory, pool, options)
+
+
+def _check_distinct(directory: str, name: str, earlier: list[str]) -> None:
+    """Check that a name does not resolve to an entry that an earlier source with a similar name was saved as."""
+    if os.path.lexists(os.path.join(directory, name)) and not {name, *earlier} <= set(os.listdir(directory)):
+        raise NameCollision
 
 
 def _get(
-    client: Client, remote: RemotePath, destination: str, target_is_directory: bool, pool: TransferPool
+    servers: Servers,
+    remote: RemotePath,
+    destination: str,
+    target_is_directory: bool,
+    pool: TransferPool,
+    options: SyncOptions,
 ) -> None:
-    entry = client.stat(remote.path)
-    into = target_is_directory and not (entry.is_directory and _has_same_name(destination, remote.name))
-    target = Path(destination, remote.name) if into else Path(destination)
-    if entry.is_directory:
-        target.mkdir(parents=True, exist_ok=True)
-        _copy_tree(RemoteToLocal(client, str(target), remote.path.rstrip("/")), pool)
-    else:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        pool.submit(remote.path, entry.size, partial(_with_progress, client.download, remote.path, target))
+    source = RemoteTree(servers.client(remote), remote.path)
+    root = source.stat("")
+    into = target_is_directory and not (root.is_directory and _has_same_name(destination, remote.name))
+    (Path(destination) if into else Path(destination).parent).mkdir(parents=True, exist_ok=True)
+    Synchronizer(Downloader(source, LocalTree(destination)), pool, options).run(
+        root, remote.name if into else "", hidden=servers.is_hidden(remote), merge=into and not remote.name
+    )
 
 
 @click.command(epilog=STATUS_HELP)
-@click.argument("sources", nargs=-1, required=True, metavar="SOURCE...")
-@click.argument("target", metavar="[NAME:]TARGET")
+@click.argument("sources", nargs=-1, metavar="SOURCE...")
+@click.argument("target", required=False, metavar="[NAME:]TARGET")
 @click.option(
     "-t", "--type", "content_type", help="Content type. By default it is guessed from the file extension."
 )
+@_default_modes_option
+@_recursive_option
 @jobs_option
-def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: int) -> None:
+def put(
+    sources: tuple[str, ...], target: str | None, content_type: str | None, default_modes: bool, jobs: int
+) -> None:
     """
     Upload local files and directories to a server.
 
@@ -98,9 +137,12 @@ def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: i
     """
     exit_on_signals("put")
     with report_failures("put") as failures:
+        target = require_target("put", sources, target, "/NAME" if target == STDIO else "/")
+        _check_not_empty(*sources)
         remote = parse(target)
-        client = Servers().client(remote)
-        target_is_directory = remote.path.endswith("/") or is_directory(client, remote.path)
+        servers = Servers()
+        client = servers.client(remote)
+        target_is_directory = servers.is_directory(remote)
         if len(sources) > 1 and not target_is_directory:
             raise UsageFailure(
                 f"{remote.path} is not a directory; multiple sources require a directory as the target"
@@ -111,6 +153,7 @@ def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: i
         check_unique_names(path.name for path in names)
         if len(names) > 1:
             remote = RemotePath(remote.server, _as_directory(remote.path))
+        options = SyncOptions(keep_private=not default_modes)
         with TransferPool(jobs, failures) as pool:
             for path, source in names.items():
                 if source == STDIO:
@@ -118,37 +161,21 @@ def put(sources: tuple[str, ...], target: str, content_type: str | None, jobs: i
                         remote.path, sys.stdin.buffer, content_type=content_type, progress=pool.meter.add_bytes
                     )
                     continue
-                with _report_and_continue(pool):
-                    upload = partial(client.upload, content_type=content_type)
-                    _put(client, upload, source, path.name, remote, target_is_directory, pool)
+                with pool.continuing(source):
+                    tree = LocalTree(source, is_source=True)
+                    with hint(FileNotFoundError if is_remote(source) else (), "SOURCE must be a local path"):
+                        root = tree.stat("")
+                    into = target_is_directory and not (
+                        root.is_directory and _has_same_name(remote.path, path.name)
+                    )
+                    destination = RemoteTree(client, remote.join(path.name) if into else remote.path)
+                    Synchronizer(Uploader(tree, destination, pool.note, content_type), pool, options).run(root)
 
 
-def _put(
-    client: Client,
-    upload: Callable[..., object],
-    source: str,
-    name: str,
-    remote: RemotePath,
-    target_is_directory: bool,
-    pool: TransferPool,
-) -> None:
-    local = Path(source)
-    into = target_is_directory and not (local.is_dir() and _has_same_name(remote.path, name))
-    path = remote.join(name) if into else remote.path
-    if local.is_dir():
-        client.mkdir(path)
-        _copy_tree(LocalToRemote(client, source, path), pool)
-    else:
-        pool.submit(source, local.stat().st_size, partial(_with_progress, upload, local, path))
-
-
-@contextmanager
-def _report_and_continue(pool: TransferPool) -> Iterator[None]:
-    """Report an error on one source and continue with the others."""
-    try:
-        yield
-    except (ApiError, OSError) as error:
-        pool.report_error(error)
+def _check_not_empty(*paths: str) -> None:
+    """Reject an empty argument, which usually comes from an unset shell variable."""
+    if "" in paths:
+        raise UsageFailure("a local path is empty; use '.' for the current directory")
 
 
 def _has_same_name(target: str, name: str) -> bool:
@@ -172,23 +199,35 @@ def _canonical_source(source: Path) -> Path:
     return Path(os.path.realpath(source.parent), source.name)
 
 
-def _with_progress(transfer: Callable[..., object], source: object, target: object, progress: object) -> None:
-    transfer(source, target, progress=progress)
-
-
-def _copy_tree(direction: SyncDirection, pool: TransferPool) -> None:
-    Synchronizer(direction, pool).run()
-
-
 @click.command(epilog=STATUS_HELP)
 @click.argument("source")
 @click.argument("target")
 @click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
+@click.option("--allow-empty", is_flag=True, help="With --delete: delete even if SOURCE contains no files.")
+@click.option(
+    "--exclude",
+    "excludes",
+    multiple=True,
+    metavar="PATTERN",
+    help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated.",
+)
+@_default_modes_option
 @click.option("-n", "--dry-run", is_flag=True, help="Show what would be done without changing anything.")
 @click.option("-v", "--verbose", is_flag=True, help="Show each change.")
 @json_option
 @jobs_option
-def sync(source: str, target: str, delete: bool, dry_run: bool, verbose: bool, as_json: bool, jobs: int) -> None:
+def sync(
+    source: str,
+    target: str,
+    delete: bool,
+    allow_empty: bool,
+    excludes: tuple[str, ...],
+    default_modes: bool,
+    dry_run: bool,
+    verbose: bool,
+    as_json: bool,
+    jobs: int,
+) -> None:
     """
     Synchronize the directory TARGET with SOURCE.
 
@@ -199,23 +238,39 @@ def sync(source: str, target: str, delete: bool, dry_run: bool, verbose: bool, a
     """
     exit_on_signals("sync")
     with report_failures("sync") as failures:
-        direction = _direction(source, target)
+        _check_not_empty(source, target)
+        if is_remote(source) == is_remote(target):
+            raise UsageFailure(
+                "exactly one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH"
+            )
+        if allow_empty and not delete:
+            raise UsageFailure("--allow-empty requires --delete")
+        options = SyncOptions(
+            delete=delete,
+            allow_empty=allow_empty,
+            dry_run=dry_run,
+            keep_private=not default_modes,
+            excludes=Excludes(excludes),
+            conflict_hint="use --delete to replace it",
+        )
         report = (_report_json if as_json else _report) if verbose or dry_run or as_json else None
+        servers, remote = Servers(), parse(source if is_remote(source) else target)
+        tree = RemoteTree(servers.client(remote), remote.path)
         with TransferPool(jobs, failures) as pool:
-            synchronizer = Synchronizer(direction, pool, report, delete=delete, dry_run=dry_run)
-            synchronizer.run()
-        with TransferPool(jobs, failures) as pool:
-            synchronizer.delete(pool)
+            copier: Copier = (
+                Downloader(tree, LocalTree(target))
+                if is_remote(source)
+                else Uploader(LocalTree(source, is_source=True), tree, pool.note)
+            )
+            root = copier.source.stat("")
+            if not root.is_directory:
+                command = "get" if is_remote(source) else "put"
+                raise UsageFailure(f"{source} is not a directory; use 'callfs {command}' to copy a file")
+            synchronizer = Synchronizer(copier, pool, options, report)
+            synchronizer.run(root, hidden=is_remote(source) and servers.is_hidden(remote))
+            synchronizer.delete()
         if not as_json:
             click.echo(_summary(synchronizer.totals, failures, dry_run))
-
-
-def _direction(source: str, target: str) -> SyncDirection:
-    if is_remote(source) == is_remote(target):
-        raise UsageFailure("exactly one of SOURCE and TARGET must be on a server, written as NAME:PATH or :PATH")
-    remote: RemotePath = parse(source if is_remote(source) else target)
-    client, root = Servers().client(remote), remote.path.rstrip("/")
-    return RemoteToLocal(client, target, root) if is_remote(source) else LocalToRemote(client, source, root)
 
 
 def _report(action: str, item: Item) -> None:
@@ -223,15 +278,16 @@ def _report(action: str, item: Item) -> None:
 
 
 def _report_json(action: str, item: Item) -> None:
-    print_json(action=action, path=item.path, type="directory" if item.is_directory else "file", size=item.size)
+    kind, size = ("directory", 0) if item.is_directory else ("file", item.size)
+    print_json(action=action, path=item.path, type=kind, size=size)
 
 
 def _summary(totals: SyncTotals, failures: Failures, dry_run: bool) -> str:
     counts = totals.counts
     text = (
-        f"{counts['copied']} {'file' if counts['copied'] == 1 else 'files'} copied "
-        f"({size_text(totals.bytes_copied)}), {counts['deleted']} deleted, {counts['same']} unchanged"
+        f"{count_text(counts['copied'], 'file')} copied ({size_text(totals.bytes_copied)}), "
+        f"{counts['deleted']} deleted, {counts['same']} unchanged"
     )
-    if dry_run:
-        return f"Dry run, nothing was changed. The result would be: {text}."
-    return f"{text}; some operations failed." if failures else f"{text}."
+    if failures:
+        text += "; some entries were skipped or failed"
+    return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

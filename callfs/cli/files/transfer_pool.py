@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import errno
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import Self
 
-from callfs.cli.files.failures import Failures
+from callfs.cli.files.failures import Failures, Skipped, continuing, is_fatal
 from callfs.cli.files.progress import ProgressMeter
-from callfs.client import AuthenticationFailed, ConnectionFailed, InsufficientStorage
 from callfs.client.bodies import Progress
 
 MAX_QUEUED_TRANSFERS = 2000
@@ -25,10 +24,12 @@ class TransferPool:
     After an error that would affect every transfer, such as an unreachable server, the remaining ones are skipped.
 
     :param jobs: the number of concurrent transfers.
+    :ivar has_errors: whether anything has failed. Skipped entries do not count.
     """
 
     def __init__(self, jobs: int, failures: Failures) -> None:
-        self.failures = failures
+        self._failures = failures
+        self.has_errors = False
         self.meter = ProgressMeter()
         self._executor = ThreadPoolExecutor(jobs, thread_name_prefix="callfs-transfer")
         self._slots = threading.Semaphore(MAX_QUEUED_TRANSFERS)
@@ -43,7 +44,8 @@ class TransferPool:
     ) -> None:
         if error is not None:
             self._aborted.set()
-        self.wait()
+        self.meter.complete = True
+        self._executor.shutdown()
         self.meter.__exit__(kind, error, trace)
 
     def submit(self, label: str, size: int, transfer: Callable[[Progress], object]) -> None:
@@ -57,37 +59,53 @@ class TransferPool:
         self.meter.add_file(size)
         self._executor.submit(self._run_transfer, label, transfer)
 
-    def wait(self) -> None:
-        """Wait for all transfers to finish. No more can be submitted afterwards."""
+    def drain(self) -> None:
+        """Wait for the queued transfers to finish."""
         self.meter.complete = True
-        self._executor.shutdown()
+        for _ in range(MAX_QUEUED_TRANSFERS):
+            self._slots.acquire()
+        self._slots.release(MAX_QUEUED_TRANSFERS)
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the remaining transfers are skipped."""
+        return self._aborted.is_set()
 
     def report_error(self, error: Exception, label: str = "") -> None:
         """Report an error."""
-        self.meter.print_above(lambda: self.failures.add(error, label))
+        if not isinstance(error, Skipped):
+            self.has_errors = True
+        self.report_skipped(error, label)
 
-    def report_skipped(self, path: str) -> None:
-        """Report that a path was skipped."""
-        text = f"skipped {path}: symlinks to directories, devices and pipes are not copied"
-        self.meter.print_above(lambda: self.failures.note(text))
+    def report_skipped(self, error: Exception, label: str) -> None:
+        """Report an error that affects the exit status but not :attr:`has_errors`."""
+        self.meter.print_above(lambda: self._failures.add(error, label))
 
-    def _run_transfer(self, label: str, transfer: Callable[[Progress], object]) -> None:
+    def note(self, text: str) -> None:
+        """Print a message."""
+        self.meter.print_above(lambda: self._failures.note(text))
+
+    def continuing(self, label: str) -> AbstractContextManager[None]:
+        """Report an error in the block and continue after it, unless the error is fatal."""
+        return continuing(self.report_error, label)
+
+    def run(self, label: str, transfer: Callable[[Progress], object]) -> None:
+        """Run a transfer in this thread."""
         try:
-            if not self._aborted.is_set():
+            if not self.is_aborted:
                 transfer(self.meter.add_bytes)
         except Exception as error:
             # Record unexpected exceptions too, because a command that deletes files first checks that nothing
             # failed.
-            if not self._aborted.is_set():
-                if _is_fatal(error):
+            if not self.is_aborted:
+                if is_fatal(error):
                     self._aborted.set()
+                    error.add_note("any remaining entries were skipped")
                 self.report_error(error, label)
+
+    def _run_transfer(self, label: str, transfer: Callable[[Progress], object]) -> None:
+        try:
+            self.run(label, transfer)
         finally:
             self.meter.finish_file()
             self._slots.release()
-
-
-def _is_fatal(error: Exception) -> bool:
-    if isinstance(error, OSError):
-        return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
-    return isinstance(error, ConnectionFailed | AuthenticationFailed | InsufficientStorage)

@@ -1,147 +1,174 @@
-"""
-Walks local and remote directory trees in the same way: each entry once, in bytewise path order.
-
-A local walk holds only the listings of the directories being visited in memory. A remote walk holds one page.
-"""
+"""The interface of local and remote directory trees, and the walk that every recursive command uses."""
 
 from __future__ import annotations
 
-import os
-import stat
-from collections.abc import Callable, Iterable, Iterator
+import heapq
+import itertools
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Protocol, TypeVar
 
-from callfs.client import Client, Entry, FileNotFound, PermissionDenied
-from callfs.client.local_files import PARTIAL_SUFFIX
-from callfs.client.values import to_microseconds
+from callfs.cli.files.failures import EXPECTED_ERRORS, is_fatal
+from callfs.client import Entry
 
-Warn = Callable[[Exception], object]
 
-_OTHERS_MAY_READ = 0o004
+class Kind(Enum):
+    """The type of an entry. The value describes it in messages."""
+
+    FILE = "a file"
+    DIRECTORY = "a directory"
+    SYMLINK = "a symlink"
+    DIRECTORY_SYMLINK = "a symlink to a directory"
+    BROKEN_SYMLINK = "a symlink that cannot be resolved"
+    SPECIAL = "a pipe, socket or device"
 
 
 @dataclass(frozen=True, slots=True)
 class Item:
     """
-    A file or directory in a tree.
+    An entry of a tree, as it was when its directory was listed.
 
-    :param path: the path relative to the tree's root, without a leading slash.
+    :param path: the path relative to the tree's root, without a leading slash. It is empty for the root.
     :param mtime: the modification time in microseconds since the Unix epoch.
-    :param etag: the entity tag of a remote file.
-    :param skipped: whether the entry is of a kind that is not copied, such as a symlink to a directory.
+    :param private: whether the entry's own mode keeps other users from reading it.
+    :param inode: the inode number of a local entry.
+    :param entry: the full metadata of a remote entry.
     """
 
     path: str
-    is_directory: bool
+    kind: Kind
     size: int = 0
     mtime: int = 0
-    etag: str | None = None
-    skipped: bool = False
+    private: bool = False
+    inode: int = 0
+    entry: Entry | None = None
 
     @property
-    def key(self) -> bytes:
-        """The sort key."""
-        return _bytes(self.path)
+    def name(self) -> str:
+        """The last segment of the path."""
+        return self.path.rpartition("/")[2]
+
+    @property
+    def is_directory(self) -> bool:
+        """Whether the entry is a directory, and not a symlink to one."""
+        return self.kind is Kind.DIRECTORY
+
+    @property
+    def is_copyable(self) -> bool:
+        """Whether the entry is a file or a directory, the only types that a server stores."""
+        return self.kind in (Kind.FILE, Kind.DIRECTORY)
 
 
-def local_items(root: str, warn: Warn) -> Iterator[Item]:
+def join(directory: str, name: str) -> str:
+    """Return the relative path of an entry of a directory."""
+    return f"{directory}/{name}" if directory else name
+
+
+def parent(path: str) -> str:
+    """Return the relative path of an entry's directory."""
+    return path.rpartition("/")[0]
+
+
+class Node(Protocol):
+    """A value that a walk visits."""
+
+    @property
+    def path(self) -> str:
+        """The path relative to the tree's root."""
+
+
+N = TypeVar("N", bound=Node)
+
+
+def _path_bytes(node: Node) -> bytes:
+    return node.path.encode("utf-8", "surrogateescape")
+
+
+def walk(
+    top: N,
+    children: Callable[[N], Iterable[N]],
+    on_error: Callable[[Exception, N], object],
+    key: Callable[[N], Any] = _path_bytes,
+) -> Iterator[N]:
     """
-    Walk a local directory.
+    Yield a node and all its descendants, by default in bytewise path order.
 
-    Symlinks to files are treated as files. Symlinks to directories, devices and other special files are marked as
-    skipped.
+    The walk is not recursive, so the depth is unlimited. It holds the unvisited entries of the current directories.
 
-    :param warn: called with the error for each directory or file that cannot be examined.
-    :raises OSError: the root itself cannot be read.
+    :param children: returns a node's children. It is called after the node was yielded.
+    :param on_error: called if ``children`` fails. The walk then skips that subtree and continues, unless the error
+        would affect every other node too.
+    :param key: the sort key. A node must sort before its children.
     """
-    stack: list[tuple[str, os.DirEntry[str] | None]] = _sorted(os.scandir(root), "")
-    while stack:
-        path, entry = stack.pop()
+    numbers = itertools.count()
+    pending = [(key(top), next(numbers), top)]
+    while pending:
+        node = heapq.heappop(pending)[2]
+        yield node
         try:
-            if entry is None:
-                stack += _sorted(os.scandir(os.path.join(root, path)), path)
-                continue
-            status = entry.stat()
-        except OSError as error:
-            # Ignore an entry that vanished or became a file after it was listed, but report a dangling symlink.
-            is_gone = isinstance(error, FileNotFoundError | NotADirectoryError)
-            if not is_gone or (entry is not None and entry.is_symlink()):
-                warn(error)
+            found = list(children(node))
+        except EXPECTED_ERRORS as error:
+            if is_fatal(error):
+                raise
+            on_error(error, node)
             continue
-        if stat.S_ISDIR(status.st_mode) and not entry.is_symlink():
-            yield Item(path, True)
-        elif stat.S_ISREG(status.st_mode) and not path.endswith(PARTIAL_SUFFIX):
-            yield Item(path, False, status.st_size, status.st_mtime_ns // 1000)
-        else:
-            yield Item(path, False, skipped=True)
+        for child in found:
+            heapq.heappush(pending, (key(child), next(numbers), child))
 
 
-def _sorted(entries: Iterable[os.DirEntry[str]], directory: str) -> list[tuple[str, os.DirEntry[str] | None]]:
-    """
-    Return the entries to visit as a stack, in reverse order.
+class Tree(ABC):
+    """A local or remote file or directory with its descendants. All paths are relative to its root."""
 
-    A directory appears twice: as an entry, and as its name plus a slash, which is where its contents sort.
-    """
-    found: list[tuple[str, os.DirEntry[str] | None]] = []
-    for entry in entries:
-        path = f"{directory}{entry.name}"
-        found.append((path, entry))
-        if entry.is_dir(follow_symlinks=False):
-            found.append((path + "/", None))
-    return sorted(found, key=lambda each: _bytes(each[0]), reverse=True)
+    @abstractmethod
+    def locate(self, path: str) -> str:
+        """Return the full path of an entry."""
 
+    @abstractmethod
+    def stat(self, path: str) -> Item:
+        """Return an entry."""
 
-def _bytes(path: str) -> bytes:
-    return path.encode("utf-8", "surrogateescape")
+    @abstractmethod
+    def children(self, directory: Item) -> Sequence[Item]:
+        """Return all entries of a directory, or none for any other type of entry."""
 
+    def aliases(self, directory: str, names: Iterable[str], children: Sequence[Item]) -> Mapping[str, Item | None]:
+        """
+        Find the names that are not in a directory's listing but resolve to one of its entries.
 
-def server_items(client: Client, root: str, warn: Warn | None = None) -> Iterator[Item]:
-    """
-    Walk a directory on a server.
+        :return: the entry for each such name, or ``None`` if it cannot be identified.
+        """
+        return {}
 
-    :param root: the directory, without a trailing slash. It is empty for the root.
-    :param warn: called with the error for each directory that the user cannot read. Such a directory appears empty.
-    :raises callfs.client.CallFSError: the directory cannot be listed.
-    """
-    for entry in client.list(root, recursive=True):
-        path = entry.path[len(root) + 1 :]
-        if not entry.path.startswith(f"{root}/") or {"", ".", ".."} & set(path.split("/")):
-            raise ValueError(f"the server listed {entry.path}, which is outside {root or '/'}")
-        if warn is not None:
-            warn_if_unreadable(client, entry, warn)
-        yield Item(path, entry.is_directory, entry.size, to_microseconds(entry.mtime), entry.etag)
+    @abstractmethod
+    def sha256(self, item: Item) -> bytes | None:
+        """Return the digest of a file's content, if it is known."""
 
+    @abstractmethod
+    def mkdir(self, path: str, private: bool) -> None:
+        """Create a directory. If it is ``private``, call :meth:`restrict` before you add entries."""
 
-def warn_if_unreadable(client: Client, entry: Entry, warn: Warn) -> None:
-    """Warn if a directory appears empty in a recursive listing only because the user cannot read it."""
-    if entry.is_directory and not entry.mode & _OTHERS_MAY_READ:
-        try:
-            next(client.list(entry.path), None)
-        except PermissionDenied as error:
-            warn(error)
+    @abstractmethod
+    def restrict(self, item: Item) -> bool:
+        """Make an entry private. Return false for a directory that exists to be shared by all users."""
 
+    @abstractmethod
+    def set_mtime(self, item: Item, mtime: int) -> None:
+        """Set a file's modification time, unless the file has changed since it was listed."""
 
-def empty_if_missing(items: Iterator[Item]) -> Iterator[Item]:
-    """Yield the items, or nothing if the root does not exist."""
-    try:
-        yield from items
-    except (FileNotFound, FileNotFoundError):
-        return
+    @abstractmethod
+    def rename(self, item: Item, path: str) -> None:
+        """Rename an entry within its directory, without replacing another entry."""
 
+    @abstractmethod
+    def remove(self, item: Item) -> None:
+        """Remove an empty directory, or any other entry unless it has changed since it was listed."""
 
-def merge_trees(
-    source: Iterator[Item], target: Iterator[Item]
-) -> Iterator[tuple[Item, None] | tuple[None, Item] | tuple[Item, Item]]:
-    """Merge two sorted trees, yielding a pair for each path with ``None`` on the side that lacks it."""
-    source_item, target_item = next(source, None), next(target, None)
-    while source_item is not None or target_item is not None:
-        if target_item is None or (source_item is not None and source_item.key < target_item.key):
-            assert source_item is not None
-            yield source_item, None
-            source_item = next(source, None)
-        elif source_item is None or target_item.key < source_item.key:
-            yield None, target_item
-            target_item = next(target, None)
-        else:
-            yield source_item, target_item
-            source_item, target_item = next(source, None), next(target, None)
+    def walk(self, top: Item, on_error: Callable[[Exception, str], object]) -> Iterator[Item]:
+        """
+        Yield an entry and all its descendants.
+
+        :param on_error: called with the error and the full path of each directory that cannot be listed.
+        """
+        return walk(top, self.children, lambda error, item: on_error(error, self.locate(item.path)))

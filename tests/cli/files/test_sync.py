@@ -1,4 +1,4 @@
-"""``callfs sync``, and the walks that it compares."""
+"""``callfs sync``."""
 
 from __future__ import annotations
 
@@ -9,9 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from callfs.cli.files.trees import Item, local_items, merge_trees
+from callfs.cli.files.copiers import Downloader, Uploader
+from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.failures import Failures
+from callfs.cli.files.local_tree import LocalTree
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.sync import Synchronizer, SyncOptions
+from callfs.cli.files.transfer_pool import TransferPool
+from callfs.cli.files.trees import Item, Kind
 from callfs.client import Client
-from tests.cli.files.conftest import Run
+from tests.cli.files.conftest import Run, create
 from tests.cli.files.test_commands import a_tree, contents
 from tests.support.daemon import Daemon, callfs
 
@@ -64,8 +71,7 @@ def test_nothing_is_deleted_after_an_error(run: Run, tree: Path, home: str) -> N
     """What couldn't be read isn't taken for deleted."""
     run("sync", "tree", f":{home}/t")
     (tree / "a0").unlink()
-    (tree / "a-b").unlink()
-    (tree / "a-b").symlink_to("nowhere")
+    (tree / "a-b").rename(tree / "a\\b")
     assert "nothing was deleted" in run("sync", "--delete", "tree", f":{home}/t", status=1).stderr
     assert run("cat", f"{home}/t/a0").stdout == "a0"
     shutil.rmtree(tree / "a")
@@ -88,9 +94,9 @@ def test_what_is_left_out_is_not_deleted(run: Run, folder: Path, tree: Path, hom
     run("sync", "tree", f":{home}/t")
     (tree / "a").rename(folder / "elsewhere")
     (tree / "a").symlink_to(folder / "elsewhere")
-    ran = run("sync", "--delete", "tree", f":{home}/t")
+    ran = run("sync", "--delete", "tree", f":{home}/t", status=1)
     assert " 0 deleted" in ran.stdout
-    assert ran.stderr.startswith("callfs sync: skipped a: symlinks to directories")
+    assert ran.stderr == "callfs sync: tree/a: skipped because it is a symlink to a directory\n"
     assert run("cat", f"{home}/t/a/x").stdout == "a/x"
 
 
@@ -146,14 +152,152 @@ def test_kinds_that_changed(run: Run, folder: Path, tree: Path, home: str, upwar
     assert (tree / "a").read_text() == "file"
 
 
-def test_order_of_local_walks(tree: Path) -> None:
-    """Paths come in the order of their bytes, as a server lists them."""
-    paths = [item.path for item in local_items(str(tree), pytest.fail)]
-    assert paths == sorted(paths, key=os.fsencode)
-    assert set(paths) == set(contents(tree))
+def test_source_with_only_directories(run: Run, folder: Path, tree: Path, home: str) -> None:
+    """A source without files, such as a new file system, deletes nothing unless that is explicitly allowed."""
+    run("sync", "tree", f":{home}/t")
+    create(folder / "disk", "lost+found/", "ignored.tmp")
+    arguments = ("sync", "--delete", "--exclude", "*.tmp", "disk", f":{home}/t")
+    assert "--allow-empty" in run(*arguments, status=2).stderr
+    assert run("cat", f"{home}/t/a0").stdout == "a0"
+    run(*arguments, "--allow-empty")
+    assert run("ls", f"{home}/t").stdout == "lost+found/\n"
 
 
-def test_side_by_side() -> None:
-    """Two ordered walks give each path once."""
-    a, b, c, d = (Item(name, False) for name in "abcd")
-    assert list(merge_trees(iter([a, c, d]), iter([b, c]))) == [(a, None), (None, b), (c, c), (d, None)]
+def test_unresolvable_symlinks_do_not_block_deletion(run: Run, tree: Path, home: str) -> None:
+    """Dangling and looping symlinks are reported and protect their counterparts. Other entries are deleted."""
+    run("sync", "tree", f":{home}/t")
+    for name in ("a0", "a-b", "%41"):
+        (tree / name).unlink()
+    (tree / "a-b").symlink_to("nowhere")
+    (tree / "%41").symlink_to("%41")
+    (tree / "a" / "up").symlink_to("..")
+    ran = run("sync", "--delete", "tree", f":{home}/t", status=1)
+    assert [line.split(": ")[1] for line in ran.stderr.splitlines()] == ["tree/%41", "tree/a-b", "tree/a/up"]
+    assert run("ls", f"{home}/t").stdout.splitlines() == ["%41", "Grüße 😀/", "a/", "a-b", "empty/"]
+    run("sync", "--delete", f":{home}/t", "back")
+    (tree.parent / "back" / "dangling").symlink_to("nowhere")
+    (tree.parent / "back" / "link").symlink_to(tree)
+    assert "2 deleted" in run("sync", "--delete", f":{home}/t", "back").stdout
+    assert (tree / "a" / "x").exists()
+
+
+@pytest.mark.parametrize("command", ["sync", "get"])
+def test_nothing_is_written_through_links_or_pipes(run: Run, folder: Path, home: str, command: str) -> None:
+    """Symlinks and pipes in the target are reported and skipped, and the other files are copied."""
+    create(folder / "t", "docs/f", "link", "null", "pipe", "z")
+    run("put", "t", home)
+    outside, target = create(folder / "outside", "f"), create(folder, "back/t/") / "back" / "t"
+    for name, destination in (("docs", outside), ("link", outside / "f"), ("null", "/dev/null")):
+        (target / name).symlink_to(destination)
+    os.mkfifo(target / "pipe")
+    options = ("--delete",) if command == "sync" else ()
+    assert len(run(command, *options, f":{home}/t", "back/t", status=1).stderr.splitlines()) == 4
+    assert len(run("get", f"{home}/t/*", "back/t", status=1).stderr.splitlines()) == 4
+    assert contents(outside) == {"f": "f"}
+    assert ((target / "z").read_text(), (target / "link").is_symlink()) == ("z", True)
+
+
+@pytest.mark.parametrize("name", [os.fsdecode(b"Gr\xfc\xdfe"), "a\\b", "a\x1b[2Jb"], ids=ascii)
+def test_invalid_directory_name(run: Run, folder: Path, home: str, name: str) -> None:
+    """A directory whose name the server rejects is reported once, and the walk continues."""
+    create(folder / "t", f"{name}/1", f"{name}/2", "z")
+    for arguments in (("sync", "--dry-run"), ("sync",), ("put",)):
+        (line,) = run(*arguments, "t", f":{home}/t", status=1).stderr.splitlines()
+        assert line.isprintable()
+        assert line.startswith(f"callfs {arguments[0]}: t/{name[0]}")
+    assert run("ls", "-r", f"{home}/t").stdout == "z\n"
+
+
+def test_equivalent_names_are_paired(run: Run, folder: Path, home: str) -> None:
+    """Composed and decomposed spellings are one name, and each side keeps its own."""
+    run("sync", str(create(folder / "nfc", "caf\xe9/\xe9")), f":{home}")
+    (create(folder / "nfd", "cafe\u0301/e\u0301") / "cafe\u0301" / "e\u0301").write_text("new")
+    assert "1 file copied (3 B), 0 deleted" in run("sync", "--delete", "nfd", f":{home}").stdout
+    assert run("ls", "-r", home).stdout.split() == ["caf\xe9/", "caf\xe9/\xe9"]
+    assert "0 files copied (0 B), 0 deleted" in run("sync", "--delete", f":{home}", "nfd").stdout
+
+
+def test_rename_that_changes_only_case(run: Run, folder: Path, home: str, exfat: Path) -> None:
+    """On a disk that ignores case, the entry is renamed instead of being deleted."""
+    run("sync", str(create(folder / "t", "photos/a.jpg", "skip/f")), f":{home}")
+    run("sync", f":{home}", str(exfat))
+    for old, new in (("photos", "Photos"), ("Photos/a.jpg", "Photos/A.jpg"), ("skip", "Skip")):
+        run("mv", f"{home}/{old}", f"{home}/{new}")
+    arguments = ("sync", "--delete", "-v", "--exclude", "Skip", f":{home}", str(exfat))
+    for options in (("--dry-run",), ()):
+        assert run(*arguments, *options).stdout.splitlines()[:-1] == ["rename  Photos/", "rename  Photos/A.jpg"]
+    assert contents(exfat) == {"Photos": None, "Photos/A.jpg": "photos/a.jpg", "skip": None, "skip/f": "skip/f"}
+
+
+def test_names_that_collide(run: Run, folder: Path, home: str, exfat: Path) -> None:
+    """Of two names that a disk treats as one, one is copied and the other is reported, on every run."""
+    run("sync", str(create(folder / "t", "README", "readme", "D/1", "d/2")), f":{home}")
+    for arguments in (("sync", f":{home}", f"{exfat}/a"), ("get", f"{home}/*", f"{exfat}/b/")):
+        for _ in range(2):
+            assert run(*arguments, status=5).stderr.count("resolves to another entry") == 2
+            found = contents(Path(arguments[2]))
+            assert found in [{"D": None, "D/1": "D/1", name: name} for name in ("README", "readme")]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "excluded"),
+    [
+        ("*.tmp", {"x.tmp", "a/y.tmp"}),
+        ("/*.tmp", {"x.tmp"}),
+        ("./x.tmp", {"x.tmp"}),
+        ("b", {"b", "a/b/"}),
+        ("b/", {"a/b/"}),
+        ("a/*", {"a/b/", "a/y.tmp"}),
+        ("/a/**/c", {"a/b/c"}),
+        ("[!x].t?p", {"a/y.tmp"}),
+        ("e\u0301", {"\xe9"}),
+    ],
+)
+def test_exclude_patterns(pattern: str, excluded: set[str]) -> None:
+    """A pattern matches the end of a path unless it is anchored."""
+    paths = ("x.tmp", "b", "a/", "a/y.tmp", "a/b/", "a/b/c", "\xe9")
+    items = {path: Item(path.rstrip("/"), Kind.DIRECTORY if path.endswith("/") else Kind.FILE) for path in paths}
+    assert {path for path, item in items.items() if item in Excludes([pattern])} == excluded
+
+
+@pytest.mark.parametrize("upwards", [True, False])
+def test_replaced_files_are_not_deleted(
+    files: Client, home: str, tmp_path: Path, upwards: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Files that were replaced or added after the listing survive, also inside a deleted directory."""
+    local = create(tmp_path / "local", "keep")
+    files.upload(local / "keep", f"{home}/keep")
+
+    def write(content: bytes, *paths: str) -> None:
+        for path in paths:
+            if upwards:
+                files.write(f"{home}/{path}", content)
+            else:
+                (create(local, path) / path).write_bytes(content)
+
+    write(b"old", "f", "d/f", "d/stale", "e/stale", "gone")
+    remote, failures = RemoteTree(files, home), Failures("sync")
+    copier = (
+        Uploader(LocalTree(str(local)), remote, print) if upwards else Downloader(remote, LocalTree(str(local)))
+    )
+    with TransferPool(2, failures) as pool:
+        synchronizer = Synchronizer(copier, pool, SyncOptions(delete=True))
+        synchronizer.run(copier.source.stat(""))
+        write(b"newer", "f", "d/f", "e/added")
+        files.remove(f"{home}/gone") if upwards else (local / "gone").unlink()
+        synchronizer.delete()
+    left = (
+        {entry.path[len(home) + 1 :] for entry in files.list(home, recursive=True)} if upwards else contents(local)
+    )
+    assert set(left) == {"keep", "f", "d", "d/f", "e", "e/added"}
+    assert (failures.status != 0, len(capsys.readouterr().err.splitlines())) == (True, 3)
+
+
+def test_unfinished_transfers_are_not_copied(run: Run, files: Client, folder: Path, home: str) -> None:
+    """The temporary files of transfers are left out in both directions, but not files with a similar name."""
+    create(folder / "t", ".f.0123456789abcdef.callfs-part", "mine.callfs-part")
+    run("sync", "t", f":{home}")
+    assert run("ls", home).stdout == "mine.callfs-part\n"
+    files.write(f"{home}/.0123456789abcdef.callfs-part", b"")
+    run("sync", f":{home}", "back")
+    assert os.listdir(folder / "back") == ["mine.callfs-part"]

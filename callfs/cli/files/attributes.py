@@ -1,0 +1,112 @@
+"""``callfs chmod`` and ``callfs chown``: change the mode and the owner of files on a server."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Callable, Iterator
+from posixpath import normpath
+
+import click
+
+from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.remote_paths import Servers
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.client import Client, Entry, NotFound
+
+_CLAUSE = re.compile(r"([ugoa]*)([-+=])([rwxX]*)")
+_CLASSES = {"u": 0o700, "g": 0o070, "o": 0o007, "a": 0o777}
+_PERMISSIONS = {"r": 0o444, "w": 0o222, "x": 0o111}
+
+_recursive_option = click.option("-r", "-R", "--recursive", is_flag=True, help="Change directories recursively.")
+
+
+@click.command(epilog=STATUS_HELP)
+@click.argument("mode")
+@click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
+@_recursive_option
+def chmod(mode: str, paths: tuple[str, ...], recursive: bool) -> None:
+    """
+    Change the mode of files and directories on a server.
+
+    MODE is octal, such as 600, or symbolic, such as o-r or u=rwX,go=. Only the "others may read" bit affects
+    access: 'chmod o-r' makes a file or directory private, and 'chmod o+r' lets all users read it.
+    """
+    with report_failures("chmod") as failures:
+        new_mode = _parse_mode(mode)
+        for client, entry in _entries(paths, recursive, failures):
+            with failures.continuing(entry.path):
+                if new_mode(entry) != entry.mode:
+                    client.change(entry.path, mode=f"{new_mode(entry):04o}")
+
+
+def _parse_mode(text: str) -> Callable[[Entry], int]:
+    """Return a function that computes an entry's new mode."""
+    if re.fullmatch(r"[0-7]{3,4}", text):
+        return lambda _: int(text, 8)
+    clauses = [match.groups() for clause in text.split(",") if (match := _CLAUSE.fullmatch(clause))]
+    if len(clauses) <= text.count(","):
+        raise UsageFailure(f"{text} is not a mode; the first argument must be a mode such as 600, 0755 or o-r")
+
+    def apply(entry: Entry) -> int:
+        mode = entry.mode
+        for classes, operator, letters in clauses:
+            mask = 0
+            for each in classes or "a":
+                mask |= _CLASSES[each]
+            granted = set(letters.replace("X", "x" if entry.is_directory or mode & 0o111 else ""))
+            bits = mask & sum(_PERMISSIONS[letter] for letter in granted)
+            mode = {"+": mode | bits, "-": mode & ~bits, "=": mode & ~mask | bits}[operator]
+        return mode
+
+    return apply
+
+
+@click.command(epilog=STATUS_HELP)
+@click.argument("user")
+@click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
+@_recursive_option
+def chown(user: str, paths: tuple[str, ...], recursive: bool) -> None:
+    """
+    Change the owner of files and directories on a server. Only administrators can do this.
+
+    If USER has no API key on the server, the owner is changed and a warning is printed.
+    """
+    with report_failures("chown") as failures:
+        if not user or "/" in user or ":" in user:
+            raise UsageFailure(f"'{user}' is not a user; the first argument must be a user ID, without a group")
+        checked: set[Client] = set()
+        for client, entry in _entries(paths, recursive, failures):
+            if client not in checked:
+                checked.add(client)
+                _warn_if_unknown(client, user, failures)
+            with failures.continuing(entry.path):
+                if entry.owner != user:
+                    client.change(entry.path, owner=user)
+
+
+def _warn_if_unknown(client: Client, user: str, failures: Failures) -> None:
+    try:
+        if not client.whoami().is_admin:
+            raise PermissionError("only administrators can change owners; 'callfs whoami' shows your user")
+        known = [each.id for each in client.users()]
+    except NotFound:
+        failures.note(f"warning: {client.url} is too old to confirm that the user {user} exists")
+        return
+    if user not in known:
+        similar = difflib.get_close_matches(user, known, 1)
+        advice = f"did you mean {similar[0]}?" if similar else f"create it with 'callfs user add {user}'"
+        failures.note(f"warning: the user {user} does not exist on {client.url}; {advice}")
+
+
+def _entries(patterns: tuple[str, ...], recursive: bool, failures: Failures) -> Iterator[tuple[Client, Entry]]:
+    """Yield the entries to change, each directory before its contents."""
+    servers = Servers()
+    for remote in servers.glob_all(patterns, failures):
+        tree = RemoteTree(servers.client(remote), remote.path)
+        with failures.continuing(remote.path):
+            root = tree.stat("")
+            for item in tree.walk(root, failures.add) if recursive else [root]:
+                # The server's root directory cannot be changed, but its contents can.
+                if item.entry is not None and not (recursive and normpath(item.entry.path) == "/"):
+                    yield tree.client, item.entry

@@ -1,0 +1,135 @@
+"""Copies single files from one tree to another: uploads, downloads and copies on or between servers."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Protocol
+
+from callfs.cli.files.failures import FORCE_HINT, ChangedSinceListing, NameCollision, hint
+from callfs.cli.files.local_tree import LocalTree
+from callfs.cli.files.remote_tree import RemoteTree
+from callfs.cli.files.trees import Item, Tree
+from callfs.client import ChecksumMismatch, ContentChanged, FileAlreadyExists, FileNotFound, PreconditionFailed
+from callfs.client.bodies import Progress
+
+
+class Copier(Protocol):
+    """A source tree, a target tree, and the way to copy a file between them."""
+
+    @property
+    def source(self) -> Tree:
+        """The tree that is read."""
+
+    @property
+    def target(self) -> Tree:
+        """The tree that is changed."""
+
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+        """
+        Copy a source file to a path in the target.
+
+        :param private: whether other users must be unable to read the copy, even while it is being written.
+        :param is_new: whether the path was missing from the listing of the target directory.
+        """
+
+
+@dataclass(frozen=True)
+class Uploader:
+    """
+    A copier from this machine to a server.
+
+    :param note: prints a message that does not affect the exit status.
+    """
+
+    source: LocalTree
+    target: RemoteTree
+    note: Callable[[str], object]
+    content_type: str | None = None
+
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+        """See :meth:`Copier.copy`."""
+        local = self.source.locate(item.path)
+        before = os.stat(local)
+        if item.path and not stat.S_ISREG(before.st_mode):
+            raise ChangedSinceListing
+        try:
+            self.target.client.upload(
+                local, self.target.locate(path), content_type=self.content_type, private=private, progress=progress
+            )
+        except (ChecksumMismatch, EOFError) as error:
+            if _has_changed(local, before):
+                raise ContentChanged(
+                    f"{local} changed while it was being read and was not uploaded; run the command again"
+                ) from error
+            raise
+        if _has_changed(local, before):
+            self.note(f"{local} changed during the upload; the server has its earlier content")
+
+
+def _has_changed(path: str, before: os.stat_result) -> bool:
+    try:
+        now = os.stat(path)
+    except OSError:
+        return True
+    return stat.S_ISREG(before.st_mode) and (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns)
+
+
+@dataclass(frozen=True)
+class Downloader:
+    """A copier from a server to this machine."""
+
+    source: RemoteTree
+    target: LocalTree
+
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+        """See :meth:`Copier.copy`."""
+        remote = self.source.locate(item.path)
+        try:
+            with self.target.open_parent(path) as (directory, name):
+                self.source.client.download(
+                    remote, name, overwrite=not is_new, private=private, dir_fd=directory, progress=progress
+                )
+        except FileExistsError as error:
+            if is_new:
+                raise NameCollision from error
+            raise
+
+
+@dataclass(frozen=True)
+class RemoteCopier:
+    """
+    A copier on one server, or from one server to another.
+
+    :param overwrite: whether to replace existing files.
+    """
+
+    source: RemoteTree
+    target: RemoteTree
+    overwrite: bool
+
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+        """See :meth:`Copier.copy`."""
+        client, source, target = self.target.client, self.source.locate(item.path), self.target.locate(path)
+        with hint(() if self.overwrite else (FileAlreadyExists, PreconditionFailed), FORCE_HINT):
+            if client is not self.source.client:
+                with self.source.client.open(source) as file:
+                    client.write(
+                        target,
+                        file,
+                        content_type=file.entry.content_type,
+                        overwrite=self.overwrite,
+                        private=private,
+                        progress=progress,
+                    )
+                return
+            # The server makes a new copy as private as its source, but a replaced file keeps its mode.
+            if private and self.overwrite:
+                with suppress(FileNotFound):
+                    if not (existing := self.target.stat(path)).is_directory:
+                        self.target.restrict(existing)
+            client.copy(source, target, overwrite=self.overwrite)
+            progress(item.size)

@@ -1,0 +1,54 @@
+"""The patterns of ``callfs sync --exclude``."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Iterable
+
+from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.trees import Item
+
+_TOKEN = re.compile(r"\*\*/|\*\*|\[[!^]?[^\]/]+\]|.", re.DOTALL)
+_WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+
+
+class Excludes:
+    """
+    A set of patterns in the style of rsync.
+
+    A pattern matches the end of a path, or the whole path if it starts with a slash. With a trailing slash it
+    matches only directories.
+
+    :raises UsageFailure: a pattern is invalid.
+    """
+
+    def __init__(self, patterns: Iterable[str] = ()) -> None:
+        self._expressions = [_compile(pattern) for pattern in patterns]
+
+    def __contains__(self, item: Item) -> bool:
+        if not self._expressions:
+            return False
+        path = unicodedata.normalize("NFC", f"/{item.path}{'/' if item.is_directory else ''}")
+        return any(expression.search(path) for expression in self._expressions)
+
+
+def _compile(pattern: str) -> re.Pattern[str]:
+    text = unicodedata.normalize("NFC", pattern[1:] if pattern.startswith("./") else pattern)
+    if not text.strip("/"):
+        raise UsageFailure(f"--exclude '{pattern}' matches nothing; specify a name or a pattern such as '*.tmp'")
+    body = "".join(map(_translate, _TOKEN.findall(text.strip("/"))))
+    start, end = "^/" if text.startswith("/") else "/", "/" if text.endswith("/") else "/?"
+    try:
+        # The lookbehind keeps a final wildcard from matching the empty name after a directory's slash.
+        return re.compile(rf"{start}{body}(?<!/){end}\Z", re.DOTALL)
+    except re.error as error:
+        raise UsageFailure(f"--exclude '{pattern}' is not a valid pattern: {error.msg}") from error
+
+
+def _translate(token: str) -> str:
+    if token.startswith("[") and len(token) > 1:
+        negated = token[1] in "!^" and len(token) > len("[!]")
+        members = "-".join(map(re.escape, token[1 + negated : -1].split("-")))
+        return f"(?!/)[{'^' if negated else ''}{members}]"
+    return _WILDCARDS.get(token) or re.escape(token)

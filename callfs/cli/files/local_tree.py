@@ -1,0 +1,212 @@
+"""A directory tree on this machine."""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import stat
+import unicodedata
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from callfs.cli.files.failures import ChangedSinceListing, NameCollision
+from callfs.cli.files.trees import Item, Kind, Tree, join, parent
+
+MAX_PATH_BYTES = 4095
+"""The longest path that Linux accepts. Most programs could not open an entry with a longer one."""
+
+_TRAVERSE = os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
+_OTHERS_MAY_LIST = stat.S_IROTH | stat.S_IXOTH
+
+
+class LocalTree(Tree):
+    """
+    A tree on a local file system.
+
+    The root may be a symlink, because the user named it. Below the root, symlinks to directories are never
+    followed, even if one replaces a directory during the walk.
+
+    :param is_source: whether the tree is read from. A symlink to a file then counts as that file.
+    """
+
+    def __init__(self, root: str, *, is_source: bool = False) -> None:
+        self._root = root
+        self._is_source = is_source
+
+    def locate(self, path: str) -> str:
+        return os.path.join(self._root, path) if path else self._root
+
+    @contextmanager
+    def open_parent(self, path: str) -> Iterator[tuple[int | None, str]]:
+        """
+        Yield a descriptor of an entry's directory and the entry's name. For the root, yield ``None`` and its path.
+
+        An :class:`OSError` in the block is given the entry's full path.
+        """
+        descriptor: int | None = None
+        try:
+            if len(os.fsencode(self.locate(path))) > MAX_PATH_BYTES:
+                raise OSError(errno.ENAMETOOLONG, f"the path is longer than {MAX_PATH_BYTES} bytes")
+            *directories, name = (self._root, *path.split("/")) if path else (self._root,)
+            for directory in directories:
+                previous, descriptor = descriptor, _open(directory, _TRAVERSE, descriptor)
+                if previous is not None:
+                    os.close(previous)
+            yield descriptor, name
+        except OSError as error:
+            if error.errno is not None:
+                error.filename = self.locate(path)
+            raise
+        finally:
+            if descriptor is not None:
+                os.close(descriptor)
+
+    @contextmanager
+    def _open(self, path: str, flags: int = 0) -> Iterator[int]:
+        with ExitStack() as stack:
+            directory, name = stack.enter_context(self.open_parent(path))
+            descriptor = _open(name, os.O_RDONLY | os.O_NONBLOCK | flags, directory)
+            stack.callback(os.close, descriptor)
+            yield descriptor
+
+    def stat(self, path: str) -> Item:
+        with self.open_parent(path) as (directory, name):
+            return self._item(path, name, directory)
+
+    def _item(self, path: str, name: str, directory: int | None) -> Item:
+        status = os.stat(name, dir_fd=directory, follow_symlinks=not path)
+        if stat.S_ISLNK(status.st_mode):
+            if not self._is_source:
+                return _item(path, Kind.SYMLINK, status)
+            try:
+                status = os.stat(name, dir_fd=directory)
+            except OSError:
+                return Item(path, Kind.BROKEN_SYMLINK)
+            if stat.S_ISDIR(status.st_mode):
+                return Item(path, Kind.DIRECTORY_SYMLINK)
+        if stat.S_ISDIR(status.st_mode):
+            return _item(path, Kind.DIRECTORY, status)
+        # A pipe or device that the user named is read or written like a file.
+        return _item(path, Kind.FILE if stat.S_ISREG(status.st_mode) or not path else Kind.SPECIAL, status)
+
+    def children(self, directory: Item) -> Sequence[Item]:
+        if not directory.is_directory:
+            return []
+        items = []
+        with self._open(directory.path, os.O_DIRECTORY) as descriptor:
+            for name in sorted(os.listdir(descriptor)):
+                # An entry that has just been deleted is omitted, as it would be from a later listing.
+                with suppress(FileNotFoundError):
+                    items.append(self._item(join(directory.path, name), name, descriptor))
+        return items
+
+    def aliases(self, directory: str, names: Iterable[str], children: Sequence[Item]) -> Mapping[str, Item | None]:
+        # Only the file system knows which names it treats as equal.
+        with self._open(directory, os.O_DIRECTORY) as descriptor:
+            resolved = [name for name in names if _exists(name, descriptor)]
+        similar: dict[str, Item | None] = {}
+        for child in children if resolved else ():
+            similar[fold(child.name)] = None if fold(child.name) in similar else child
+        return {name: similar.get(fold(name)) for name in resolved}
+
+    def sha256(self, item: Item) -> bytes:
+        with open(os.open(self.locate(item.path), os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                raise ChangedSinceListing
+            return hashlib.file_digest(file, "sha256").digest()
+
+    def mkdir(self, path: str, private: bool) -> None:
+        mode = 0o700 if private else 0o777
+        if not path:
+            Path(self._root).mkdir(mode, parents=True, exist_ok=True)
+            return
+        try:
+            with self.open_parent(path) as (directory, name):
+                os.mkdir(name, mode, dir_fd=directory)
+        except FileExistsError as error:
+            raise NameCollision from error
+
+    def restrict(self, item: Item) -> bool:
+        if not item.path and not item.is_directory and not stat.S_ISREG(os.lstat(self._root).st_mode):
+            return True
+        exposing = _OTHERS_MAY_LIST if item.is_directory else stat.S_IROTH
+        with self._open(item.path) as descriptor:
+            mode = os.fstat(descriptor).st_mode
+            if item.is_directory and mode & stat.S_ISVTX and mode & stat.S_IWOTH:
+                return False
+            if mode & exposing:
+                # Some file systems reject the change and others ignore it, so only the result counts.
+                with suppress(OSError):
+                    os.fchmod(descriptor, stat.S_IMODE(mode) & ~0o077)
+                if os.fstat(descriptor).st_mode & exposing and self._others_may_reach(item.path):
+                    raise PermissionError("its mode cannot be changed, so other users can read it")
+        return True
+
+    def _others_may_reach(self, path: str) -> bool:
+        """Return whether other users may traverse all ancestors of an entry."""
+        entry = self.locate(path)
+        directory = os.path.join(entry, "..") if os.path.isdir(entry) else os.path.dirname(entry) or "."
+        while (status := os.stat(directory)).st_mode & stat.S_IXOTH:
+            directory = os.path.join(directory, "..")
+            if os.path.samestat(status, os.stat(directory)):
+                return True
+        return False
+
+    def set_mtime(self, item: Item, mtime: int) -> None:
+        with self.open_parent(item.path) as (directory, name):
+            self._check_unchanged(item, name, directory)
+            os.utime(name, ns=(mtime * 1000, mtime * 1000), dir_fd=directory, follow_symlinks=False)
+
+    def rename(self, item: Item, path: str) -> None:
+        # A direct rename does nothing on most file systems if both names resolve to the same entry.
+        temporary = f".{os.urandom(8).hex()}.callfs-rename"
+        with self.open_parent(path) as (directory, name):
+            os.rename(item.name, temporary, src_dir_fd=directory, dst_dir_fd=directory)
+            # The lookup alone is not reliable, because the kernel may have cached the alias.
+            is_taken = _exists(name, directory) and fold(name) in map(fold, self._names(parent(path)))
+            os.rename(temporary, item.name if is_taken else name, src_dir_fd=directory, dst_dir_fd=directory)
+        if is_taken:
+            raise NameCollision
+
+    def _names(self, directory: str) -> list[str]:
+        with self._open(directory, os.O_DIRECTORY) as descriptor:
+            return os.listdir(descriptor)
+
+    def remove(self, item: Item) -> None:
+        with self.open_parent(item.path) as (directory, name):
+            if item.is_directory:
+                os.rmdir(name, dir_fd=directory)
+            else:
+                self._check_unchanged(item, name, directory)
+                os.unlink(name, dir_fd=directory)
+
+    def _check_unchanged(self, item: Item, name: str, directory: int | None) -> None:
+        if self._item(item.path, name, directory) != item:
+            raise ChangedSinceListing
+
+
+def fold(name: str) -> str:
+    """Return a key that is equal for names that differ only in case or Unicode normalization."""
+    return unicodedata.normalize("NFD", name).upper().casefold()
+
+
+def _open(name: str, flags: int, directory: int | None) -> int:
+    """Open a name in a directory without following a symlink, or open the root."""
+    return os.open(name, flags if directory is None else flags | os.O_NOFOLLOW, dir_fd=directory)
+
+
+def _exists(name: str, directory: int | None) -> bool:
+    try:
+        os.lstat(name, dir_fd=directory)
+    except OSError:
+        return False
+    return True
+
+
+def _item(path: str, kind: Kind, status: os.stat_result) -> Item:
+    needed = _OTHERS_MAY_LIST if kind is Kind.DIRECTORY else stat.S_IROTH
+    # The mode of a pipe or device says nothing about the data that passes through it.
+    private = status.st_mode & needed != needed and (kind is Kind.DIRECTORY or stat.S_ISREG(status.st_mode))
+    return Item(path, kind, status.st_size, status.st_mtime_ns // 1000, private, status.st_ino)

@@ -1,0 +1,112 @@
+"""A directory tree on a server."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable, Sequence
+from itertools import islice
+
+from callfs.cli.files.failures import ChangedSinceListing
+from callfs.cli.files.trees import Item, Kind, Tree, join, parent
+from callfs.client import Client, Entry, PreconditionFailed
+from callfs.client.client import MAX_DEPTH, PAGE_ENTRIES
+from callfs.client.values import from_microseconds, to_microseconds
+
+
+class RemoteTree(Tree):
+    """
+    A tree on a server.
+
+    To save requests, a directory is listed with one page of a recursive listing, and the listings of the
+    subdirectories that are complete in that page are cached until they are visited.
+
+    :param root: the absolute path of the root. A trailing slash requires it to be a directory.
+    """
+
+    def __init__(self, client: Client, root: str) -> None:
+        self.client = client
+        self._root = root
+        # A leading ".." is kept, so that the server rejects it.
+        normalized = posixpath.normpath(root.lstrip("/"))
+        self._prefix = "/" if normalized == "." else f"/{normalized}/"
+        self._cached: dict[str, list[Item]] = {}
+        self._large: set[str] = set()
+        """The directories whose subtrees are known not to fit in a page."""
+
+    def locate(self, path: str) -> str:
+        return self._prefix + path if path else self._root
+
+    def stat(self, path: str) -> Item:
+        return _item(path, self.client.stat(self.locate(path)))
+
+    def children(self, directory: Item) -> Sequence[Item]:
+        if not directory.is_directory:
+            return []
+        path = directory.path
+        if path not in self._cached and path not in self._large:
+            self._prefetch(path)
+        if path in self._cached:
+            return self._cached.pop(path)
+        return self._items(path, self.client.list(self.locate(path)))
+
+    def _prefetch(self, path: str) -> None:
+        entries = self.client.list(self.locate(path), recursive=True, max_depth=MAX_DEPTH)
+        items = self._items(path, islice(entries, PAGE_ENTRIES))
+        # A subdirectory that appears empty is not cached. It may be unreadable or too deep, and only its own
+        # listing reveals that.
+        listings: dict[str, list[Item]] = {path: []}
+        for item in items:
+            listings.setdefault(parent(item.path), []).append(item)
+        incomplete = items[-1].path if len(items) == PAGE_ENTRIES else path
+        while incomplete != path:
+            incomplete = parent(incomplete)
+            listings.pop(incomplete, None)
+            self._large.add(incomplete)
+        self._cached |= listings
+
+    def _items(self, directory: str, entries: Iterable[Entry]) -> list[Item]:
+        prefix = self._prefix + join(directory, "")
+        items = []
+        for entry in entries:
+            if not entry.path.startswith(prefix) or {"", ".", ".."} & set(entry.path[len(prefix) :].split("/")):
+                raise ValueError(f"the server listed {entry.path}, which is outside {prefix}")
+            items.append(_item(entry.path[len(self._prefix) :], entry))
+        return items
+
+    def sha256(self, item: Item) -> bytes | None:
+        return self.client.stat(self.locate(item.path)).sha256
+
+    def mkdir(self, path: str, private: bool) -> None:
+        self.client.mkdir(self.locate(path))
+
+    def restrict(self, item: Item) -> bool:
+        if self._prefix + item.path == "/":
+            return False
+        if not item.private:
+            self.client.change(self.locate(item.path), mode=0o700 if item.is_directory else 0o600)
+        return True
+
+    def set_mtime(self, item: Item, mtime: int) -> None:
+        try:
+            self.client.change(self.locate(item.path), mtime=from_microseconds(mtime), if_match=_etag(item))
+        except PreconditionFailed as error:
+            raise ChangedSinceListing from error
+
+    def rename(self, item: Item, path: str) -> None:
+        self.client.move(self.locate(item.path), self.locate(path))
+
+    def remove(self, item: Item) -> None:
+        try:
+            # The trailing slash spares a file that has replaced the directory.
+            self.client.remove(self.locate(item.path) + ("/" if item.is_directory else ""), if_match=_etag(item))
+        except PreconditionFailed as error:
+            raise ChangedSinceListing from error
+
+
+def _item(path: str, entry: Entry) -> Item:
+    kind = Kind.DIRECTORY if entry.is_directory else Kind.FILE
+    return Item(path, kind, entry.size, to_microseconds(entry.mtime), entry.is_private, entry=entry)
+
+
+def _etag(item: Item) -> str | None:
+    return item.entry.etag if item.entry else None

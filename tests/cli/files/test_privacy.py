@@ -1,0 +1,140 @@
+"""Private files and directories stay private when they are copied, and ``chmod`` and ``chown``."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from callfs.client import Client, PermissionDenied
+from tests.cli.files.conftest import Run, create
+from tests.support.daemon import Daemon
+
+
+@pytest.fixture(autouse=True)
+def usual_umask() -> Iterator[None]:
+    """New local files are readable by all users."""
+    before = os.umask(0o022)
+    yield
+    os.umask(before)
+
+
+@pytest.fixture
+def tree(folder: Path) -> Path:
+    """A local directory with a public file, a private file and a private directory."""
+    root = create(folder / "t", "public", "key", "diary/page")
+    (root / "key").chmod(0o640)
+    (root / "diary").chmod(0o711)
+    return root
+
+
+def remote_private(files: Client, root: str) -> set[str]:
+    return {entry.path[len(root) + 1 :] for entry in files.list(root, recursive=True) if entry.is_private}
+
+
+def local_private(root: Path) -> set[str]:
+    return {str(path.relative_to(root)) for path in root.rglob("*") if not path.stat().st_mode & 0o077}
+
+
+@pytest.mark.usefixtures("tree")
+def test_both_directions(run: Run, files: Client, folder: Path, home: str) -> None:
+    """New copies of private entries are private."""
+    run("put", "t", "t/key", home)
+    assert remote_private(files, home) == {"key", "t/key", "t/diary"}
+    run("get", f"{home}/t", f"{home}/key", f"{home}/t/diary/page", "back/")
+    assert local_private(folder / "back") == {"key", "page", "t/key", "t/diary"}
+
+
+def test_existing_copies_are_restricted(run: Run, files: Client, folder: Path, tree: Path, home: str) -> None:
+    """A public copy becomes private, whether or not its content changes, and no copy becomes public."""
+    run("sync", "--default-modes", "t", f":{home}")
+    run("sync", f":{home}", "back")
+    assert remote_private(files, home) == local_private(folder / "back") == set()
+    (tree / "public").chmod(0o600)
+    (tree / "public").write_text("now secret")
+    assert "chmod   key" in run("sync", "--dry-run", "t", f":{home}").stdout
+    assert remote_private(files, home) == set()
+    for _ in range(2):
+        run("sync", "t", f":{home}")
+        run("sync", f":{home}", "back")
+        assert remote_private(files, home) == local_private(folder / "back") == {"public", "key", "diary"}
+        (tree / "public").chmod(0o644)
+        (tree / "public").write_text("public again")
+
+
+def test_target_that_belongs_to_another_user(run: Run, files: Client, tree: Path, home: str) -> None:
+    """If a directory cannot be made private, its entries are, and the command says so."""
+    files.mkdir(f"{home}/diary")
+    assert "cannot make" in run("put", "t/diary", home, user="bob", status=4).stderr
+    assert remote_private(files, home) == {"diary/page"}
+
+
+def test_shared_local_directory_keeps_its_mode(run: Run, folder: Path, tree: Path, home: str) -> None:
+    """A directory such as /tmp is not made private; the entries that are copied into it are."""
+    run("put", "t", home)
+    (create(folder, "tmp/") / "tmp").chmod(0o1777)
+    run("sync", f":{home}/t/diary", "tmp")
+    assert ((folder / "tmp").stat().st_mode & 0o7777, local_private(folder / "tmp")) == (0o1777, {"page"})
+
+
+def test_disk_without_modes(run: Run, tree: Path, home: str, exfat: Path) -> None:
+    """A private file on a disk without modes is reported, unless an ancestor keeps other users out."""
+    run("put", "t", home)
+    tree.parents[1].chmod(0o700)
+    run("get", f"{home}/t", str(exfat))
+    public = Path(*exfat.parts[:4], "mnt")
+    assert run("get", f"{home}/t", f"{public}/again", status=4).stderr.count("other users can read it") == 3
+    assert (public / "again" / "key").read_text() == "key"
+
+
+@pytest.mark.usefixtures("tree")
+@pytest.mark.parametrize("server", ["", "other:"])
+def test_cp(run: Run, files: Client, daemon: Daemon, tmp_path: Path, home: str, server: str) -> None:
+    """A copy on the same or another server is as private as its source, counting ancestors."""
+    (create(tmp_path, "config/callfs/") / "config/callfs/servers.json").write_text(
+        json.dumps({"other": {"url": daemon.origin, "key": daemon.keys["alice"]}})
+    )
+    run("put", "t", home)
+    files.write(f"{home}/t/diary/2026/entry", b"entry")
+    files.write(f"{home}/copy/page", b"public")
+    run("cp", "-rf", f"{home}/t", f"{home}/t/diary/2026", f"{home}/t/diary/page", f"{server}{home}/copy")
+    assert remote_private(files, f"{home}/copy") >= {"t/key", "t/diary", "2026", "page"}
+    assert run("cat", f"{home}/copy/t/public", user="bob").stdout == "public"
+
+
+@pytest.mark.usefixtures("tree")
+def test_chmod(run: Run, files: Client, home: str) -> None:
+    """Modes are octal or symbolic, and an entry that cannot be changed does not stop the others."""
+    run("put", "t", home)
+    run("chmod", "-R", "u=rwX,go=rX", f"{home}/t")
+    assert {(entry.is_directory, entry.mode) for entry in files.list(home, recursive=True)} == {
+        (True, 0o755),
+        (False, 0o644),
+    }
+    run("put", "t/public", f"{home}/t/a-bob", user="bob")
+    assert f"{home}/t/a-bob" in run("chmod", "o-r", f"{home}/t/*", status=4).stderr
+    assert remote_private(files, f"{home}/t") == {"diary", "key", "public"}
+    run("chmod", "600", f"{home}/t/key")
+    assert files.stat(f"{home}/t/key").mode == 0o600
+
+
+@pytest.mark.usefixtures("tree")
+def test_chown(run: Run, files: Client, home: str) -> None:
+    """Administrators change owners, and are warned about a user who does not exist."""
+    run("put", "t", home)
+    assert "only administrators" in run("chown", "bob", f"{home}/t", status=4).stderr
+    assert "did you mean bob?" in run("chown", "bobb", f"{home}/t", user="carol").stderr
+    assert files.stat(f"{home}/t").owner == "bobb"
+    assert run("chown", "-R", "bob", f"{home}/t", user="carol").stderr == ""
+    assert {line.split()[1] for line in run("ls", "-lr", home, user="bob").stdout.splitlines()} == {"bob"}
+
+
+def test_whoami(run: Run, files: Client, daemon: Daemon) -> None:
+    """Every user can see who they are, and only administrators can see who else exists."""
+    assert run("whoami").stdout == f"alice on {daemon.origin}\n"
+    assert json.loads(run("whoami", "--json", user="carol").stdout)["is_admin"] is True
+    with pytest.raises(PermissionDenied):
+        files.users()
