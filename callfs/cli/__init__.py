@@ -16,6 +16,7 @@ daemon's imports.
 
 from __future__ import annotations
 
+import difflib
 import errno
 import sys
 from importlib import import_module
@@ -30,7 +31,7 @@ from callfs.cli.options import config_option
 from callfs.cli.output import os_error_text
 
 COMMANDS = {
-    "server": ("callfs.cli.server", "server", "Run the daemon (the default command)."),
+    "server": ("callfs.cli.server", "server", "Run the daemon from an existing configuration (the default)."),
     "config": ("callfs.cli.config", "config", "Validate, show or create the configuration."),
     "metadata": ("callfs.cli.metadata.commands", "metadata", "Migrate the metadata to another store."),
     "cluster": (
@@ -44,7 +45,7 @@ COMMANDS = {
     "backup": ("callfs.cli.backups.backup", "backup", "Back up this node while it is running."),
     "restore": ("callfs.cli.backups.restore", "restore", "Restore this node from a backup."),
     "fsck": ("callfs.cli.fsck.command", "fsck", "Check that metadata and content are consistent."),
-    "serve": ("callfs.cli.serve", "serve", "Start a server in a directory, with no configuration."),
+    "serve": ("callfs.cli.serve", "serve", "Try CallFS: create a configuration in a new directory and run it."),
     "user": ("callfs.cli.user", "user", "Manage users and API keys: add, rotate, remove, list."),
     "where": ("callfs.cli.where", "where", "Show where a file is stored, or which file owns a blob."),
     "doctor": ("callfs.cli.doctor", "doctor", "Diagnose problems and suggest fixes."),
@@ -53,13 +54,35 @@ COMMANDS = {
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 
+_SETUP_COMMANDS = ("serve", "server", "config", "user", "tls", "doctor", "completion")
+_SECTIONS = {
+    "File commands (for any server)": tuple(files.COMMANDS),
+    "Set up and run a node": _SETUP_COMMANDS,
+    "Maintain a node or cluster": tuple(name for name in COMMANDS if name not in _SETUP_COMMANDS),
+}
+_SYNONYMS = {
+    "cp": ("copy",),
+    "mv": ("move", "rename"),
+    "rm": ("delete", "del", "remove", "rmdir"),
+    "ls": ("list", "dir", "stat"),
+    "get": ("download", "pull"),
+    "put": ("push",),
+    "share": ("link", "links"),
+    "login --forget": ("logout",),
+    "config init": ("init",),
+    "server": ("start", "run"),
+    "--help": ("help",),
+    "--version": ("version",),
+}
+"""The names that other tools use for a command."""
+
 
 class LazyGroup(click.Group):
     """A group whose commands are imported when they are called."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands in the order of the help text."""
-        return [*COMMANDS, *files.COMMANDS]
+        return [name for names in _SECTIONS.values() for name in names]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command, or return ``None`` if it does not exist."""
@@ -69,6 +92,19 @@ class LazyGroup(click.Group):
         module, name, _ = found
         command: click.Command = getattr(import_module(module), name)
         return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command to run, and suggest similar names if it does not exist."""
+        name, names = args[0], self.list_commands(ctx)
+        if name not in names and not name.startswith("-") and not ctx.resilient_parsing:
+            similar = [command for command, synonyms in _SYNONYMS.items() if name in synonyms]
+            similar = similar or [command for command in names if sorted(command) == sorted(name.lower())]
+            if similar := similar or difflib.get_close_matches(name.lower(), names):
+                suggestions = " or ".join(f"'callfs {command}'" for command in similar)
+                ctx.fail(f"No such command {name!r}. Did you mean {suggestions}?")
+        return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, and report an error if its output cannot be written because the disk is full."""
@@ -91,17 +127,25 @@ class LazyGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands without importing them."""
-        for title, commands in (
-            ("Node commands", COMMANDS),
-            ("File commands (for any server)", files.COMMANDS),
-        ):
+        commands = {**COMMANDS, **files.COMMANDS}
+        for title, names in _SECTIONS.items():
             with formatter.section(title):
-                formatter.write_dl([(name, text) for name, (_, _, text) in commands.items()])
+                formatter.write_dl([(name, commands[name][2]) for name in names])
+
+
+_EPILOG = """
+Without a command, callfs starts the daemon, like `callfs server`. Without -c, the configuration is read from
+config.yaml, config.yml or config.json in the working directory, or else from /etc/callfs/config.yaml. Environment
+variables such as CALLFS_SERVER__LISTEN_ADDR=:8080 override the file.
+
+Exit status: 0 on success, 1 on failure or if problems were found, 2 on a usage or configuration error.
+"""
 
 
 @click.group(
     cls=LazyGroup,
     invoke_without_command=True,
+    epilog=_EPILOG,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(__version__, "--version", prog_name="callfs", message="%(prog)s %(version)s")
@@ -111,11 +155,8 @@ def main(ctx: click.Context) -> None:
     """
     CallFS: a file system behind a REST API.
 
-    Without a command, callfs starts the daemon, like `callfs server`. Without -c, the configuration is read from
-    config.yaml, config.yml or config.json in the working directory, or else from /etc/callfs/config.yaml.
-    Environment variables such as CALLFS_SERVER__LISTEN_ADDR=:8080 override the file.
-
-    Exit status: 0 on success, 1 on failure or if problems were found, 2 on a usage or configuration error.
+    To use a server, start with `callfs login URL`. To try CallFS, run `callfs serve DIR`, which creates a
+    configuration and an empty store in DIR. `callfs server` runs a node that is already configured.
     """
     if ctx.obj is not None and ctx.invoked_subcommand in files.COMMANDS:
         raise click.UsageError(

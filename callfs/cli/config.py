@@ -46,16 +46,17 @@ def new_key() -> str:
     return secrets.token_urlsafe(24)
 
 
-def initial_configuration(data: Path, new_secret: Callable[[], str]) -> str:
+def initial_configuration(data: Path, new_secret: Callable[[], str], key: str | None = None) -> str:
     """
     Return an initial YAML configuration with a single user, the administrator ``admin``.
 
     :param data: the directory for files and the database. A relative path is resolved against the directory of the
         configuration file.
     :param new_secret: returns an unguessable string.
+    :param key: the administrator's API key. By default it is a new secret.
     """
     return _TEMPLATE.format(
-        key=json.dumps(new_secret()),
+        key=json.dumps(key or new_secret()),
         internal=json.dumps(new_secret()),
         link=json.dumps(new_secret()),
         root=json.dumps(str(data)),
@@ -81,10 +82,11 @@ def init(directory: Path | None, data: Path | None) -> None:
     Create an initial configuration with newly generated keys.
 
     The configuration is written to config.yaml in --directory, or to the YAML file given with -c, and is readable
-    only by its owner. An existing file is never overwritten.
+    only by its owner. An existing file is never overwritten. The administrator's API key is printed.
     """
     target = _target(config_path(), directory)
-    content = initial_configuration(Path("data") if data is None else data.absolute(), new_key)
+    key = new_key()
+    content = initial_configuration(Path("data") if data is None else data.absolute(), new_key, key)
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
         write_new(target, content)
@@ -95,7 +97,7 @@ def init(directory: Path | None, data: Path | None) -> None:
     except OSError as error:
         click.echo(f"{error.filename or target}: {error.strerror}", err=True)
         sys.exit(1)
-    click.echo(f"Wrote {target}. It contains the API key for the user admin.")
+    click.echo(f"Wrote {target}. The API key of the user admin is:\n{key}")
 
 
 def _target(config: Path | None, directory: Path | None) -> Path:

@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 
 from callfs.cli.config import initial_configuration, new_key, write_new
-from callfs.cli.options import config_path, load_configuration
+from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.server import run_server
 from callfs.config.addresses import parse_host_port
 from callfs.config.schema import Config
@@ -30,8 +30,9 @@ def serve(folder: Path, listen: str | None) -> None:
     """
     Start a server that keeps its configuration and data in DIR.
 
-    The directory and the configuration are created if they are missing. Once the node is ready, a working curl
-    command is printed.
+    DIR must be new, empty, or created by an earlier `callfs serve` or `callfs config init`. CallFS stores files in
+    its own layout and does not serve existing ones; upload them with `callfs put`. Once the node is ready, a
+    working curl command is printed.
 
     Exit status: the same as for callfs server.
     """
@@ -47,6 +48,7 @@ def serve(folder: Path, listen: str | None) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not path.exists():
+            _check_empty(folder)
             write_new(path, initial_configuration(Path("data"), new_key))
             (folder / "data").mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
@@ -71,6 +73,20 @@ def serve(folder: Path, listen: str | None) -> None:
         os.environ["CALLFS_METRICS__LISTEN_ADDR"] = ""
     announcer = threading.Thread(target=_announce, args=(config,), daemon=True)
     sys.exit(run_server(path, on_start=announcer.start))
+
+
+def _check_empty(folder: Path) -> None:
+    """Exit if a directory without a configuration has entries, other than those of a newly created file system."""
+    if set(os.listdir(folder)) - {"lost+found"}:
+        click.echo(
+            f"callfs serve: {folder} is not empty and has no config.yaml. CallFS stores files in its own layout "
+            "and cannot serve existing ones. Start it in a new directory, then log in and upload your files:\n\n"
+            "    callfs serve NEW_DIR\n"
+            "    callfs login URL\n"
+            f"    callfs put {shlex.quote(str(folder))} /",
+            err=True,
+        )
+        sys.exit(USAGE_STATUS)
 
 
 def _is_in_use(address: str) -> bool:

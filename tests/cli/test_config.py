@@ -121,6 +121,14 @@ class TestConfigOption:
         assert "config.yaml in DIR" in err
         assert not Path("folder").exists()
 
+    def test_serve_refuses_existing_files(self, terminal: Terminal) -> None:
+        """A directory with other files is left unchanged, and the message says how to upload them."""
+        Path("photos").mkdir()
+        Path("photos/1.jpg").touch()
+        status, _, err = terminal.run("serve", "photos")
+        assert (status, "callfs put photos /" in err) == (2, True)
+        assert os.listdir("photos") == ["1.jpg"]
+
     def test_not_for_files(self, terminal: Terminal) -> None:
         """Commands for files ask a server, and don't take a configuration only to ignore it."""
         status, _, err = terminal.run("-c", "a.yaml", "ls")
@@ -132,7 +140,8 @@ class TestInit:
     def test_usable(self, terminal: Terminal) -> None:
         """What is written is valid as it is, has its data beside it, and is for its owner's eyes only."""
         status, out, _ = terminal.run("config", "init", "--directory", "a/b")
-        assert (status, out) == (0, "Wrote a/b/config.yaml. It contains the API key for the user admin.\n")
+        key = yaml.safe_load(Path("a/b/config.yaml").read_text())["auth"]["api_key_users"]["admin"]
+        assert (status, out) == (0, f"Wrote a/b/config.yaml. The API key of the user admin is:\n{key}\n")
         assert stat.S_IMODE(os.stat("a/b/config.yaml").st_mode) == 0o600
         result = CliRunner().invoke(main, ["config", "show", "-c", "a/b/config.yaml"])
         assert result.exit_code == 0, result.stderr
@@ -193,6 +202,16 @@ class TestMain:
         assert status == 0
         assert all(f"  {command}" in out for command in COMMANDS)
         assert "Exit status" in out
+        assert out.index("  ls  ") < out.index("  serve  ") < out.index("  fsck  ")
+
+    @pytest.mark.parametrize(
+        ("typed", "meant"),
+        [("snyc", "sync"), ("sl", "ls"), ("bakup", "backup"), ("copy", "cp"), ("help", "--help")],
+    )
+    def test_suggestions(self, terminal: Terminal, typed: str, meant: str) -> None:
+        """An unknown command is answered with a similar one."""
+        status, _, err = terminal.run(typed)
+        assert (status, f"Did you mean 'callfs {meant}'" in err) == (2, True), err
 
     @pytest.mark.parametrize("arguments", [("nonsense",), ("--nonsense",), ("config", "nonsense"), ("config",)])
     def test_wrong_usage(self, terminal: Terminal, arguments: tuple[str, ...]) -> None:
