@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import base64
+import hashlib
+import json
 import re
 import shlex
 import shutil
 import subprocess
 import unicodedata
 from pathlib import Path
+from urllib.parse import urlsplit
 from xml.etree import ElementTree
 
 import pytest
@@ -128,6 +131,22 @@ def test_edited_in_place(daemon: Daemon, alice: Client, home: str) -> None:
         seen = {alice.content(path) for _ in range(30)}
     assert {(len(content), len(set(content))) for content in seen} == {(300_000, 1)}
     assert asked(editor, "UNLOCK", path, Lock_Token=token).status == 204
+
+
+def test_saved_document(daemon: Daemon, alice: Client, bob: Client, nobody: Client, home: str) -> None:
+    """A document that is saved by way of a backup stays private and linked, whichever worker gets a request."""
+    path, content = alice.stored(f"{home}/doc", b"0" * 300_000), b"1" * 300_000
+    assert alice.patch(path, mode="0600").status == 200
+    options = json.dumps({"path": path, "expiry_seconds": 600}).encode()
+    link = alice.request("POST", "/v1/links/generate", options).json()["url"]
+    checksum = f"SHA1:{hashlib.sha1(content).hexdigest()}"
+    assert asked(daemon.client(), "PUT", f"{home}/~WRD0.tmp", content, OC_Checksum=checksum).status == 201
+    for source, destination in (("doc", "~WRL1.tmp"), ("~WRD0.tmp", "doc")):
+        moved = asked(daemon.client(), "MOVE", f"{home}/{source}", Destination=f"/dav{home}/{destination}")
+        assert moved.status == 201
+    assert asked(daemon.client(), "DELETE", f"{home}/~WRL1.tmp").status == 204
+    assert (alice.names(home), bob.get(path).status) == (["doc"], 403)
+    assert nobody.request("GET", urlsplit(link).path).body == content
 
 
 def test_rclone(start_daemon: StartDaemon, tmp_path: Path) -> None:

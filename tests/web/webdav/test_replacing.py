@@ -118,6 +118,13 @@ class TestReplacing(WebdavCase):
             assert await self.status(method, f"/{number}/secret", to=f"/{number}/public") == 204
             assert await self.status("GET", f"/{number}/public", by=BOB) == 403
 
+    async def test_private_backup(self) -> None:
+        """A private backup is not replaced by a public one."""
+        await self.put("/doc")
+        await self.put("/doc.bak", mode=0o600)
+        assert await self.status("MOVE", "/doc", to="/doc.bak") == 204
+        assert (await self.inode("/doc.bak")).mode == 0o600
+
     async def test_private_directory(self) -> None:
         """A private directory is not replaced by a public one."""
         for method in ("COPY", "MOVE"):
