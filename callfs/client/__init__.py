@@ -73,7 +73,7 @@ from callfs.client.errors import (
     UnsupportedMediaType,
     UriTooLong,
 )
-from callfs.client.values import Entry, Link, OwnLink, Stored, User
+from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 
 __all__ = [
     "ApiError",
@@ -122,6 +122,7 @@ __all__ = [
     "ShardNotFound",
     "Stored",
     "Unavailable",
+    "UnfinishedUpload",
     "UnsupportedMediaType",
     "UriTooLong",
     "User",

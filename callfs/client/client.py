@@ -42,11 +42,13 @@ from callfs.client.values import (
     Link,
     OwnLink,
     Stored,
+    UnfinishedUpload,
     User,
     from_headers,
     from_listing,
     from_microseconds,
     parse_own_link,
+    parse_upload,
     parse_user,
 )
 
@@ -448,14 +450,31 @@ class Client:
             response = self._json(_json_request("POST", f"{_LINKS}/generate", payload | {"kind": "download"}))
         return Link(response["url"], response["token"], datetime.fromisoformat(response["expires_at"]))
 
-    def links(self) -> Sequence[OwnLink]:
-        """Return the caller's links that are still usable, ordered by expiry time."""
-        response = self._json(Request(method="GET", target=_LINKS, repeatable=True))
-        return [parse_own_link(item) for item in response["links"]]
+    def links(self, *, all_users: bool = False) -> Sequence[OwnLink]:
+        """
+        Return the caller's links that are still usable, ordered by expiry time.
+
+        :param all_users: whether to include those of all users. Only administrators can list them.
+        """
+        return [parse_own_link(item) for item in self._pages(_LINKS, {"all": "true"} if all_users else {}, "links")]
 
     def unshare(self, link_id: str) -> None:
-        """Revoke a link."""
+        """Revoke a link. Administrators can revoke any user's."""
         self._execute(Request(method="DELETE", target=f"{_LINKS}/{quote(link_id)}"))
+
+    def uploads(self, *, all_users: bool = False) -> Sequence[UnfinishedUpload]:
+        """
+        Return the caller's unfinished uploads on the node that receives the request.
+
+        :param all_users: whether to include those of all users. Only administrators can list them.
+        """
+        target = resumed_uploads.UPLOADS + ("?all=true" if all_users else "")
+        response = self._json(Request(method="GET", target=target, repeatable=True))
+        return [parse_upload(item) for item in response["uploads"]]
+
+    def delete_upload(self, upload_id: str) -> None:
+        """Delete an unfinished upload and its data. Administrators can delete any user's."""
+        self._execute(Request(method="DELETE", target=f"{resumed_uploads.UPLOADS}/{quote(upload_id, safe='')}"))
 
     # Users
 

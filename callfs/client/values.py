@@ -94,21 +94,53 @@ class Link:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnLink:
     """
-    One of the caller's links that is still usable.
+    A link that is still usable.
 
     :ivar id: the ID used to revoke the link. It does not grant access through the link.
-    :ivar path: the current path of the file or directory.
+    :ivar path: the current path of the file or directory, or ``None`` if the caller can no longer see it.
     :ivar is_upload: whether the link lets others upload files to the directory.
     :ivar uses: the number of completed transfers.
+    :ivar created_by: the user who created the link, or ``None`` if the server is too old to report it.
     """
 
     id: str
-    path: str
+    path: str | None
     is_upload: bool
     max_uses: int
     uses: int
     has_password: bool
     expires_at: datetime
+    created_by: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnfinishedUpload:
+    """
+    A resumable upload that has not been completed.
+
+    :ivar path: the destination, or ``None`` for a part of a parallel upload.
+    :ivar offset: the number of bytes received.
+    :ivar length: the total size, or ``None`` if it has not been declared yet.
+    """
+
+    id: str
+    path: str | None
+    user: str
+    offset: int
+    length: int | None
+    expires_at: datetime
+
+
+def parse_upload(item: Mapping[str, Any]) -> UnfinishedUpload:
+    """Parse an item of the upload list."""
+    return UnfinishedUpload(
+        id=item["id"],
+        path=item["path"] or None,
+        user=item["user"],
+        offset=item["offset"],
+        length=item["length"],
+        expires_at=datetime.fromisoformat(item["expires"]),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +166,7 @@ def parse_own_link(item: Mapping[str, Any]) -> OwnLink:
         uses=item["uses"],
         has_password=item["has_password"],
         expires_at=datetime.fromisoformat(item["expires_at"]),
+        created_by=item.get("created_by"),
     )
 
 

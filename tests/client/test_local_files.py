@@ -90,6 +90,16 @@ def test_interrupted_private_upload(files: Client, home: str, source: Path) -> N
     assert not files.stat(f"{home}/f").is_private
 
 
+def test_private_upload_resumes(files: Client, home: str, source: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next attempt continues the upload that an interrupted one created."""
+    monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1)
+    with pytest.raises(KeyboardInterrupt):
+        files.upload(source, f"{home}/f", private=True, progress=interrupt)
+    assert len([each for each in files.uploads() if each.path.startswith(home)]) == 1
+    files.upload(source, f"{home}/f", private=True)
+    assert not [each for each in files.uploads() if each.path.startswith(home)]
+
+
 @pytest.mark.parametrize("mode", ["ab", "r+b"], ids=["grows", "modified"])
 def test_file_changes_while_it_is_read(
     files: Client, home: str, source: Path, monkeypatch: pytest.MonkeyPatch, mode: str

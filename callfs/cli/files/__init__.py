@@ -9,6 +9,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``change.py``         ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
 ``attributes.py``     ``callfs chmod`` and ``chown``
 ``share.py``          ``callfs share``
+``uploads.py``        ``callfs upload list`` and ``delete``
 ``transfer.py``       ``callfs get``, ``put`` and ``sync``
 ``servers.py``        Stores server URLs and API keys by name
 ``remote_paths.py``   Parses ``NAME:PATH`` and expands ``*`` and ``?``
@@ -46,5 +47,6 @@ COMMANDS = {
     "chmod": (f"{_PACKAGE}.attributes", "chmod", "Change modes, for example to make files private."),
     "chown": (f"{_PACKAGE}.attributes", "chown", "Change the owner of files and directories."),
     "share": (f"{_PACKAGE}.share", "share", "Create, list and revoke share links."),
+    "upload": (f"{_PACKAGE}.uploads", "upload", "List and delete unfinished uploads."),
 }
 """The file commands. Each maps to its module, its attribute name in that module, and its summary in the help."""

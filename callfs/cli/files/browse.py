@@ -15,7 +15,7 @@ from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.trees import Item, walk
 from callfs.cli.output import count_text, size_text
-from callfs.client import Entry
+from callfs.client import Entry, NotADirectory
 
 _MIDDLE, _LAST, _LINE, _SPACE = "├── ", "└── ", "│   ", "    "
 
@@ -96,7 +96,10 @@ def tree(path: str, depth: int | None) -> None:
     """Show a directory on a server and its contents as a tree."""
     with report_failures("tree") as failures:
         remote = parse(path)
-        listed = RemoteTree(Servers().client(remote), f"{remote.path.rstrip('/')}/")
+        listed = RemoteTree(Servers().client(remote), remote.path)
+        root = listed.stat("")
+        if not root.is_directory:
+            raise NotADirectory(f"{remote.path} is a file; use 'callfs ls -l' to show it")
 
         def children(branch: _Branch) -> list[_Branch]:
             items = [] if branch.depth == depth else listed.children(branch.item)
@@ -110,7 +113,7 @@ def tree(path: str, depth: int | None) -> None:
             failures.add(error, listed.locate(branch.path))
 
         directory_count = files = size = 0
-        for branch in walk(_Branch(listed.stat("")), children, on_error, key=lambda each: each.path.split("/")):
+        for branch in walk(_Branch(root), children, on_error, key=lambda each: each.path.split("/")):
             item = branch.item
             if not item.path:
                 click.echo(printable(path))

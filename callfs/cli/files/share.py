@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from posixpath import normpath
 
 import click
 from click.core import ParameterSource
@@ -12,7 +13,7 @@ from callfs.cli.files.common import json_option, local_time, print_json, printab
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.files.servers import read_secret
-from callfs.client import LinkNotFound, OwnLink
+from callfs.client import Client, LinkNotFound, OwnLink
 
 _UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 _MAX_SECONDS = 86_400
@@ -56,6 +57,10 @@ def _parse_duration(_ctx: click.Context, _parameter: click.Parameter, text: str)
 )
 @click.option("--list", "listed", is_flag=True, help="List the links for PATH (default /) and everything below it.")
 @click.option("--end", is_flag=True, help="Revoke the links for PATH and everything below it.")
+@click.option(
+    "--all", "all_users", is_flag=True, help="With --list or --end: include all users' links. For administrators."
+)
+@click.option("--id", "link_id", metavar="ID", help="With --list or --end: select only the link with this ID.")
 @json_option
 def share(
     path: str | None,
@@ -65,6 +70,8 @@ def share(
     upload: bool,
     listed: bool,
     end: bool,
+    all_users: bool,
+    link_id: str | None,
     as_json: bool,
 ) -> None:
     """
@@ -72,19 +79,20 @@ def share(
 
     By default the link allows one download; --uses allows more. A directory is downloaded as a ZIP archive.
     """
-    with report_failures("share"):
-        _check_options(path, listed, end)
+    with report_failures("share") as failures:
+        _check_options(path is not None, listed, end, link_id is not None, all_users)
         remote = parse("/" if path is None else path)
         client = Servers().client(remote)
         if listed or end:
-            prefix = remote.path.rstrip("/")
-            for own in client.links():
-                if own.path == (prefix or "/") or own.path.startswith(f"{prefix}/"):
-                    if end:
-                        # Continue with the rest if a link has been used up in the meantime.
-                        with suppress(LinkNotFound):
-                            client.unshare(own.id)
-                    _show(own, as_json)
+            links = _select(client, remote.path, link_id, all_users)
+            for own in links:
+                if end:
+                    # Continue with the rest if a link has been used up in the meantime.
+                    with suppress(LinkNotFound):
+                        client.unshare(own.id)
+                _show(own, as_json, all_users)
+            if end and not links:
+                failures.note(f"nothing was revoked because no links were found for {remote.path}")
             return
         password = read_secret("Password for the link", confirm=True) if has_password else None
         link = client.share(remote.path, seconds=seconds, max_uses=uses, password=password, upload=upload)
@@ -98,8 +106,10 @@ def share(
             click.echo(f"The link is valid {uses_text}until {local_time(link.expires_at)}.", err=True)
 
 
-def _check_options(path: str | None, listed: bool, end: bool) -> None:
-    if path is None and (end or not listed):
+def _check_options(has_path: bool, listed: bool, end: bool, has_id: bool, all_users: bool) -> None:
+    if (has_id or all_users) and not (listed or end):
+        raise UsageFailure("--all and --id require --list or --end")
+    if not has_path and not has_id and (end or not listed):
         raise UsageFailure("PATH is missing; specify a file or directory on the server")
     context = click.get_current_context()
     for name, option in _CREATION_OPTIONS.items():
@@ -107,7 +117,16 @@ def _check_options(path: str | None, listed: bool, end: bool) -> None:
             raise UsageFailure(f"{option} applies only to a new link and cannot be combined with --list or --end")
 
 
-def _show(own: OwnLink, as_json: bool) -> None:
+def _select(client: Client, path: str, link_id: str | None, all_users: bool) -> list[OwnLink]:
+    """Return the links for a path and its descendants. Links without a visible path belong to the root."""
+    prefix = f"{normpath(path).rstrip('/')}/"
+    links = [own for own in client.links(all_users=all_users) if f"{own.path or ''}/".startswith(prefix)]
+    if link_id is not None and not (links := [own for own in links if own.id == link_id]):
+        raise LinkNotFound(f"there is no link with the ID {link_id}; 'callfs share --list --json' shows the IDs")
+    return links
+
+
+def _show(own: OwnLink, as_json: bool, all_users: bool) -> None:
     if as_json:
         print_json(
             id=own.id,
@@ -116,8 +135,11 @@ def _show(own: OwnLink, as_json: bool) -> None:
             uses=own.uses,
             max_uses=own.max_uses,
             has_password=own.has_password,
+            created_by=own.created_by,
             expires_at=utc_time(own.expires_at),
         )
         return
     kind = "upload" if own.is_upload else "download"
-    click.echo(f"{local_time(own.expires_at)}  {kind:8}  {own.uses}/{own.max_uses}  {printable(own.path)}")
+    creator = f"{own.created_by or '?':8}  " if all_users else ""
+    path = own.path or f"(no longer visible; ID {own.id})"
+    click.echo(printable(f"{local_time(own.expires_at)}  {kind:8}  {own.uses}/{own.max_uses}  {creator}{path}"))

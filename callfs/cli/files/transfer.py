@@ -108,7 +108,8 @@ def _get(
     source = RemoteTree(servers.client(remote), remote.path)
     root = source.stat("")
     into = target_is_directory and not (root.is_directory and _has_same_name(destination, remote.name))
-    (Path(destination) if into else Path(destination).parent).mkdir(parents=True, exist_ok=True)
+    with hint(FileExistsError, "it is not a directory, so choose another target"):
+        (Path(destination) if into else Path(destination).parent).mkdir(parents=True, exist_ok=True)
     Synchronizer(Downloader(source, LocalTree(destination)), pool, options).run(
         root, remote.name if into else "", hidden=servers.is_hidden(remote), merge=into and not remote.name
     )

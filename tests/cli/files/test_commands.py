@@ -13,6 +13,7 @@ import pytest
 
 from callfs.cli.files import COMMANDS
 from callfs.client import Client
+from callfs.client.resumed_uploads import encode_metadata
 from tests.cli.files.conftest import Run
 from tests.support.daemon import Daemon, callfs
 from tests.support.forking import child_environment
@@ -95,6 +96,40 @@ def test_share_a_directory(run: Run, folder: Path, home: str) -> None:
     assert (own["path"], own["max_uses"], own["uses"]) == (f"{home}/tree", 2, 0)
     run("share", home, "--end")
     assert run("share", home, "--list").stdout == ""
+
+
+def test_links_of_all_users(run: Run, files: Client, home: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Administrators list and revoke all links. A link whose file is no longer visible is revoked by its ID."""
+    files.write(f"{home}/f", b"f")
+    for user in ("alice", "bob", "bob"):
+        run("share", f"{home}/f", user=user)
+    run("share", home, "--list", "--all", status=4)
+    listed = run("share", home, "--list", "--all", user="carol").stdout.splitlines()
+    assert sorted(line.split()[4] for line in listed) == ["alice", "bob", "bob"]
+    files.change(home, mode=0o700)
+    hidden = re.findall(r"no longer visible; ID (\S+)\)", run("share", "--list", user="bob").stdout)
+    assert len(run("share", "--end", f"--id={hidden[-1]}", user="bob").stdout.splitlines()) == 1
+    assert len(run("share", home, "--end", "--all", user="carol").stdout.splitlines()) == 2
+    assert "nothing was revoked" in run("share", home, "--end").stderr
+    for _ in range(3):
+        files.share(f"{home}/f")
+    monkeypatch.setattr("callfs.client.client.PAGE_ENTRIES", 2)
+    assert [own.path for own in files.links()].count(f"{home}/f") == 3
+
+
+def test_unfinished_uploads(run: Run, alice, home: str) -> None:
+    """Users see their own unfinished uploads, and administrators can delete anyone's."""
+    headers = {"Upload-Length": "2048", "Upload-Metadata": encode_metadata({"path": f"{home}/f"})}
+    assert alice.request("POST", "/v1/uploads", b"", headers).status == 201
+    (line,) = [line for line in run("upload", "list").stdout.splitlines() if home in line]
+    upload_id, *columns = line.split()
+    assert columns[:5] == ["alice", "0", "B", "2.0", "KiB"]
+    assert home not in run("upload", "list", user="bob").stdout
+    run("upload", "delete", upload_id, user="bob", status=3)
+    assert upload_id in run("upload", "list", "--all", "--json", user="carol").stdout
+    run("upload", "delete", upload_id, user="carol")
+    assert home not in run("upload", "list").stdout
+    assert "callfs put" in run("upload", "photo.jpg", status=2).stderr
 
 
 def test_patterns_never_surprise(run: Run, folder: Path, home: str) -> None:

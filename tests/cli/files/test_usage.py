@@ -29,6 +29,8 @@ MISTAKES = [
     ("mv HOME/f HOME/d", 5, "use --force"),
     ("mv HOME/f HOME", 2, "already there"),
     ("rm HOME/d", 5, "use -r"),
+    ("tree HOME/f", 1, "is a file; use 'callfs ls -l'"),
+    ("get HOME/f trip/1/", 5, "it is not a directory"),
     ("rm -r ''", 2, "path is empty"),
     ("sync trip/1 :HOME", 2, "use 'callfs put'"),
     ("sync --delete trip :HOME/f", 5, "is a file"),
