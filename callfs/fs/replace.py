@@ -16,7 +16,15 @@ from contextlib import aclosing, suppress
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import CallFSError, ChecksumMismatch, FileNotFound, PeerUnavailable, PreconditionFailed
+from callfs.errors import (
+    CallFSError,
+    ChecksumMismatch,
+    Conflict,
+    FileNotFound,
+    PeerUnavailable,
+    PreconditionFailed,
+    ResourceLocked,
+)
 from callfs.fs import namespace
 from callfs.fs.content.read import open_file, require_blob
 from callfs.fs.content.write import put_file
@@ -30,6 +38,7 @@ from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, may_write
+from callfs.runtime.deferreds import returns_deferred
 
 SAVE_SECONDS = 60
 """The maximum time between renaming a file to a backup name and creating its successor."""
@@ -37,7 +46,7 @@ SAVE_SECONDS = 60
 _BACKUP_NAME = re.compile(r"(?:~|\.(?:bak|old|orig|tmp|sb-[\w-]+))\Z", re.IGNORECASE)
 _TEMPORARY_NAME = re.compile(r"\A[.~]|\A[0-9A-F]{8}\Z|\.(?:tmp|new)\Z", re.IGNORECASE)
 _RENAMED_FROM = "renamed-from"
-"""The stored header of a backup, which holds the time of the rename and the previous name."""
+"""The stored header of a backup, which holds the time of the rename and a :func:`_rename_key`."""
 
 _OWNER_BITS = 0o700
 _NEARBY_ENTRIES = 8
@@ -119,7 +128,7 @@ class Replacements:
         else:
             original = target
         if original is None or original.id == source.id:
-            changes = AttributeChanges(headers=self._backup_marker(source, path))
+            changes = AttributeChanges(headers=self._backup_marker(principal, source, path))
         elif of_target.if_match is not None or await self._is_referenced(original, target is not None):
             await namespace.check_remove(self._context, principal, source.path, of_source)
             if target is None:
@@ -127,21 +136,23 @@ class Replacements:
                 original = await self._reinstate(principal, original, path, _tokens(of_target))
             await self._move_content(principal, source, original, of_source, of_target)
             return
-        elif path.startswith(source.path) and _BACKUP_NAME.search(path) is not None:
+        elif _is_backup_name(path, source.path):
             # The file replaces its previous backup, so its own mode and owner are the ones to pass on.
             changes = AttributeChanges(
-                _restricted(source.mode, original), headers=self._backup_marker(source, path)
+                _restricted(source.mode, original), headers=self._backup_marker(principal, source, path)
             )
         else:
             owner = original.owner if principal.is_admin else None
             changes = AttributeChanges(mode=_restricted(original.mode, source), owner=owner)
         await self._move(principal, source, path, target, changes, of_source)
 
-    def _backup_marker(self, source: Inode, path: str) -> dict[str, str] | None:
+    def _backup_marker(self, principal: Principal, source: Inode, path: str) -> dict[str, str] | None:
         """Return the header change that records whether a move to ``path`` makes the file a backup."""
         is_backup = paths.parent(path) == paths.parent(source.path) and _BACKUP_NAME.search(path) is not None
         if is_backup and self._context.metadata.supports_headers:
-            return {_RENAMED_FROM: f"{self._context.now()} {paths.name(source.path)}"}
+            return {
+                _RENAMED_FROM: f"{self._context.now()} {_rename_key(principal, source, paths.name(source.path))}"
+            }
         return {_RENAMED_FROM: ""} if _RENAMED_FROM in (source.headers or {}) else None
 
     async def _move(
@@ -246,24 +257,25 @@ class Replacements:
 
     async def _find_backup(self, principal: Principal, path: str, search_all: bool) -> Inode | None:
         """
-        Return the principal's file that has just been renamed from ``path``, if the path is still free.
+        Return the file that the principal has just renamed from ``path``, if the path is still free.
 
-        :param search_all: whether to search the whole directory, instead of the names that follow the file's.
+        :param search_all: whether to search the whole directory, instead of the names with the same stem.
         """
         metadata, name = self._context.metadata, paths.name(path)
         parent = await metadata.get(paths.parent(path), principal)
         since = self._context.now() - microseconds(SAVE_SECONDS)
         if parent is None or not parent.is_directory or parent.ctime < since:
             return None
-        after, limit, pages = ("", _PAGE_SIZE, _MAX_PAGES) if search_all else (name, _NEARBY_ENTRIES, 1)
+        prefix, limit = ("", _PAGE_SIZE) if search_all else (_stem(path), _NEARBY_ENTRIES)
+        after = prefix
         found: list[tuple[int, Inode]] = []
-        for _ in range(pages):
+        for _ in range(_MAX_PAGES):
             entries = await metadata.list_children(parent.id, after, limit)
             for entry in entries:
-                at, _, previous = (entry.headers or {}).get(_RENAMED_FROM, "").partition(" ")
-                if previous == name and int(at) >= since and may_write(principal, entry):
+                at, _, key = (entry.headers or {}).get(_RENAMED_FROM, "").partition(" ")
+                if key == _rename_key(principal, entry, name) and int(at) >= since and may_write(principal, entry):
                     found.append((int(at), entry))
-            if len(entries) < limit:
+            if len(entries) < limit or not paths.name(entries[-1].path).startswith(prefix):
                 break
             after = paths.name(entries[-1].path)
         if not found or await metadata.get(path) is not None:
@@ -272,22 +284,46 @@ class Replacements:
 
     async def _reinstate(self, principal: Principal, backup: Inode, path: str, tokens: Preconditions) -> Inode:
         """Move a backup back to its path, leave a copy under the backup name, and return the moved file."""
-        context = self._context
-        unmarked = AttributeChanges(headers={_RENAMED_FROM: ""})
-        original = await self._move(principal, backup, path, None, unmarked, _pinned(tokens, backup))
+        return await self._context.background.shield(self._swap_with_copy(principal, backup, path, tokens))
+
+    @returns_deferred
+    async def _swap_with_copy(self, principal: Principal, backup: Inode, path: str, tokens: Preconditions) -> Inode:
+        """Copy first, so that the old content survives a crash at any point, if only under a temporary name."""
+        context, unmarked = self._context, {_RENAMED_FROM: ""}
+        temporary = paths.join(paths.parent(path), f".backup-{context.new_inode_id()}")
+        copy = (await copy_file(context, principal, backup.path, temporary, tokens, None, None, False)).inode
+        try:
+            # A copy has the entity tag of its source.
+            changes = AttributeChanges(headers=unmarked)
+            original = await self._move(principal, backup, path, None, changes, _pinned(tokens, copy))
+        except (Conflict, FileNotFound, PreconditionFailed, ResourceLocked):
+            await namespace.remove(context, principal, temporary, False, False, tokens)
+            raise
+        owner = backup.owner if principal.is_admin else None
+        changes = AttributeChanges(backup.mode, backup.mtime, owner=owner, headers=unmarked)
+        await self._move(principal, copy, backup.path, None, changes, tokens)
         # The rename ended the file's locks, and moving it back has made them valid again.
         for lock in await namespace.write_locks(context):
             if (lock.inode_id, lock.path) == (backup.id, path) and lock.token not in tokens.lock_tokens:
                 with suppress(CallFSError):
                     await namespace.unlock_path(context, principal, path, lock.token)
-        try:
-            await copy_file(context, principal, path, backup.path, tokens, None, None, False)
-        except CallFSError:
-            await self._move(principal, original, backup.path, None, AttributeChanges(), tokens)
-            raise
-        owner = backup.owner if principal.is_admin else None
-        await self._set(principal, backup.path, AttributeChanges(backup.mode, backup.mtime, owner=owner), tokens)
         return original
+
+
+def _stem(path: str) -> str:
+    name = paths.name(path)
+    return name.rpartition(".")[0] or name
+
+
+def _is_backup_name(path: str, original: str) -> bool:
+    """Return whether ``path`` adds a backup suffix to the original's name, or replaces its extension with one."""
+    has_same_stem = _stem(path) == _stem(original) and _TEMPORARY_NAME.search(paths.name(original)) is None
+    return (path.startswith(original) or has_same_stem) and _BACKUP_NAME.search(path) is not None
+
+
+def _rename_key(principal: Principal, file: Inode, previous_name: str) -> str:
+    """Identify a rename, so that it does not apply to another user, a copy of the file, or another directory."""
+    return f"{principal.user} {file.id} {file.parent_id} {previous_name}"
 
 
 def _restricted(mode: int, *others: Inode) -> int:

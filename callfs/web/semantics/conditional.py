@@ -115,7 +115,7 @@ def resolve_date(given: Preconditions, inode: Inode | None) -> Preconditions:
     """Evaluate ``If-Unmodified-Since`` for a file in advance, because commands compare it only with the mtime."""
     if given.if_unmodified_since is None or inode is None or inode.etag is None:
         return given
-    if _is_unmodified(given.if_unmodified_since, identifying_date(inode), inode.ctime):
+    if _is_unmodified(given.if_unmodified_since, last_modified(inode), inode.ctime):
         return replace(given, if_match=(inode.etag,), if_unmodified_since=None)
     # The command reports the failure, because its other errors take precedence (RFC 9110, section 13.2.1).
     return replace(given, if_unmodified_since=_BEFORE_ANY_MTIME)
@@ -127,11 +127,6 @@ def identifying_date(inode: Inode) -> int | None:
         inode.mtime, inode.created_at
     )
     return None if was_replaced_and_backdated else last_modified(inode)
-
-
-def strong_date(inode: Inode) -> int | None:
-    """Return a file's ``Last-Modified`` if it is the time of the last change, as ``If-Range`` requires."""
-    return inode.ctime if whole_seconds(last_modified(inode)) == whole_seconds(inode.ctime) else None
 
 
 def with_quoted_tags(headers: Mapping[str, str]) -> Mapping[str, str]:
@@ -159,35 +154,41 @@ def is_conditional(headers: Mapping[str, str]) -> bool:
 
 
 def evaluate_read(
-    headers: Mapping[str, str], etag: str | None, modified_at: int | None, changed_at: int | None = None
+    headers: Mapping[str, str],
+    etag: str | None,
+    modified_at: int | None,
+    changed_at: int | None = None,
+    is_ambiguous: bool = False,
 ) -> ReadOutcome:
     """
     Evaluate the preconditions of a GET or HEAD for an existing resource (RFC 9110, section 13.2.2).
 
     :param headers: the request headers, by lowercase name.
     :param etag: the strong entity tag, or ``None`` if there is none.
-    :param modified_at: the :func:`identifying_date`, or ``None`` if there is none.
+    :param modified_at: the ``Last-Modified`` timestamp, or ``None`` if there is none.
     :param changed_at: the ctime. The default is ``modified_at``. Without either, dates are ignored.
+    :param is_ambiguous: whether earlier content may have had the same ``Last-Modified``. That date then never
+        causes a 304. It still meets ``If-Unmodified-Since``, which could otherwise never be satisfied.
     :raises PreconditionFailed: ``If-Match`` or ``If-Unmodified-Since`` evaluates to false.
     """
     changed_at = modified_at if changed_at is None else changed_at
 
-    def unmodified_since(name: str) -> bool | None:
+    def unmodified_since(name: str, own_date: int | None) -> bool | None:
         date = parse_http_date(headers.get(name, ""))
-        return None if date is None or changed_at is None else _is_unmodified(date, modified_at, changed_at)
+        return None if date is None or changed_at is None else _is_unmodified(date, own_date, changed_at)
 
     if (header := headers.get("if-match")) is not None:
         tags = entity_tags(header) or ()
         holds = tags == ANY or etag in tags
     else:
-        holds = unmodified_since("if-unmodified-since") is not False
+        holds = unmodified_since("if-unmodified-since", modified_at) is not False
     if not holds:
         raise PreconditionFailed("the file has changed: the If-Match or If-Unmodified-Since precondition failed")
     if (header := headers.get("if-none-match")) is not None:
         tags = entity_tags(header) or ()
         is_current = tags == ANY or (etag is not None and etag in map(_strip_weak_prefix, tags))
     else:
-        is_current = unmodified_since("if-modified-since") is True
+        is_current = unmodified_since("if-modified-since", None if is_ambiguous else modified_at) is True
     return ReadOutcome.NOT_MODIFIED if is_current else ReadOutcome.SEND
 
 
@@ -199,7 +200,7 @@ def range_applies(headers: Mapping[str, str], etag: str | None, modified_at: int
     """
     Return whether ``Range`` applies, given any ``If-Range`` header (RFC 9110, section 13.1.5).
 
-    :param modified_at: the :func:`strong_date`, or ``None`` if there is none. A date matches only if it is equal.
+    :param modified_at: the :func:`identifying_date`, or ``None`` if there is none. Only an equal date matches.
     """
     header = headers.get("if-range")
     if header is None:

@@ -28,12 +28,21 @@ class TestDates(WebdavCase):
         assert (await self.inode("/f")).etag == etag
 
     async def test_backdated(self) -> None:
-        """New content counts as modified even with an older or the same mtime."""
-        for old, new in ((None, 1000), (2000, 1000), (1000, 1000)):
+        """New content counts as modified even with an older mtime."""
+        for old, new in ((None, 1000), (2000, 1000)):
             date = await self.write("/f", old)
             await self.write("/f", new)
             await self.check_modified(date)
         assert (await self.upload("/f", if_unmodified_since=LATER)).status == 200
+
+    async def test_same_mtime(self):
+        """Caches get the new content, and a writer can still use the date that it has just read."""
+        await self.write("/f", 1000)
+        date = await self.write("/f", 1000)
+        assert (await self.get("/f", if_modified_since=date)).status == 200
+        assert (await self.get("/f", range="bytes=1-", if_range=date)).status == 200
+        assert (await self.get("/f", if_unmodified_since=date)).status == 200
+        assert (await self.upload("/f", if_unmodified_since=date)).status == 200
 
     async def test_older_file_moved_over(self) -> None:
         """So does an older file that is moved to the path."""
@@ -50,6 +59,7 @@ class TestDates(WebdavCase):
             await self.advance(10)
             await self.patch("/f", {"mode": "0600"})
             assert (await self.get("/f", if_modified_since=date)).status == 304
+            assert (await self.get("/f", range="bytes=1-", if_range=date)).status == 206
             assert (await self.upload("/f", if_unmodified_since=date)).status == 200
 
     async def test_revalidation(self) -> None:

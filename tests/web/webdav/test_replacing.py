@@ -8,7 +8,7 @@ from typing import Any
 from callfs.fs import replace
 from callfs.fs.content import write
 from callfs.model import LinkTerms, Principal
-from tests.support.engine import ALICE, BOB, read_all
+from tests.support.engine import ALICE, BOB, outcome, read_all, started
 from tests.web.webdav.case import LOCK, WebdavCase
 
 ADMIN = Principal("root", is_admin=True)
@@ -98,6 +98,43 @@ class TestReplacing(WebdavCase):
             assert await self.status("PUT", f"/{name}", b"unrelated", user) == 201
             assert (await self.inode(f"/{name}")).owner == user.user
             assert await self.linked_content(token) == b"old"
+
+    async def test_backup_with_another_extension(self):
+        await self.put("/notes.txt", b"0", mode=0o600)
+        for number in range(10):
+            await self.put(f"/notes {number}")
+        token = await self.link("/notes.txt")
+        for content in (b"1", b"2"):
+            await self.dav("MOVE", "/notes.txt", to="/notes.bak")
+            await self.dav("PUT", "/notes.txt", content)
+        assert ((await self.inode("/notes.txt")).mode, await self.content("/notes.bak")) == (0o600, b"1")
+        assert await self.linked_content(token) == b"2"
+
+    async def test_only_the_same_user_in_the_same_directory_succeeds_a_backup(self):
+        for directory, user in (("/a", ADMIN), ("/b", ALICE)):
+            await self.put("/a/doc", b"old")
+            token = await self.link("/a/doc")
+            await self.dav("MOVE", "/a/doc", to="/a/doc~")
+            await self.patch("/a/doc~", {"destination": f"{directory}/doc~", "create_parents": True})
+            assert await self.status("PUT", f"{directory}/doc", b"unrelated", user) == 201
+            assert (await self.inode(f"{directory}/doc")).owner == user.user
+            assert await self.linked_content(token) == b"old"
+            await self.filesystem.remove(ADMIN, directory, recursive=True)
+
+    async def test_backup_survives_a_disconnect(self):
+        await self.put("/doc", b"old")
+        await self.link("/doc")
+        await self.dav("MOVE", "/doc", to="/doc~")
+        self.backend.steps.hold("commit")
+        copying = self.backend.steps.arrival("commit")
+        saving = started(outcome(self.dav("PUT", "/doc", b"new")))
+        await copying
+        assert await self.content("/doc~") == b"old"
+        saving.cancel()
+        self.backend.steps.release("commit")
+        await self.filesystem.wait_for_background_tasks()
+        await self.dav("PUT", "/doc", b"new")
+        assert (await self.tree(), await self.content("/doc~")) == (["/doc", "/doc~"], b"old")
 
     async def test_undone_backup(self) -> None:
         """Moving a backup back is an ordinary rename."""

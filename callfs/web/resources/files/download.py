@@ -65,7 +65,7 @@ def _build_get_response(request: Request, opened: OpenFile, instance_id: str, as
         return _not_modified(inode, _cache_control(request, inode))
     headers = _headers(request, inode, instance_id, as_attachment)
     range_header = request.header("range")
-    if range_header and conditional.range_applies(request.headers, inode.etag, conditional.strong_date(inode)):
+    if range_header and conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode)):
         parts = ranges.select(range_header, inode.size)
         if parts is not None:
             return partial_response(opened.reader, headers, parts, inode.size, f"callfs-{request.request_id}")
@@ -98,7 +98,11 @@ def _is_not_modified(request: Request, inode: Inode) -> bool:
     if not conditional.is_conditional(request.headers):
         return False
     reading = conditional.evaluate_read(
-        request.headers, inode.etag, conditional.identifying_date(inode), inode.ctime
+        request.headers,
+        inode.etag,
+        representation.modified_at(inode),
+        inode.ctime,
+        is_ambiguous=conditional.identifying_date(inode) is None,
     )
     return reading is conditional.ReadOutcome.NOT_MODIFIED
 

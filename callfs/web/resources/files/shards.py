@@ -123,7 +123,7 @@ class ShardResource:
         }
         if request.method == "HEAD":
             return Response(headers=headers, content_length=shard.size, policy=Policy.STORED)
-        use_range = conditional.range_applies(request.headers, inode.etag, conditional.strong_date(inode))
+        use_range = conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode))
         parts = ranges.select(request.header("range"), shard.size) if use_range else None
         reader = await self._filesystem.open_shard(shard)
         if parts is not None:

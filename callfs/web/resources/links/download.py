@@ -223,7 +223,9 @@ class DownloadResource:
         """Return the file, or the requested ranges if the client is resuming an interrupted download."""
         inode, headers = opened.inode, self._headers(opened.inode)
         range_header = request.header("range")
-        if range_header and conditional.range_applies(request.headers, inode.etag, conditional.strong_date(inode)):
+        if range_header and conditional.range_applies(
+            request.headers, inode.etag, conditional.identifying_date(inode)
+        ):
             parts = ranges.select(range_header, inode.size)
             if parts is not None:
                 boundary = f"callfs-{request.request_id}"
