@@ -80,8 +80,11 @@ def prepare_reactor(reactor: Any) -> None:
     flight.
     """
     reactor.seconds = time.monotonic
+
+
+def install_resolver_pool(reactor: Any) -> None:
+    """Give the reactor a thread pool for resolving host names. Its default one raises if a thread can't start."""
     if reactor.threadpool is None:
-        # The reactor resolves host names in this pool. Its own would raise if a thread can't start.
         reactor.threadpool = pool = ResilientThreadPool(_RESOLVER_THREADS, "callfs-resolver")
         reactor.callWhenRunning(pool.start)
         reactor.addSystemEventTrigger("during", "shutdown", pool.stop)

@@ -47,23 +47,26 @@ class ReadinessChecks:
         self._waiters: list[Deferred[Mapping[str, Mapping[str, Any]]]] = []
         self._bucket_state: Mapping[str, Any] | None = None
         self._bucket_checked_at = 0.0
-        self._monitor = PeriodicJob(
-            "readiness",
-            lambda: self._check_all(in_background=True),
-            interval_seconds=_MONITOR_SECONDS,
-            clock=reactor,
-            metrics=node.metrics,
-            on_failure=lambda _: _log.failure("the readiness check failed", event="readiness_check_failed"),
-        )
+        self._monitor: PeriodicJob | None = None
 
     def start_monitoring(self) -> None:
         """Keep the ``callfs_ready`` metric up to date, even if nobody requests ``/health/ready``."""
         self._bucket_checked_at = self._reactor.seconds()
+        self._monitor = PeriodicJob(
+            "readiness",
+            lambda: self._check_all(in_background=True),
+            interval_seconds=_MONITOR_SECONDS,
+            clock=self._reactor,
+            metrics=self._node.metrics,
+            on_failure=lambda _: _log.failure("the readiness check failed", event="readiness_check_failed"),
+        )
         self._monitor.start()
 
     def stop_monitoring(self) -> None:
         """Report the node as not ready from now on. An in-flight check is not awaited."""
-        self._monitor.stop()
+        monitor, self._monitor = self._monitor, None
+        if monitor is not None:
+            monitor.stop()
         self._node.metrics.ready(False)
 
     def parts(self) -> Deferred[Mapping[str, Mapping[str, Any]]]:
@@ -100,7 +103,7 @@ class ReadinessChecks:
         parts = {"metadata": metadata, "locks": locks, "backends": backends}
         if self._node.membership is not None:
             parts["raft"] = _raft_state(self._node.membership)
-        if self._monitor.is_running:
+        if self._monitor is not None:
             self._node.metrics.ready(all(part["ok"] for part in parts.values()))
         return parts
 

@@ -23,7 +23,13 @@ from callfs.config.sources import ConfigurationError
 from callfs.daemon.http3 import serve_http_3
 from callfs.daemon.listen import listen
 from callfs.daemon.node import build
-from callfs.daemon.process import on_hangup, on_repeated_stop_signal, prepare_reactor, raise_file_limit
+from callfs.daemon.process import (
+    install_resolver_pool,
+    on_hangup,
+    on_repeated_stop_signal,
+    prepare_reactor,
+    raise_file_limit,
+)
 from callfs.daemon.readiness import ReadinessChecks
 from callfs.daemon.registration import register
 from callfs.daemon.reloading import apply_config
@@ -90,6 +96,7 @@ class NodeService(Service):
         fork_server: ForkServer | None = None,
     ) -> None:
         prepare_reactor(reactor)
+        install_resolver_pool(reactor)
         self.failed = False
         self.observer = observer
         self._config = loaded.config

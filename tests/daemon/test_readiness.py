@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from callfs.daemon.readiness import BUCKET_CACHE_SECONDS, ReadinessChecks
 from callfs.errors import MetadataUnavailable, PeerUnavailable
+from callfs.telemetry.metrics import Metrics
 
 
 def configured(store: str, locks: str) -> SimpleNamespace:
@@ -78,6 +79,7 @@ class TestBucket(SynchronousTestCase):
         self.error: Exception | None = None
         self.clock = Clock()
         self.gate = SimpleNamespace(is_open=True)
+        self.metrics = Metrics()
         answered = SimpleNamespace(check=lambda: succeed(None))
         node = SimpleNamespace(
             site=SimpleNamespace(ready=True),
@@ -85,6 +87,7 @@ class TestBucket(SynchronousTestCase):
             locks=SimpleNamespace(service=answered),
             disk=None,
             bucket=SimpleNamespace(gate=self.gate, bucket=SimpleNamespace(check=self._check)),
+            metrics=self.metrics,
             membership=None,
         )
         self.config = configured("sqlite", "local")
@@ -109,6 +112,17 @@ class TestBucket(SynchronousTestCase):
         self.clock.advance(0.1)
         assert [self.state(), self.state()] == [{"ok": False, "message": "S3 doesn't answer"}] * 2
         assert self.asked == 2
+
+    def test_metric(self) -> None:
+        """Without any request, the metric follows S3 at the cost of one check per minute."""
+        self.config.backend.default_backend = "s3"
+        self.checks.start_monitoring()
+        for number, (self.error, expected) in enumerate([(PeerUnavailable("down"), 0), (None, 1)], 1):
+            self.clock.pump([5] * 12)
+            assert (self.metrics.registry.get_sample_value("callfs_ready"), self.asked) == (expected, number)
+        self.checks.stop_monitoring()
+        self.state()
+        assert self.metrics.registry.get_sample_value("callfs_ready") == 0
 
     def test_not_recognised(self) -> None:
         """A bucket that hasn't been recognised isn't asked at all: it is said that it is awaited."""

@@ -20,7 +20,7 @@ from callfs.backends.localfs.reservations import ReservationTable
 from callfs.config.schema import Config
 from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
-from callfs.daemon.process import prepare_reactor, raise_file_limit
+from callfs.daemon.process import install_resolver_pool, prepare_reactor, raise_file_limit
 from callfs.daemon.reloading import apply_config
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter
@@ -313,6 +313,7 @@ def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequenc
 
     untyped_reactor: Any = reactor
     prepare_reactor(untyped_reactor)
+    install_resolver_pool(untyped_reactor)
     worker = Worker(untyped_reactor, socket.socket(fileno=clients_descriptor), shared)
     connect(untyped_reactor, socket.socket(fileno=channel_descriptor), worker.channel)
     untyped_reactor.run(installSignalHandlers=False)
