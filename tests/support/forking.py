@@ -36,8 +36,6 @@ PRELOADED = (
     "callfs.cli.server",
     "callfs.cli.cluster.commands",
     "callfs.cli.config",
-    "callfs.cli.files.change",
-    "callfs.cli.files.transfer",
     "callfs.cli.fsck.command",
     "callfs.cli.metadata.commands",
     "callfs.cli.node",

@@ -97,9 +97,14 @@ class LocalTree(Tree):
         items = []
         with self._open(directory.path, os.O_DIRECTORY) as descriptor:
             for name in sorted(os.listdir(descriptor)):
-                # An entry that has just been deleted is omitted, as it would be from a later listing.
-                with suppress(FileNotFoundError):
-                    items.append(self._item(join(directory.path, name), name, descriptor))
+                path = join(directory.path, name)
+                try:
+                    items.append(self._item(path, name, descriptor))
+                except FileNotFoundError:
+                    # The entry has just been deleted, and a later listing would omit it too.
+                    continue
+                except OSError:
+                    items.append(Item(path, Kind.UNKNOWN))
         return items
 
     def aliases(self, directory: str, names: Iterable[str], children: Sequence[Item]) -> Mapping[str, Item | None]:

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+import click
+
 from callfs.cli.files import servers
 from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.client import Client, Entry, FileNotFound, NotADirectory
@@ -98,7 +100,7 @@ def check_unique_names(names: Iterable[str]) -> None:
 
 
 class Servers:
-    """The clients that a command uses, one per server."""
+    """The clients that a command uses, one per server. They are closed when the command ends."""
 
     def __init__(self) -> None:
         self._clients: dict[str, Client] = {}
@@ -111,7 +113,8 @@ class Servers:
         :raises UsageFailure: the server is unknown.
         """
         if remote.server not in self._clients:
-            self._clients[remote.server] = servers.find_server(remote.server, os.environ).client()
+            client = servers.find_server(remote.server, os.environ).client()
+            self._clients[remote.server] = click.get_current_context().with_resource(client)
         return self._clients[remote.server]
 
     def is_directory(self, remote: RemotePath) -> bool:

@@ -10,7 +10,7 @@ from functools import partial
 
 from callfs.cli.files.copiers import Copier
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import NameCollision, Skipped, UsageFailure, is_fatal
+from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, is_fatal
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Kind, parent, walk
@@ -134,7 +134,7 @@ class Synchronizer:
 
     def _walk(self, top: Pair, visit: Callable[[Pair], Sequence[Pair]]) -> None:
         def on_error(error: Exception, pair: Pair) -> None:
-            if pair.target is not None and pair.target.is_directory and pair.source.is_directory:
+            if pair.target is not None and pair.target.is_directory and not isinstance(error, Skipped):
                 self._is_incomplete = True
             self._pool.report_error(error, self._source.locate(pair.path))
 
@@ -148,6 +148,10 @@ class Synchronizer:
         self._has_files |= source.kind is Kind.FILE
         if pair.collides:
             raise NameCollision
+        if source.kind is Kind.UNKNOWN:
+            # Repeat the call to get its error.
+            self._source.stat(source.path)
+            raise ChangedSinceListing
         if not source.is_copyable:
             raise Skipped(f"skipped because it is {source.kind.value}")
         if target is not None and not target.is_copyable:

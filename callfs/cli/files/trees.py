@@ -23,6 +23,7 @@ class Kind(Enum):
     DIRECTORY_SYMLINK = "a symlink to a directory"
     BROKEN_SYMLINK = "a symlink that cannot be resolved"
     SPECIAL = "a pipe, socket or device"
+    UNKNOWN = "an entry that cannot be examined"
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,10 +7,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from callfs.cli import main
 from callfs.client import Client
 from tests.acceptance.conftest import alice, daemon, daemon_share, home, secure_share, transport, worker_share
-from tests.support.daemon import Daemon, callfs
+from tests.support.daemon import Daemon
 from tests.support.exfat import exfat_disk
 
 __all__ = ["alice", "daemon", "daemon_share", "home", "secure_share", "transport", "worker_share"]
@@ -19,21 +21,23 @@ Run = Callable[..., subprocess.CompletedProcess[str]]
 
 
 @pytest.fixture
-def run(daemon: Daemon, tmp_path: Path) -> Run:
-    """Runs a command as alice, in a folder of its own."""
+def run(daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """Runs a command in this process, by default as alice, in a directory of its own."""
     environment = {
         "CALLFS_CLIENT_URL": daemon.origin,
         "XDG_CACHE_HOME": str(tmp_path / "cache"),
         "XDG_CONFIG_HOME": str(tmp_path / "config"),
     }
     (tmp_path / "work").mkdir()
+    monkeypatch.chdir(tmp_path / "work")
+    for module in ("change", "transfer"):
+        monkeypatch.setattr(f"callfs.cli.files.{module}.exit_on_signals", lambda _: None)
 
     def command(*arguments: str, status: int | None = 0, user: str = "alice") -> subprocess.CompletedProcess[str]:
-        ran = callfs(
-            *arguments, environment=environment | {"CALLFS_CLIENT_KEY": daemon.keys[user]}, folder=tmp_path / "work"
-        )
-        assert status in (ran.returncode, None), ran.stderr
-        return ran
+        variables = environment | {"CALLFS_CLIENT_KEY": daemon.keys[user]}
+        ran = CliRunner().invoke(main, arguments, env=variables, catch_exceptions=False, prog_name="callfs")
+        assert status in (ran.exit_code, None), ran.stderr
+        return subprocess.CompletedProcess(arguments, ran.exit_code, ran.stdout, ran.stderr)
 
     return command
 

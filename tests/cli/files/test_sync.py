@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -11,7 +12,7 @@ import pytest
 
 from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import Failures
+from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.sync import Synchronizer, SyncOptions
@@ -291,6 +292,29 @@ def test_replaced_files_are_not_deleted(
     )
     assert set(left) == {"keep", "f", "d", "d/f", "e", "e/added"}
     assert (failures.status != 0, len(capsys.readouterr().err.splitlines())) == (True, 3)
+
+
+@pytest.mark.parametrize("call", ["stat", "open"])
+def test_unreadable_local_directory(
+    files: Client, home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    """A directory that cannot be examined or listed is an error. Its siblings are copied and nothing is deleted."""
+    files.write(f"{home}/broken/f", b"f")
+    real, local = getattr(os, call), LocalTree(str(create(tmp_path, "a", "broken/", "z")), is_source=True)
+
+    def failing(path, *arguments, **keywords):
+        if path == "broken":
+            raise OSError(errno.EIO, "Input/output error")
+        return real(path, *arguments, **keywords)
+
+    monkeypatch.setattr(os, call, failing)
+    failures = Failures("sync")
+    with TransferPool(1, failures) as pool:
+        synchronizer = Synchronizer(Uploader(local, RemoteTree(files, home), print), pool, SyncOptions(delete=True))
+        synchronizer.run(local.stat(""))
+        with pytest.raises(UsageFailure, match="earlier errors"):
+            synchronizer.delete()
+    assert [entry.name for entry in files.list(home, recursive=True)] == ["a", "broken", "f", "z"]
 
 
 def test_unfinished_transfers_are_not_copied(run: Run, files: Client, folder: Path, home: str) -> None:
