@@ -11,7 +11,7 @@ import msgspec
 
 from callfs.cli.connect import FAILURE_STATUS, connect, run_or_exit, url_option
 from callfs.cli.options import config_option, config_path, load_configuration
-from callfs.cli.output import show_progress, table
+from callfs.cli.output import count_text, show_progress, table
 from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
 
@@ -71,7 +71,7 @@ def queue_command(url: str | None, dry_run: bool) -> None:
     def job() -> None:
         client = connect(config, url)
         files, missing, queued = _scan(client, queue=not dry_run)
-        click.echo(f"{files} files, {missing} without a replica, {queued} newly queued.")
+        click.echo(f"{count_text(files, 'file')}, {missing} without a replica, {queued} newly queued.")
         if dry_run and missing:
             sys.exit(FAILURE_STATUS)
 
@@ -111,6 +111,7 @@ def _format_status(status: Any) -> list[str]:
     for each in status.get("failures", ()):
         reason = each["reason"] or f"see the log of {each['instance_id']} (event replica_failed)"
         lines.append(
-            f"{each['path']}: {reason}; tried {each['attempts']} times, next attempt at {each['next_try_at']}"
+            f"{each['path']}: {reason}; tried {count_text(each['attempts'], 'time')}, "
+            f"next attempt at {each['next_try_at']}"
         )
     return lines

@@ -30,7 +30,7 @@ def test_it_says_how_far_the_copy_goes(tmp_path: Path) -> None:
     done = exported(tmp_path, tmp_path / "raft", str(export))
     assert done.returncode == 0
     assert "node n3's local copy of the metadata, up to entry 12 of the cluster's log" in done.stderr
-    assert "Exported 1 files and directories" in done.stderr
+    assert "Exported 1 file or directory" in done.stderr
     assert export.exists()
 
 

@@ -200,8 +200,8 @@ class TestReplication(CommandCase):
         status, out, _ = await self.run_command("replication", "status")
         assert status == 1
         here, there = out.splitlines()[-2:]
-        assert here.startswith("/here: S3 doesn't answer; tried 1 times, next attempt at ")
-        assert there.startswith("/there: see the log of node-2 (event replica_failed); tried 1 times")
+        assert here.startswith("/here: S3 doesn't answer; tried 1 time, next attempt at ")
+        assert there.startswith("/there: see the log of node-2 (event replica_failed); tried 1 time,")
 
     async def test_queue_missing(self) -> None:
         """A dry run counts; the other queues; both look through all files."""

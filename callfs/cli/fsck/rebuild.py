@@ -23,6 +23,7 @@ from callfs.backends.localfs.labels import Label, read_label
 from callfs.backends.localfs.root import DataDirectory
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.stale_wal import move_stale_wal_aside
+from callfs.cli.output import count_text
 from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
@@ -210,7 +211,7 @@ def rebuild(config: Config) -> None:
             raise CommandFailed("the metadata store is not empty; nothing was changed") from error
         finally:
             root.unlock()
-        click.echo(f"Rebuilt the metadata of {count} files." + _recovered_note(tree.unknown))
+        click.echo(f"Rebuilt the metadata of {count_text(count, 'file')}." + _recovered_note(tree.unknown))
 
     run_with_store("fsck --rebuild-metadata", job, read_only=False)
 

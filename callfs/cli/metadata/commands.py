@@ -12,6 +12,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.metadata.export_file import STDIO, Batches, open_input, open_output, spool, validate_export
 from callfs.cli.options import config_option
+from callfs.cli.output import count_text
 from callfs.cli.store_job import (
     CommandFailed,
     run_with_store,
@@ -172,7 +173,12 @@ def _progress(label: str, total: int | None) -> Any:
 
 
 def _format_counts(counts: Counts) -> str:
-    return (
-        f"{counts.inodes} files and directories, {counts.links} links, {counts.garbage} garbage queue entries, "
-        f"{counts.condemned} condemned blobs, {counts.instances} nodes, {counts.replications} pending replicas"
+    parts = (
+        count_text(counts.inodes, "file or directory", "files and directories"),
+        count_text(counts.links, "link"),
+        count_text(counts.garbage, "garbage queue entry", "garbage queue entries"),
+        count_text(counts.condemned, "condemned blob"),
+        count_text(counts.instances, "node"),
+        count_text(counts.replications, "pending replica"),
     )
+    return ", ".join(parts)
