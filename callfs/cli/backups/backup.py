@@ -347,7 +347,8 @@ def _report(builder: BackupBuilder, generation: Path) -> None:
     click.echo(f"Backed up to {generation}.")
     click.echo(f"Saved and verified the metadata of {builder.inventory.files} and {builder.saved}.")
     if builder.inventory.in_s3:
-        click.echo(f"{builder.inventory.in_s3} files are stored only in S3; their content is not in the backup.")
+        files = count_text(builder.inventory.in_s3, "file")
+        click.echo(f"The content of {files} is stored only in S3 and is not in the backup.")
     for warning in future_date_warnings(generation.parent, wall_clock()):
         click.echo(warning, err=True)
     for path in builder.replaced:

@@ -357,7 +357,7 @@ async def _consume(label: str, report: Report, results: Findings) -> int:
 async def _restore_quarantined(repair: Repair, results: Findings) -> int:
     restored = set(await repair.restore_referenced())
     if restored:
-        click.echo(f"Restored {len(restored)} referenced blobs from quarantine.")
+        click.echo(f"Restored {count_text(len(restored), 'referenced blob')} from quarantine.")
     return sum(finding.blob_id in restored for finding in results.of(FindingKind.SET_ASIDE_BLOB))
 
 
@@ -365,7 +365,7 @@ async def _quarantine_orphans(repair: Repair, results: Findings, force: bool) ->
     orphans = [finding for finding in results.of(FindingKind.UNNAMED_BLOB) if finding.backend == LOCAL_BACKEND]
     quarantined = await repair.quarantine(orphans, results.blobs_checked, force)
     if quarantined:
-        click.echo(f"Quarantined {len(quarantined)} blobs; they will be deleted in seven days.")
+        click.echo(f"Quarantined {count_text(len(quarantined), 'blob')}, to be deleted in seven days.")
     return len(quarantined)
 
 
