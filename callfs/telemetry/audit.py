@@ -47,6 +47,7 @@ class AuditLog:
         self._path = path
         self._masked = masked
         self._failed = False
+        self._is_mid_line = False
         self._descriptor = os.open(path, _FLAGS, _MODE)
         globalLogPublisher.addObserver(self)
 
@@ -74,12 +75,19 @@ class AuditLog:
         fields.setdefault("path", "")
         fields |= {name: self._masked(fields[name]) for name in PATH_FIELDS if name in fields}
         try:
-            os.write(self._descriptor, json_line({"time": timestamp(event.get("log_time")), **fields}).encode())
+            self._append(json_line({"time": timestamp(event.get("log_time")), **fields}).encode())
             self._failed = False
         except OSError as error:
             if not self._failed:
                 self._failed = True
                 self._report_failure(error)
+
+    def _append(self, line: bytes) -> None:
+        """Write a whole line. If a full disk truncated the previous one, end that first to keep this one valid."""
+        rest = b"\n" + line if self._is_mid_line else line
+        while rest:
+            rest = rest[os.write(self._descriptor, rest) :]
+            self._is_mid_line = bool(rest)
 
     def _report_failure(self, error: OSError) -> None:
         self._log.error(
