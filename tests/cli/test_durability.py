@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from click.testing import CliRunner
 
 from callfs.cli.config import init
+from callfs.cli.files import servers
 from callfs.cli.metadata.export_file import open_output
+from callfs.cli.user import user
 from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 
@@ -38,3 +41,21 @@ def test_configuration_on_a_full_disk(tmp_path: Path) -> None:
         assert not (disk.inside / "config.yaml").exists()
     finally:
         disk.close()
+
+
+def test_saved_servers(tmp_path):
+    with DiskCalls(tmp_path) as calls:
+        servers.save(tmp_path / "servers.json", {})
+    assert calls.of("fsync", "rename") == [("fsync", f"servers.{os.getpid()}"), ("rename", "servers.json")]
+
+
+def test_new_user(tmp_path):
+    """The configuration has the only copy of the new key."""
+    option = ["--config", str(tmp_path / "config.yaml")]
+    CliRunner().invoke(init, option)
+    with DiskCalls(tmp_path) as calls:
+        result = CliRunner().invoke(user, ["add", "alice", *option])
+    assert result.exit_code == 0, result.output
+    (synced, *rest) = calls.of("fsync", "rename")
+    assert (synced.kind, synced.path[:5]) == ("fsync", ".new-")
+    assert rest == [("rename", "config.yaml"), ("fsync", ".")]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from callfs.errors import FileNotFound, PermissionDenied
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.sqlite.queries import MAX_JOINED_SEGMENTS
 from callfs.model import Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN
@@ -45,3 +46,22 @@ class ModeContract(StoreTests):
         await self.refused(self.make.move("/mine", "/d/mine", "bob"), PermissionDenied)
         await self.apply(self.make.create("/d/sub/new"))
         await self.apply(self.make.create("/d/sub/admins", principal=ADMIN))
+
+    async def test_content_inside_is_hidden(self):
+        await self.close_a_directory()
+        assert (await self.store.get_with_content("/d/sub/f", BOB) is None) == self.store.enforces_mode
+
+    async def test_private_directory_hides_its_entries_at_any_depth(self):
+        """SQLite resolves a long path in several queries."""
+        await self.apply(self.make.create("/d" * 40 + "/f"))
+        for depth in (MAX_JOINED_SEGMENTS, MAX_JOINED_SEGMENTS + 1):
+            directory = "/d" * depth
+            await self.apply(self.make.move(directory, directory, attributes=AttributeChanges(mode=0o700)))
+            assert (await self.store.get("/d" * 40 + "/f", BOB) is None) == self.store.enforces_mode
+            await self.apply(self.make.move(directory, directory, attributes=AttributeChanges(mode=0o755)))
+
+    async def test_no_link_to_a_private_file(self):
+        await self.apply(self.make.create("/f"))
+        await self.apply(self.make.move("/f", "/f", attributes=AttributeChanges(mode=0o600)))
+        if self.store.enforces_mode:
+            await self.refused(self.make.issue_link(await self.existing("/f"), "bob"), PermissionDenied)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest import mock
 
 from twisted.internet.defer import CancelledError, gatherResults
 
@@ -21,11 +22,13 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
+from callfs.fs import tree_walk
 from callfs.fs.filesystem import MoveRequest
+from callfs.fs.settings import EngineSettings
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
 from tests.support.commands import Commands
-from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started
+from tests.support.engine import ADMIN, ALICE, BOB, NODE, SECOND, EngineCase, outcome, settled, started
 
 
 class TestCopy(EngineCase):
@@ -414,3 +417,25 @@ class TestPrivateSubtrees(EngineCase):
         for after in ("", *visible, "/a.", "/a/", "/a/sub", "/a/sub.", "/b/a."):
             page = await self.filesystem.list_page(BOB, "/", recursive=True, after=after)
             assert [inode.path for inode in page.entries] == [path for path in visible if path > after], after
+
+
+class TestSeveralPages(EngineCase):
+    async def setUp(self):
+        await super().setUp()
+        self.names = ["/d/a", "/d/b", "/d/c"]
+        for path in self.names:
+            await self.put(path)
+
+    async def test_descendants(self):
+        self.patch(tree_walk, "_PAGE_SIZE", 1)
+        pages = tree_walk.descendant_pages(self.store, await self.store.get("/d"))
+        assert [inode.path async for page in pages for inode in page] == self.names
+
+
+class TestGarbageDelay(EngineCase):
+    async def test_configured_delay(self):
+        filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, garbage_delay_seconds=5))
+        await self.put("/f")
+        apply = self.store.apply = mock.Mock(wraps=self.store.apply)
+        await filesystem.remove(ALICE, "/f")
+        assert apply.call_args.args[0].garbage_not_before_at == self.now() + 5 * SECOND

@@ -204,3 +204,8 @@ class TestRepair(CodedCase):
         await self.lose(*(shard for shard in self.before if shard.placement != LocalPlacement(NODE)))
         assert begun + await opened.reader.read(1, len(CONTENT)) == CONTENT
         opened.reader.close()
+
+    async def test_scan_finds_a_shard_of_the_wrong_size(self):
+        shard = self.before[0]
+        await self.damage(self.disks[shard.placement.instance_id], shard.id, b"truncated")
+        assert (await self.nodes[NODE].scan_shards()).damaged == 1

@@ -4,19 +4,29 @@ from __future__ import annotations
 
 import hashlib
 import os
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredQueue, gatherResults
 
 from callfs.backends.interfaces import IBlobBackend
-from callfs.errors import ChecksumMismatch, FileNotFound, InternalError, PermissionDenied, RateLimited
+from callfs.errors import (
+    BadRequest,
+    ChecksumMismatch,
+    FileNotFound,
+    InternalError,
+    PermissionDenied,
+    PreconditionFailed,
+    RateLimited,
+)
 from callfs.fs.types import ExpectedDigest
 from callfs.fs.uploads import unfinished
 from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import Progress, UploadPlan
 from callfs.fs.uploads.unfinished import IDLE_SECONDS, UnfinishedUploads
 from callfs.ids import new_blob_id
+from callfs.model import Preconditions
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
 from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started
@@ -184,3 +194,34 @@ class TestUploads(EngineCase):
         await self.put("/f", b"new")
         await uploads.progress(ALICE, begun.id)
         assert await self.content("/f") == b"new"
+
+    async def test_correct_digest_is_accepted(self):
+        uploads = self.make_uploads()
+        digest = ExpectedDigest("sha512", hashlib.sha512(b"abc").digest())
+        upload = await uploads.create(ALICE, replace(plan(3, "/f"), digests=(digest,)))
+        await uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc"))
+        assert await self.content("/f") == b"abc"
+
+    async def test_damaged_data_is_not_copied(self):
+        """Without hard links the data is copied, and must still match the digest of what was received."""
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, plan(6, "/f"))
+        await uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc"))
+        (self.root / "uploads" / upload.id).write_bytes(b"ABC")
+        with mock.patch.object(os, "link", side_effect=PermissionError):
+            await self.refused(ChecksumMismatch, uploads.receive(ALICE, upload.id, 3, MemoryBody(b"def")))
+        assert await self.store.get("/f") is None
+
+    async def test_part_of_another_user_is_refused(self):
+        uploads = self.make_uploads()
+        part = await uploads.create(ALICE, plan(3))
+        await uploads.receive(ALICE, part.id, 0, MemoryBody(b"abc"))
+        with pytest.raises(BadRequest):
+            uploads.part(BOB, part.id)
+
+    async def test_lock_token_of_another_user_is_refused_before_any_data(self):
+        uploads = self.make_uploads()
+        await self.put("/d/f")
+        lock = (await self.filesystem.lock(ALICE, "/d", 60, deep=True)).lock
+        bobs = replace(plan(3, "/d/new"), user=BOB.user, preconditions=Preconditions(lock_tokens=(lock.token,)))
+        await self.refused(PreconditionFailed, uploads.create(BOB, bobs))

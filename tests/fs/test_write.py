@@ -6,6 +6,7 @@ import hashlib
 
 from twisted.internet.defer import CancelledError, gatherResults
 
+from callfs.backends.interfaces import CommittedBlob
 from callfs.errors import (
     BadRequest,
     ChecksumMismatch,
@@ -33,6 +34,7 @@ from tests.support.engine import (
     NODE,
     EngineCase,
     Feed,
+    SteppedStage,
     chunks,
     outcome,
     settled,
@@ -263,6 +265,16 @@ class TestBodies(EngineCase):
         body.give(None)
         await write
         assert await self.content("/f") == b"12"
+
+    async def test_backend_that_stores_less(self):
+        commit = SteppedStage.commit
+        self.patch(
+            SteppedStage,
+            "commit",
+            lambda stage: commit(stage).addCallback(lambda blob: CommittedBlob(1, blob.sha256)),
+        )
+        await self.refused(InternalError, self.create("/new"))
+        assert await self.store.get("/new") is None
 
 
 class TestTheCommand(EngineCase):

@@ -9,6 +9,7 @@ import pytest
 from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.model import Principal
 from callfs.web.access.auth import ApiKeys, Authenticator
+from callfs.web.access.browser_session import cookie_name
 from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.http.request_head import RequestHead
 from callfs.web.routing import Access
@@ -198,3 +199,26 @@ class TestPasswords:
         except CallFSError as error:
             found = error.code
         assert found == expected
+
+    def test_name_must_match_the_key(self):
+        headers = {"authorization": "Basic " + base64.b64encode(b"carol:alice-key-number-1").decode()}
+        head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
+        with pytest.raises(AuthenticationFailed):
+            Authenticator(keys()).authenticate_request(head, "192.0.2.1", True, Access.MOUNT)
+
+
+class TestCookies:
+    def authenticate(self, method, access):
+        known = keys()
+        known.replace({"alice": ["key"]}, session_secrets=[b"secret"])
+        headers = {"cookie": f"{cookie_name('x', True)}={known.sessions.cookie('alice', 'key', 0)}"}
+        head = RequestHead(method=method, path="/v1/files/a", query="", host="x", headers=headers, body_length=0)
+        return Authenticator(known, now=lambda: 0).authenticate_request(head, "192.0.2.1", True, access)
+
+    def test_reads_with_the_role_of_its_user(self):
+        assert self.authenticate("GET", Access.USER) == Principal("alice", is_admin=False)
+
+    @pytest.mark.parametrize(("method", "access"), [("PUT", Access.USER), ("GET", Access.INTERNAL)])
+    def test_authorizes_nothing_else(self, method, access):
+        with pytest.raises(AuthenticationFailed):
+            self.authenticate(method, access)

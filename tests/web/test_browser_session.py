@@ -89,3 +89,9 @@ def test_name_and_headers() -> None:
         "callfs_read_1=x; Path=/store/v1/files; Max-Age=43200; HttpOnly; SameSite=Strict; Secure"
     )
     assert "Max-Age=0" in session_headers("h:1", False, "", None)["Set-Cookie"]
+
+
+def test_not_for_cors_requests():
+    headers = {"sec-fetch-mode": "cors"}
+    head = RequestHead(method="GET", path="/v1/files/a", query="", host="h", headers=headers, body_length=0)
+    assert not may_read_by_cookie(head)

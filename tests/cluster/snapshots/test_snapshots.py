@@ -204,6 +204,15 @@ class ReceivingTests(SynchronousTestCase):
         """It would be the name of a file."""
         self.failureResultOf(self.receiving.handle_offer(Offer(META, 1, b"../x")), RequestDeclined)
 
+    def test_early_installation_keeps_what_has_arrived(self):
+        self.offer()
+        position = self.came(chunk(0))
+        assert self.complete() == position
+
+    def test_request_for_another_snapshot_is_declined(self):
+        self.all_came()
+        self.failureResultOf(self.receiving.handle_install(Install(bytes(32))), RequestDeclined)
+
 
 class SendingTests(SynchronousTestCase):
     """The side that has it."""

@@ -269,3 +269,7 @@ def test_any_flipped_bit_ends_the_handshake(position: int, bit: int, which: int)
     with pytest.raises(HandshakeRefused):
         talk()
     assert one.peer is None
+
+
+def test_same_node_id_on_another_disk_is_refused():
+    assert acceptors_reason(dialer(own=identity("b", disk_id="another disk"), target=""), acceptor()) == "self"

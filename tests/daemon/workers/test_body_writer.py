@@ -14,6 +14,7 @@ from callfs.daemon.workers.body_writer import CANCEL_WRITE, WRITE, BodyWriter, W
 from callfs.daemon.workers.channel import Channel
 from callfs.runtime.threads import SynchronousRunner
 from tests.backends.support import new_folder
+from tests.support.short_io import short_io
 
 
 class Tests(SynchronousTestCase):
@@ -73,3 +74,9 @@ class Tests(SynchronousTestCase):
         answer, cancelled = self.successResultOf(asked)
         assert msgspec.msgpack.decode(answer) == b""
         assert isinstance(cancelled, CancelledError)
+
+    def test_short_writes(self):
+        written = self.written(WriteInstruction(1, str(self.path), 6, 100))
+        with short_io():
+            self.pieces[0].callback(b"content")
+        assert (self.successResultOf(written), self.path.read_bytes()) == (7, b"begun:content")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import combinations
 
 import pytest
+from msgspec import structs
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import TestCase
 
@@ -111,6 +113,21 @@ class TestLosses(TestCase):
         reader = shards.reader(stored)
         assert await reader.read(0, size) == content(size)
         reader.close()
+
+    async def test_damage_in_a_chunk_that_is_verified_in_a_thread(self):
+        shards, data = MemoryShards("a", "b", "c"), bytes(1 << 20)
+        stored = await shards.stored(ErasurePlacement(2, 1, len(data) // 2), data)
+        await shards.damage(stored.shards[0], 3)
+        reader = shards.reader(stored)
+        self.addCleanup(reader.close)
+        assert await reader.read(0, 10) == data[:10]
+
+    async def test_shard_of_the_wrong_size_is_not_read(self):
+        shards, stored = await self.stored(1, 1, CHUNK)
+        reader = shards.reader(replace(stored, shards=[structs.replace(stored.shards[0], size=CHUNK - 1)]))
+        self.addCleanup(reader.close)
+        with pytest.raises(ContentLost):
+            await reader.read(0, CHUNK)
 
 
 class TestReading(TestCase):

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import combinations
+from unittest import mock
 
 import pytest
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import ContentLost, InsufficientShards, InsufficientStorage
+from callfs.errors import ContentLost, InsufficientShards, InsufficientStorage, PeerUnavailable
 from callfs.fs.erasure.rebuild import rebuild
 from callfs.model import ErasurePlacement, LocalPlacement, Shard
 from tests.support.shards import MemoryShards, lacking
@@ -71,3 +72,8 @@ class TestRebuild(TestCase):
         with pytest.raises(InsufficientShards):
             await rebuild(self.shards.access(), lacking(self.stored, [0]), [0], self.shards.places)
         assert await self.shards.count() == there
+
+    async def test_wrongly_computed_chunks_are_not_stored(self):
+        wrong = mock.patch("callfs.fs.erasure.rebuild.encode", return_value=[bytes(16)])
+        with wrong, pytest.raises(PeerUnavailable, match="does not match its checksums"):
+            await rebuild(self.shards.access(), lacking(self.stored, [5]), [5], self.shards.places)

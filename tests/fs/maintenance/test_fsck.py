@@ -9,6 +9,7 @@ import pytest
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest, FileNotFound, OutcomeUnknown, PeerUnavailable
 from callfs.fs.filesystem import MoveRequest
+from callfs.fs.maintenance import fsck
 from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding, FindingKind, Progress
 from callfs.fs.maintenance.fsck_repair import Removed, Repair, TooManyOrphans
 from callfs.metadata.commands import DropGarbage
@@ -153,6 +154,14 @@ class TestFindings(FsckCase):
             check = self.check(deep=deep)
             assert await last(check.check_files()) == Progress(4, 4)
             assert await last(check.check_orphans()) == Progress(4, None)
+
+    async def test_all_pages_are_checked(self):
+        self.patch(fsck, "PAGE_SIZE", 1)
+        paths = ["/x", "/y", "/z"]
+        for path in paths:
+            await self.put(path, b"a")
+            await self.change_bytes(path, b"x")
+        assert sorted(finding.path for finding in await self.findings(deep=True)) == paths
 
 
 class TestBesideADaemon(FsckCase):

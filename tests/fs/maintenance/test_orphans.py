@@ -12,6 +12,7 @@ from twisted.internet import reactor
 from callfs.backends.interfaces import BlobStat, IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.errors import Conflict, MetadataUnavailable, OutcomeUnknown
+from callfs.fs.maintenance import orphans
 from callfs.fs.maintenance.orphans import MAX_ORPHANS_WITHOUT_ALARM, Sweep, Verdict, check_orphan_ratio, is_old
 from callfs.fs.settings import JanitorSettings
 from callfs.ids import new_blob_id, new_shard_ids
@@ -399,3 +400,17 @@ class TestAge:
         late = msgspec.structs.replace(blob, id=new_blob_id(START_AT + int(DAY_SECONDS * 1_000_000), bytes))
         assert not is_old(late, START_AT + 1)
         assert not is_old(msgspec.structs.replace(blob, id="README"), START_AT + 1)
+
+
+class TestSeveralPages(SweepCase):
+    files = 3
+
+    async def test_blobs(self):
+        assert {blob.id async for page in orphans.blob_pages(self.backend, 1) for blob in page} == self.kept
+
+    async def test_quarantine(self):
+        self.patch(orphans, "PAGE_SIZE", 1)
+        for blob_id in self.kept:
+            await self.backend.set_aside(blob_id)
+        assert await orphans.quarantined_ids(self.backend) == self.kept
+        assert set(await orphans.restore_referenced(self.backend, self.store, self.metrics)) == self.kept

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from callfs.errors import PeerUnavailable
 from callfs.fs.context import StorageContext
+from callfs.fs.maintenance import scrub
 from callfs.fs.maintenance.scrub import Scrubber
 from callfs.fs.types import Coding
 from callfs.model import DamagedShards
@@ -90,6 +91,16 @@ class TestScrub(ScrubCase):
         before = await self.blob_of("/copied")
         await self.scrub(5)
         assert await self.blob_of("/copied") == before
+
+    async def test_one_pass_covers_all_pages(self):
+        self.patch(scrub, "PAGE_SIZE", 1)
+        await self.put_at(NODE, "/also copied", b"copied")
+        paths = ("/copied", "/also copied")
+        damaged = {(await self.blob_of(path)).id for path in paths}
+        for blob_id in damaged:
+            await self.damage(self.disks[NODE], blob_id, b"??????")
+        await self.scrub(60)
+        assert damaged.isdisjoint([(await self.blob_of(path)).id for path in paths])
 
 
 class TestWaitingCopy(ScrubCase):

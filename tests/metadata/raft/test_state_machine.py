@@ -360,3 +360,20 @@ async def store_id(state: MetadataState) -> str:
     return await state.readers.inline(
         lambda connection: str(connection.execute("SELECT id FROM store").fetchone()[0])
     )
+
+
+class TestSynchronous(StateCase):
+    """SQLite's own fsyncs cannot be observed, so these tests check the setting that causes them."""
+
+    async def test_checkpoint_commits_with_fsync(self):
+        connection, statements = self.current._writer._connection, []
+        connection.set_trace_callback(statements.append)
+        await self.current.checkpoint()
+        assert statements[0] == "PRAGMA synchronous = FULL"
+        assert statements[1].startswith("UPDATE")
+
+    async def test_database_stays_consistent_between_checkpoints(self):
+        """Below ``NORMAL``, which is 1, a power failure can corrupt the database."""
+        for _ in range(2):
+            assert self.current._writer._connection.execute("PRAGMA synchronous").fetchall() == [(1,)]
+            await self.current.checkpoint()

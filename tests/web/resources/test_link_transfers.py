@@ -252,6 +252,10 @@ class TestUploads(TransferCase):
             answer = await self.send("PUT", f"/download/{token}/{status}", b"", {"Cookie": cookie})
             assert answer.status == status
 
+    async def test_folder_link_accepts_no_upload(self):
+        token = await self.token("/d", kind="download")
+        assert (await self.send("PUT", f"/download/{token}/x", b"")).status == 403
+
 
 class TestOwnLinks(TransferCase):
     async def test_list_and_take_back(self) -> None:

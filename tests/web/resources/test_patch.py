@@ -117,6 +117,10 @@ class TestMoves(RouteCase):
         assert not body.taken
         assert (await self.patch("/a", {"name": "b"}, headers={"If-Match": etag})).status == 200
 
+    async def test_empty_change_of_another_users_file_is_refused(self):
+        await self.upload("/a")
+        assert (await self.patch("/a", {"name": "a"}, principal=BOB)).status == 403
+
 
 class TestBodies(RouteCase):
     """What isn't a change at all."""

@@ -137,3 +137,9 @@ class TestShards(RouteCase):
         ):
             answer = await self.send("PUT", f"/v1/files/new?{query}", b"x")
             assert (answer.status, answer.code) == (400, "BAD_REQUEST"), query
+
+    async def test_shard_of_the_wrong_size_is_not_served(self):
+        shard = (await self.store.get("/a b/f")).blob.shards[0]
+        await self.backend.delete(shard.id)
+        await self.backend.store(shard.id, b"truncated")
+        assert (await self.send("GET", "/v1/shards/a%20b/f/0")).code == "PEER_UNAVAILABLE"

@@ -466,3 +466,21 @@ class TestBehindAPathPrefix(RouteCase):
             ("PUT", "/v1/files/c?copy_from=/a", "/store/v1/files/c"),
         ):
             assert (await self.send(method, target)).headers["Location"] == location
+
+
+class TestPrivateDirectory(RouteCase):
+    async def test_refused_before_the_body_is_read(self):
+        await self.upload("/private/sub/f")
+        await self.patch("/private", {"mode": "0700"})
+        for path in ("/private/new", "/private/sub/new"):
+            body = MemoryBody(b"content")
+            assert (await self.send("PUT", f"/v1/files{path}", body, principal=BOB)).status == 403
+            assert not body.taken
+
+
+class TestAnotherUsersFile(RouteCase):
+    async def test_refused_before_the_body_is_read(self):
+        await self.upload("/f")
+        body = MemoryBody(b"content")
+        assert (await self.send("PUT", "/v1/files/f", body, principal=BOB)).status == 403
+        assert not body.taken

@@ -223,3 +223,10 @@ class TestReplacing(WebdavCase):
         await self.backend.inner.store(blob.id, b"y" * 100_000)
         assert await self.status("MOVE", "/new", to="/doc") == 503
         assert (await self.tree(), await self.content("/doc")) == (["/doc", "/new"], b"old")
+
+    async def test_backup_that_changed_owner_is_not_succeeded(self):
+        await self.put("/doc", b"old")
+        await self.dav("MOVE", "/doc", to="/doc~")
+        await self.patch("/doc~", {"owner": "bob"}, principal=ADMIN)
+        assert await self.status("PUT", "/doc", b"new") == 201
+        assert (await self.inode("/doc")).owner == "alice"

@@ -1,0 +1,15 @@
+"""The settings of each PostgreSQL session."""
+
+from __future__ import annotations
+
+import psycopg
+
+from callfs.metadata.postgres.pool import prepare_session
+from tests.support.postgres import shared_server
+
+
+def test_commits_are_synchronous_whatever_the_default():
+    with psycopg.connect(shared_server().new_schema(), autocommit=True) as connection:
+        connection.execute("SET synchronous_commit = off")
+        prepare_session(connection, 10)
+        assert connection.execute("SHOW synchronous_commit").fetchall() == [("on",)]
