@@ -27,7 +27,7 @@ from tests.support.redis import RedisServer
 from tests.support.waiting import eventually
 from tests.tiers import sized
 
-MANY = sized(1_000, 10_000)
+MANY = sized(1_100, 10_000)  # more than one page of a restore
 OTHER_USER = 54321
 GUIDE = Path(__file__).parents[2] / "docs" / "backup.rst"
 AS_HERE = f"""

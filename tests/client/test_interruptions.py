@@ -10,6 +10,7 @@ from contextlib import closing, nullcontext
 from email.message import Message
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -287,3 +288,27 @@ def test_patience() -> None:
     with pytest.raises(RateLimited):
         Retries(10, lambda: now[0], sleep).run(attempt, always)
     assert slept == [0.2, 2, 0.8, 1.6, 3.2]
+
+
+def test_pipe_that_is_corrupted_in_transit(files, home, monkeypatch):
+    """Its digest is unknown when it is sent, so the client compares it afterwards."""
+    monkeypatch.setattr(piped_uploads, "PART_BYTES", 4)
+    monkeypatch.setattr(piped_uploads, "body_of", lambda part: body_of(bytes(part).upper()))
+    with pytest.raises(ContentDamaged, match="corrupted in transit"):
+        files.write(f"{home}/f", iter([b"content"]))
+
+
+def test_pipe_whose_earlier_parts_the_server_lost(files, home, monkeypatch):
+    execute, failures = piped_uploads._execute, [ConnectionFailed("the connection was reset", sent=True)]
+    offsets = iter(["2"])
+
+    def lose_the_first_part(send_once, request):
+        if request.method == "PATCH" and request.headers["Upload-Offset"] == "4" and failures:
+            raise failures.pop()
+        response = execute(send_once, request)
+        return mock.Mock(headers={"Upload-Offset": next(offsets, "4")}) if request.method == "HEAD" else response
+
+    monkeypatch.setattr(piped_uploads, "PART_BYTES", 4)
+    monkeypatch.setattr(piped_uploads, "_execute", lose_the_first_part)
+    with pytest.raises(ContentDamaged, match="lost part"):
+        files.write(f"{home}/f", iter([b"content"]))

@@ -14,6 +14,7 @@ from callfs.cli.files.remote_tree import RemoteTree
 from callfs.client import ApiError, Client, ContentChanged, PreconditionFailed, local_files, resumed_uploads
 from callfs.client.connections import ConnectionPool, Request, Response
 from tests.support.daemon import Daemon
+from tests.support.short_io import short_io
 
 CONTENT = b"secret" * 200_000
 
@@ -215,3 +216,10 @@ def test_listing_below_the_depth_limit(files: Client, home: str, monkeypatch: py
     paths = [entry.path for entry in files.list(home, recursive=True)]
     assert (len(paths), paths) == (12, sorted(paths))
     assert len(list(files.list(home, recursive=True, max_depth=3))) == 10
+
+
+def test_download_with_short_writes(files, home, tmp_path):
+    files.write(f"{home}/f", b"0123456789")
+    with short_io():
+        files.download(f"{home}/f", tmp_path / "f")
+    assert (tmp_path / "f").read_bytes() == b"0123456789"

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from twisted.internet.task import Clock
 
+from callfs.runtime import disk_space
 from callfs.runtime.disk_space import (
     DiskState,
     FreeSpaceGauge,
@@ -18,6 +21,7 @@ from callfs.runtime.disk_space import (
     free_bytes,
     is_disk_full_error,
 )
+from tests.support.disk_calls import DiskCalls
 from tests.support.mounts import SmallDisk
 
 MIB = 1 << 20
@@ -93,3 +97,20 @@ def test_the_reserve_leaves_room(disk: SmallDisk) -> None:
     assert reserve.held_bytes == 0
     assert not reserve.refill(leave_bytes=0)
     assert reserve.held_bytes == MIB
+
+
+def test_full_disk_that_fails_only_at_fsync(tmp_path):
+    """NFS reports a full disk only when the data is flushed."""
+    with mock.patch.object(os, "fsync", side_effect=OSError(errno.ENOSPC, "full")):
+        assert disk_state(tmp_path) is DiskState.FULL
+
+
+def test_written_reserve_is_synced(tmp_path):
+    """If preallocation reserves nothing, as on ZFS, the space is taken only when the data reaches the disk."""
+    with (
+        (tmp_path / "f").open("wb") as file,
+        mock.patch.object(os, "posix_fallocate"),
+        DiskCalls(tmp_path) as calls,
+    ):
+        assert disk_space._allocate(file.fileno(), 0, 4096)
+    assert calls.seen == [("fsync", "f")]

@@ -9,6 +9,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.root import DataDirectory
+from callfs.backends.localfs.system_calls import FileSystemSync
 from callfs.runtime.durable_files import replace_durably
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, new_id, put
@@ -106,3 +107,56 @@ class BlobTests(TestCase):
             assert await self.backend.purge_set_aside(1 << 62) == 1
         assert [call.kind for call in calls.seen] == ["unlink", "fsync"]
         assert calls.lost_names() == []
+
+
+class PartialUploadTests(TestCase):
+    """Each step of a resumable upload is durable before it is acknowledged."""
+
+    def setUp(self):
+        self.root = new_folder(self)
+        self.uploads = make_local(self, self.root).partial_uploads
+        self.id = new_id()
+        self.data, self.log = f"uploads/{self.id}", f"uploads/{self.id}.log"
+
+    async def written(self):
+        upload = await self.uploads.create(self.id, b"note", 4)
+        await upload.write(b"data")
+        return upload
+
+    async def test_create(self):
+        with DiskCalls(self.root) as calls:
+            await self.uploads.create(self.id, b"note", 4)
+        assert calls.seen[-2:] == [("fsync", self.log), ("fsync", "uploads")]
+        assert calls.lost_names() == []
+
+    async def test_data_is_synced_before_its_size_is_logged(self):
+        upload = await self.written()
+        with DiskCalls(self.root) as calls:
+            await upload.checkpoint()
+        assert calls.seen == [("fsync", self.data), ("fsync", self.log)]
+
+    async def test_new_note(self):
+        upload = await self.written()
+        with DiskCalls(self.root) as calls:
+            await upload.set_note(b"other")
+        assert calls.seen == [("fsync", f"{self.log}.new"), ("rename", self.log), ("fsync", "uploads")]
+
+    async def test_blob_is_synced_before_it_is_published(self):
+        upload, blob_id = await self.written(), new_id()
+        shard = f"blobs/{blob_id[-2:]}"
+        await upload.checkpoint()
+        with DiskCalls(self.root) as calls:
+            await upload.as_blob(blob_id)
+        assert calls.seen[:2] == [("utime", self.data), ("fsync", self.data)]
+        assert calls.seen[-2:] == [("link", f"{shard}/{blob_id}"), ("fsync", shard)]
+
+    async def test_result_is_synced_before_the_data_is_removed(self):
+        upload, result = await self.written(), f"uploads/results/{self.id}"
+        with DiskCalls(self.root) as calls:
+            await upload.finish(b"result")
+        before = calls.seen[: calls.seen.index(("unlink", self.data))]
+        assert before == [("fsync", f"{result}.new"), ("rename", result), ("fsync", "uploads/results")]
+
+
+def test_failed_syncfs_is_reported():
+    assert not FileSystemSync().sync(-1)

@@ -17,6 +17,7 @@ from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, Instant, content, get, listed, new_id, put
 from tests.support.descriptors import open_descriptors
 from tests.support.mounts import SmallDisk
+from tests.support.short_io import short_io
 
 
 def files(root: Path) -> list[str]:
@@ -344,3 +345,18 @@ class DescriptorTests(TestCase):
         assert await reader.read(0, len(data)) == data
         reader.close()
         assert open_descriptors() <= before
+
+
+class ShortTransferTests(TestCase):
+    async def test_short_writes_and_reads(self):
+        backend, data = make_local(self, new_folder(self)), bytes(range(100))
+        for chunks in ([data], [data[:10], data[10:50], data[50:]]):
+            blob_id = new_id()
+            staged = await backend.stage(blob_id)
+            with short_io():
+                for chunk in chunks:
+                    await staged.write(chunk)
+                await staged.commit()
+                reader = await backend.open(blob_id)
+                self.addCleanup(reader.close)
+                assert await reader.read(0, len(data)) == data

@@ -16,6 +16,7 @@ from callfs.errors import InsufficientStorage, InternalError, PayloadTooLarge
 from tests.backends.localfs.test_files import files
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, Instant, content, get, new_id
+from tests.support.short_io import short_io
 
 BYTES = content(3 * MIB)
 
@@ -210,3 +211,31 @@ class GrowingTests(TestCase):
         with pytest.raises(InsufficientStorage):
             await self.contents.create(new_id(), b"note", 1 << 60)
         assert files(self.root) == []
+
+    async def test_short_writes(self):
+        with short_io():
+            upload = await self.contents.create(new_id(), b"note", 1000)
+            await upload.write(BYTES[:1000])
+            await upload.checkpoint()
+        assert await (await self.again()).read(0, 1000) == BYTES[:1000]
+
+    async def test_truncated_data_is_not_resumed(self):
+        upload = await self.contents.create(new_id(), b"note", 6)
+        await upload.write(b"abc")
+        await upload.checkpoint()
+        os.truncate(self.root / "uploads" / upload.id, 2)
+        assert await make_local(self, self.root, Instant()).partial_uploads.load_unfinished() == []
+
+    async def test_data_beyond_the_length_is_refused(self):
+        upload = await self.contents.create(new_id(), b"note", 2)
+        with pytest.raises(InternalError):
+            await upload.write(b"abc")
+
+    async def test_rolled_back_data_is_not_published(self):
+        upload, blob_id = await self.contents.create(new_id(), b"note", None), new_id()
+        await upload.write(b"abc")
+        await upload.checkpoint()
+        await upload.write(b"rolled back")
+        await upload.rollback()
+        await upload.as_blob(blob_id)
+        assert await get(self.backend, blob_id) == b"abc"

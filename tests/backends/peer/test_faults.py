@@ -15,7 +15,7 @@ from twisted.logger import LogLevel
 from twisted.trial.unittest import TestCase
 from zope.interface import implementer
 
-from callfs.backends.interfaces import IBlobBackend, IStagedBlob
+from callfs.backends.interfaces import BlobMissing, IBlobBackend, IStagedBlob
 from callfs.errors import InsufficientStorage, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.web.http.context import SiteSettings
@@ -356,6 +356,12 @@ class ReadingTests(PeerFaultCase):
         await blobs.delete(blob_id)
         await self.assertFailure(reader.read(0, 10), PeerUnavailable)
         reader.close()
+
+    async def test_another_range_is_not_opened(self):
+        blobs = await self.scripted(
+            lambda script: script.answer("206 Partial Content", {"Content-Range": "bytes 0-4/10"}, b"first")
+        )
+        await self.assertFailure(blobs.open_at(new_id(), 10, 5), BlobMissing)
 
 
 class WritingTests(PeerFaultCase):

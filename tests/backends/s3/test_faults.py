@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -12,6 +13,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import BlobMissing
+from callfs.backends.s3.objects import S3Objects
 from callfs.errors import InsufficientStorage, InternalError, PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from tests.backends.s3.support import FaultyServer, HastyClock, unread_bytes, unsent_bytes
@@ -511,6 +513,12 @@ class UploadTests(_Case):
         assert (await backend.copy(blob_id, target)).size == 4
         self.faulty.on("PUT", reply(200, "AccessDenied"))
         await self.assertFailure(backend.copy(blob_id, new_id()), InternalError)
+
+    async def test_a_copy_of_another_size(self):
+        backend = await self.start()
+        source, target = await put(backend, b"data"), await put(backend, b"other data")
+        with mock.patch.object(S3Objects, "copy", mock.AsyncMock()):
+            await self.assertFailure(backend.copy(source, target), PeerUnavailable)
 
 
 @returns_deferred

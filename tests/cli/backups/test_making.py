@@ -446,3 +446,10 @@ def test_verify_nothing(tmp_path: Path) -> None:
         1,
         2,
     ]
+
+
+def test_new_target_directory_is_durable(node, tmp_path):
+    node.backups = tmp_path / "new"
+    with DiskCalls(tmp_path) as calls:
+        node.backup()
+    assert calls.seen[:2] == [("mkdir", "new"), ("fsync", ".")]

@@ -103,3 +103,11 @@ def test_durable_before_usable(
     target.close()
     before = calls.seen[: calls.seen.index(("rename", "identity.json"))]
     assert before == [("fsync", path) for path in (f"blobs/00/{ID}", "blobs/00", "blobs", ".", "identity.json.new")]
+
+
+def test_marker_is_durable_before_the_first_blob(tmp_path, source):
+    """Without the marker, a restore after a power failure would trust blobs that have the right size."""
+    with DiskCalls(tmp_path / "root") as calls:
+        restored(tmp_path / "root", source).close()
+    before = calls.seen[: calls.seen.index(("mkdir", "blobs"))]
+    assert [call.kind for call in before[-3:]] == ["fsync", "rename", "fsync"]
