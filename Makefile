@@ -14,7 +14,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help run check test test-full test-variant servers lint format types docs hooks bench simulate \
-  simulate-mutants fuzz soak deb test-deb package-tools clean
+  simulate-mutants mutants fuzz soak deb test-deb package-tools clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
@@ -102,6 +102,9 @@ simulate: $(VENV)/.test-installed ## simulate Raft clusters under faults, on all
 
 simulate-mutants: $(VENV)/.test-installed ## search for seeds that detect each Raft mutant: FIRST=0
 	$(BIN)/python -m tests.simulation --mutants --first $(FIRST)
+
+mutants: $(VENV)/.test-installed servers ## remove each permission check, checksum and fsync, and expect a failure: [ONLY=text]
+	$(BIN)/python -m tests.mutants $(ONLY)
 
 TIMES ?= 50
 

@@ -36,6 +36,7 @@ FAST = (
     "metadata/raft/test_state_machine.py",
     "metadata/sql/",
     "metadata/sqlite/test_store.py::SqliteOnTmpfsTests",
+    "mutants/",
     "raft/",
     "runtime/",
     "telemetry/",
