@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, DeferredLock, gatherResults
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
@@ -16,7 +16,7 @@ from callfs.daemon.node import Node
 from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, StartupError
 from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
-from callfs.runtime.deferreds import returns_deferred, with_timeout
+from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 
 if TYPE_CHECKING:
@@ -48,6 +48,7 @@ class ReadinessChecks:
         self._bucket_state: Mapping[str, Any] | None = None
         self._bucket_checked_at = 0.0
         self._monitor: PeriodicJob | None = None
+        self._reading = DeferredLock()
 
     def start_monitoring(self) -> None:
         """Keep the ``callfs_ready`` metric up to date, even if nobody requests ``/health/ready``."""
@@ -153,6 +154,19 @@ class ReadinessChecks:
         return self._bucket_state
 
     @returns_deferred
+    async def _read_identity(self, disk: LocalDisk) -> Identity | None:
+        """Read the identity. On a hung disk, checks wait for the first one instead of blocking more threads."""
+        await self._reading.acquire()
+        reading = deferToThreadPool(self._reactor, self._node.pools.queries, disk.root.identity)
+
+        def release(result: Any) -> Any:
+            self._reading.release()
+            return result
+
+        identity: Identity | None = await shielded(reading.addBoth(release))
+        return identity
+
+    @returns_deferred
     async def _check_data_directory(self, disk: LocalDisk) -> None:
         """
         Check that the data directory is the same one as at startup.
@@ -160,7 +174,7 @@ class ReadinessChecks:
         :raises RootUnusable: it is unreadable or has changed. The message omits the path, because the caller is
             unauthenticated.
         """
-        pending = deferToThreadPool(self._reactor, self._node.pools.queries, disk.root.identity)
+        pending = self._read_identity(disk)
         timeout_seconds = self._config.server.file_op_timeout
         try:
             identity = await with_timeout(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import tempfile
 
-_MEMORY_DIRECTORY = "/dev/shm"  # noqa: S108 -- files in it are created by tempfile
+_MEMORY_DIRECTORY = "/dev/shm"  # noqa: S108  # nosec B108  # files in it are created by tempfile
 
 
 def shared_memory(name: str, size_bytes: int) -> int:

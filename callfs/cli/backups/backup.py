@@ -38,7 +38,7 @@ from callfs.cli.backups.generation import (
     name_for,
 )
 from callfs.cli.backups.inventory import FileBlob, Inventory, Total
-from callfs.cli.backups.verify import verify_backups
+from callfs.cli.backups.verify import is_disk_of, verify_backups
 from callfs.cli.metadata.export_file import open_output
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
@@ -63,7 +63,7 @@ class BackupBuilder:
     """
     The builder of one backup. Its methods block.
 
-    Call :meth:`prefetch`, export the metadata, and then call :meth:`collect` and :meth:`finish`.
+    Call :meth:`prefetch`, export the metadata, and then call :meth:`retain`, :meth:`collect` and :meth:`finish`.
 
     :param directory: the directory that contains all backups.
     :param root: the data directory, or ``None`` on a node without a local disk.
@@ -154,23 +154,40 @@ class BackupBuilder:
             elif leftover != self._prefetched.directory:
                 shutil.rmtree(leftover)
 
-    def collect(self, held: Path | None) -> None:
+    def retain(self, held: Path) -> None:
         """
-        Verify the exported metadata, and add a verified copy of every blob that it references to the backup.
+        Add the referenced blobs that :meth:`prefetch` missed. This is fast, because nothing is verified yet.
 
         :param held: the directory that retains the blobs deleted since the metadata export.
         :raises NoBackup: the export is damaged.
         """
+        assert self._root is not None
+        live = BlobTree(self._root / BLOBS)
+        for _, blob in Inventory(self.unfinished, self._instance_id).blobs():
+            self._prefetched.add_unverified(blob.id, [live.path(blob.id), held / blob.id])
+
+    def collect(self) -> None:
+        """
+        Verify the exported metadata, and add a verified copy of every blob that it references to the backup.
+
+        :raises NoBackup: the export is damaged.
+        :raises CommandFailed: this node has content, but no data directory is configured.
+        """
         for each in self.inventory.blobs():
-            if self._root is not None and self._collect_blob(each, BlobTree(self._root / BLOBS), held):
+            if self._root is None:
+                raise CommandFailed(
+                    f"node {self._instance_id} stores content, but backend.localfs_root_path is empty; use the "
+                    "daemon's configuration and environment. Nothing was backed up"
+                )
+            if self._collect_blob(each, BlobTree(self._root / BLOBS)):
                 self.saved.add(each.blob.size)
 
-    def _collect_blob(self, entry: FileBlob, live: BlobTree, held: Path | None) -> bool:
+    def _collect_blob(self, entry: FileBlob, live: BlobTree) -> bool:
         """Add one blob, and return whether there was an intact copy."""
         blob = entry.blob
         if self._blobs.take(blob, self._prefetched):
             return True
-        on_node = [live.path(blob.id), *([] if held is None else [held / blob.id])]
+        on_node = [live.path(blob.id)]
         earlier = [tree.path(blob.id) for tree in self._earlier]
         if self._blobs.add_verified(blob, on_node):
             if earlier and os.path.lexists(earlier[0]) and not is_intact(earlier[0], blob):
@@ -181,7 +198,7 @@ class BackupBuilder:
         if self._blobs.add_verified(blob, earlier):
             self.rescued.add(blob.id)
             return True
-        self._blobs.add_unverified(blob.id, on_node, damaged=True)
+        self._blobs.add_unverified(blob.id, [*on_node, self._prefetched.path(blob.id)], damaged=True)
         return False
 
     def finish(self, store_id: str, identity: Identity | None, at: int) -> Path:
@@ -190,7 +207,13 @@ class BackupBuilder:
 
         :param at: the time at which the backup started.
         :return: the path of the backup.
+        :raises CommandFailed: the data directory belongs to another node than the configured one.
         """
+        if identity is not None and not is_disk_of(self._instance_id, identity, self.inventory):
+            raise CommandFailed(
+                f"{self._root} is not the data directory of node {self._instance_id}; use the daemon's "
+                "configuration and environment, including instance_discovery.instance_id. Nothing was backed up"
+            )
         shutil.rmtree(self._prefetched.directory, ignore_errors=True)
         earlier = history(self._directory, self._instance_id).values()
         about = About(
@@ -267,6 +290,7 @@ def prune_backups(directory: Path, keep: int, instance_id: str) -> int:
 def _repair_from(old: list[Path], oldest_kept: Path, newest: Path, instance_id: str) -> None:
     """Repair a backup from those about to be removed, which may have the last intact copy of a deleted file."""
     tree, verified = BlobTree(oldest_kept / BLOBS), BlobTree(newest / BLOBS)
+    _remove_symlinks(tree.directory)
     with suppress(NoBackup):
         for _, blob in Inventory(oldest_kept, instance_id).blobs():
             path = tree.path(blob.id)
@@ -324,7 +348,10 @@ def backup(folder: Path, keep: int, verify: bool) -> None:
             await in_thread(builder.prefetch)
             with nullcontext() if root is None else hold_deleted_blobs(root) as held:
                 await _write_metadata(store, builder)
-                await in_thread(builder.collect, held)
+                if held is not None:
+                    await in_thread(builder.retain, held)
+            # Verification can take hours, during which the node must be able to free space.
+            await in_thread(builder.collect)
         except BackupInProgress as error:
             raise CommandFailed(str(error)) from error
         except NoBackup as error:

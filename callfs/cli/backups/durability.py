@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path
 
 from callfs.backends.localfs.syncfs import SyncfsFlusher
+from callfs.backends.localfs.system_calls import FileSystemSync
 from callfs.runtime.durable_files import sync_directory, sync_path
 
 
@@ -20,9 +22,11 @@ def sync_tree(directory: Path, opened_before: int) -> None:
         ``syncfs`` reports only the write errors that occurred since then.
     :raises OSError: some data could not be written.
     """
-    flusher = SyncfsFlusher(str(directory))
-    if not (flusher.is_supported and flusher.sync(opened_before)):
+    if not SyncfsFlusher(str(directory)).is_supported or os.fstat(opened_before).st_dev != directory.stat().st_dev:
         _sync_entries(directory)
+    elif not FileSystemSync().sync(opened_before):
+        # An fsync of a reopened file could falsely succeed, because the kernel may have forgotten the error.
+        raise OSError(errno.EIO, "The file system reported a write error", str(directory))
     sync_directory(os.path.realpath(directory))
 
 

@@ -100,11 +100,12 @@ def future_date_warnings(directory: Path, now: int) -> list[str]:
     ]
 
 
-def select_backup(directory: Path, instance_id: str) -> Path:
+def select_backup(directory: Path, instance_id: str, now: int) -> Path:
     """
     Return the backup to restore: the directory itself if it is a backup, or else the newest one in it.
 
     :param instance_id: the node to restore. If it has no backup, another node's backup is returned.
+    :param now: the current timestamp.
     :raises NoBackup: there is no backup, or one that may be the newest cannot be read.
     """
     if (directory / MANIFEST).is_file():
@@ -113,7 +114,8 @@ def select_backup(directory: Path, instance_id: str) -> Path:
     if not found:
         raise NoBackup(f"there is no completed backup in {directory}")
     # A backup without a readable manifest has only its name, which proves it older only if the clock was right.
-    for generation in found[found.index(own[-1]) :] if own and own == sorted(own) else found:
+    is_in_order = bool(own) and own == sorted(own) and not future_date_warnings(directory, now)
+    for generation in found[found.index(own[-1]) :] if is_in_order else found:
         try:
             read_manifest(generation)
         except NoBackup as error:

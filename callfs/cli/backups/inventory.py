@@ -47,6 +47,7 @@ class Inventory:
     :param instance_id: the node that was backed up.
     :ivar files: the files of all nodes.
     :ivar in_s3: the number of files whose content is stored only in S3.
+    :ivar has_blobs: whether the node's disk had any referenced blobs.
     :ivar instances: the registered nodes.
     :ivar reader: the parser, which holds the export's header and totals.
     """
@@ -54,6 +55,7 @@ class Inventory:
     def __init__(self, generation: Path, instance_id: str) -> None:
         self.files = Total("file")
         self.in_s3 = 0
+        self.has_blobs = False
         self.instances: list[Instance] = []
         self.reader = ExportReader()
         self._export = generation / METADATA
@@ -84,4 +86,6 @@ class Inventory:
         stored = content.stored_blobs()
         self.files.add(content.size)
         self.in_s3 += bool(stored) and all(isinstance(each.placement, S3Placement) for each in stored)
-        return [FileBlob(path, each) for each in stored if each.placement == self._placement]
+        own = [FileBlob(path, each) for each in stored if each.placement == self._placement]
+        self.has_blobs |= bool(own)
+        return own

@@ -172,7 +172,7 @@ async def _restore(
     async def in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
         return await deferToThreadPool(reactor, pool, function, *arguments)
 
-    generation = select_backup(directory, config.instance_discovery.instance_id)
+    generation = select_backup(directory, config.instance_discovery.instance_id, wall_clock())
     for warning in future_date_warnings(directory, wall_clock()):
         click.echo(warning, err=True)
     manifest = read_manifest(generation)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from callfs.backends.localfs.identity import Identity
 from callfs.cli.backups.blob_tree import BlobTree, is_intact
 from callfs.cli.backups.generation import (
     BLOBS,
@@ -35,14 +36,21 @@ def check_origin(generation: Path, manifest: About, inventory: Inventory) -> Non
     if inventory.reader.header.store_id != manifest.store_id:
         raise NoBackup(f"{generation / MANIFEST} does not match {METADATA}; one of them is damaged")
     if not (generation / BLOBS).exists() and not (generation / IDENTITY).exists():
+        if inventory.has_blobs:
+            raise NoBackup(f"{generation} is incomplete: {BLOBS} and {IDENTITY} are missing")
         return
     identity = read_identity(generation)
-    if identity.store_id != manifest.store_id or any(
-        (each.id == manifest.instance_id) != (each.root_id == identity.root_id)
+    if identity.store_id != manifest.store_id or not is_disk_of(manifest.instance_id, identity, inventory):
+        raise NoBackup(f"{generation / IDENTITY} does not match {MANIFEST} and {METADATA}; one of them is damaged")
+
+
+def is_disk_of(instance_id: str, identity: Identity, inventory: Inventory) -> bool:
+    """Return whether the registered nodes agree that a data directory belongs to a node."""
+    return all(
+        (each.id == instance_id) == (each.root_id == identity.root_id)
         for each in inventory.instances
         if each.root_id is not None
-    ):
-        raise NoBackup(f"{generation / IDENTITY} does not match {MANIFEST} and {METADATA}; one of them is damaged")
+    )
 
 
 def verify_backups(directory: Path, now: int) -> bool:

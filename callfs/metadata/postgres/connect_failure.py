@@ -23,7 +23,13 @@ _TRANSIENT_CLASSES = (b"53", b"57")
 """The SQLSTATE classes of a server that is overloaded, starting, recovering from a crash or stopping."""
 _CLIENT_MISCONFIGURED = re.compile(rb"SSL(?! SYSCALL)|invalid")
 """libpq's own errors have no code. They are always in English, because this process never sets ``LC_MESSAGES``."""
+_POOLER_WAITING = re.compile(r"server_login_retry|client_login_timeout")
 _EVENTS: dict[int, int] = {pq.PollingStatus.READING: select.POLLIN, pq.PollingStatus.WRITING: select.POLLOUT}
+
+
+def is_pooler_waiting(error: Exception) -> bool:
+    """Return whether PgBouncer has no server yet. It uses one SQLSTATE for everything, but is always in English."""
+    return _POOLER_WAITING.search(str(error)) is not None
 
 
 def may_connect_later(conninfo: str, timeout_seconds: float) -> bool:

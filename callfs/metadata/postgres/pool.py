@@ -22,7 +22,7 @@ from psycopg.pq import Format, TransactionStatus
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 
-from callfs.metadata.postgres.connect_failure import may_connect_later
+from callfs.metadata.postgres.connect_failure import is_pooler_waiting, may_connect_later
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString
 from callfs.metadata.postgres.errors import Cancelled, NotPrimary, is_read_only_server
@@ -38,9 +38,10 @@ _MAX_IDLE_SECONDS = 60.0
 
 # Every query is an index lookup or an index range scan, whatever its parameters, so it is planned only once. Other
 # plans are disabled because stale statistics could make the planner read a whole large directory for one page.
-# Commits are synchronous regardless of the server's default, so an acknowledged change is durable.
+# Commits are synchronous regardless of the server's default, so an acknowledged change is durable. Only a
+# warning reveals that the wait for a synchronous standby was cancelled.
 _SESSION = """
-    SET client_encoding = 'UTF8';
+    SET client_encoding = 'UTF8'; SET client_min_messages = warning;
     SET default_transaction_isolation = 'read committed';
     SET enable_seqscan = off; SET enable_bitmapscan = off;
     SET enable_hashjoin = off; SET enable_mergejoin = off;
@@ -221,6 +222,8 @@ class ConnectionPool:
     async def is_transient(self, error: psycopg.Error) -> bool:
         """Return whether a connection that failed with ``error`` may succeed later without operator action."""
         if error.sqlstate is not None or isinstance(error, NotPrimary | psycopg.errors.ConnectionTimeout):
+            return True
+        if is_pooler_waiting(error):
             return True
         return await shielded(self._runner.run(may_connect_later, self._dsn.reveal, self._op_timeout_seconds))
 

@@ -37,6 +37,7 @@ from tests.support.disk_calls import DiskCall, DiskCalls
 STORE = "a" * 32
 ROOT = "b" * 32
 DAY = 24 * 3600 * 1_000_000
+NOW = 50 * DAY
 
 
 class Node:
@@ -69,7 +70,7 @@ class Node:
         records = [InodeRecord(inode=ROOT_INODE), *(self._record(path) for path in sorted(self.contents))]
         records.append(InstanceRecord(instance=Instance(self.name, ROOT, "https://localhost", 1)))
         making.metadata_file.write_bytes(writer.begin() + writer.records(records) + writer.end())
-        making.collect(None)
+        making.collect()
         self.days += 1
         return making.finish(STORE, Identity(store_id=STORE, root_id=ROOT, version=1), self.days * DAY)
 
@@ -173,9 +174,9 @@ def test_a_folder_for_several_nodes(node: Node, tmp_path: Path) -> None:
     newest = other.backup()[1]
     assert prune_backups(node.backups, 1, "node-2") == 0
     assert saved(own, "/f") == b"content"
-    assert select_backup(node.backups, "node-1") == own
-    assert select_backup(node.backups, "node-2") == newest
-    assert read_manifest(select_backup(node.backups, "node-3")).instance_id == "node-2"
+    assert select_backup(node.backups, "node-1", NOW) == own
+    assert select_backup(node.backups, "node-2", NOW) == newest
+    assert read_manifest(select_backup(node.backups, "node-3", NOW)).instance_id == "node-2"
 
 
 def test_after_the_machine_went_down(node: Node) -> None:
@@ -195,15 +196,15 @@ def test_newest_is_unreadable(node: Node) -> None:
     older, newest = node.backup()[1], node.backup()[1]
     (newest / MANIFEST).write_text("{")
     with pytest.raises(NoBackup, match=f"{newest.name} is not a backup.*specify its directory"):
-        select_backup(node.backups, node.name)
-    assert select_backup(older, node.name) == older
+        select_backup(node.backups, node.name, NOW)
+    assert select_backup(older, node.name, NOW) == older
 
 
 def test_older_is_unreadable(node: Node) -> None:
     """Damage to an older backup isn't in the way of the newest."""
     older, newest = node.backup()[1], node.backup()[1]
     (older / MANIFEST).write_text("{")
-    assert select_backup(node.backups, node.name) == newest
+    assert select_backup(node.backups, node.name, NOW) == newest
 
 
 @pytest.mark.parametrize(
@@ -322,24 +323,25 @@ def test_clock_set_back(node: Node, numbered: bool) -> None:
         unnumber(each)
     node.days = 0
     new = node.backup()[1]
-    assert select_backup(node.backups, node.name) == new
+    assert select_backup(node.backups, node.name, NOW) == new
     assert prune_backups(node.backups, 2, node.name) == 1
     assert set(node.backups.iterdir()) == {future[1], new}
 
 
-def test_clock_set_back_and_newest_is_unreadable(node: Node) -> None:
+@pytest.mark.parametrize("days", [(40, 30, 0), (99, 100, 0)])
+def test_clock_set_back_and_newest_is_unreadable(node, days):
     """If dates are out of order, any backup with an unreadable manifest may be the newest."""
-    for node.days in (100, 50, 0):
+    for node.days in days:
         newest = node.backup()[1]
     (newest / MANIFEST).write_text("{")
     with pytest.raises(NoBackup, match=newest.name):
-        select_backup(node.backups, node.name)
+        select_backup(node.backups, node.name, NOW)
 
 
 def test_order_after_a_rollback(node: Node) -> None:
     """Unnumbered backups from an older version keep their place between numbered ones."""
     created = [unnumber(node.backup()[1]), node.backup()[1], unnumber(node.backup()[1])]
-    assert select_backup(node.backups, node.name) == created[-1]
+    assert select_backup(node.backups, node.name, NOW) == created[-1]
     created.append(node.backup()[1])
     assert list(history(node.backups, node.name)) == created
 
@@ -359,21 +361,47 @@ def test_unmounted_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
         node.backup()
 
 
-@pytest.mark.parametrize(("kind", "succeeds"), [("fuse.mergerfs", True), ("ext4", False), ("ext4", True)])
-def test_durable_before_published(node: Node, monkeypatch: pytest.MonkeyPatch, kind: str, succeeds: bool) -> None:
+def test_write_error_fails_the_backup(node, monkeypatch):
+    monkeypatch.setattr(syncfs, "file_system_type", lambda _: "ext4")
+    monkeypatch.setattr(FileSystemSync, "sync", lambda *_: False)
+    with pytest.raises(OSError, match="write error"):
+        node.backup()
+    assert not history(node.backups, node.name)
+
+
+@pytest.mark.parametrize(("name", "has_root"), [("node-2", True), ("node-1", False)])
+def test_configuration_of_another_node(node, name, has_root):
+    """A backup without the node's content must not count as one, or it would replace the good ones."""
+    builder = BackupBuilder(node.backups, node.root if has_root else None, name)
+    builder.prefetch()
+    with pytest.raises(CommandFailed, match="use the daemon's configuration"):
+        node.finish(builder)
+    builder.close()
+    assert not history(node.backups, name)
+
+
+def test_verify_without_any_content(node):
+    generation = node.backup()[1]
+    shutil.rmtree(generation / BLOBS)
+    (generation / IDENTITY).unlink()
+    assert "is incomplete" in verify(generation).stderr
+
+
+@pytest.mark.parametrize("kind", ["fuse.mergerfs", "ext4"])
+def test_durable_before_published(node: Node, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     """Everything is synced before the backup gets its name, and that name before an older backup is removed."""
     old = node.backup()[1].name
     node.write("/g", b"new")
     calls = DiskCalls(node.backups)
     monkeypatch.setattr(syncfs, "file_system_type", lambda _: kind)
-    monkeypatch.setattr(FileSystemSync, "sync", lambda *_: calls.seen.append(DiskCall("syncfs", "")) or succeeds)
+    monkeypatch.setattr(FileSystemSync, "sync", lambda *_: calls.seen.append(DiskCall("syncfs", "")) or True)
     with calls:
         new = node.backup()[1]
         prune_backups(node.backups, 1, node.name)
     seen = calls.of("rename", "fsync", "syncfs")
     published = seen.index(("rename", new.name))
     flush = seen[max(at for at in range(published) if seen[at].kind == "rename") + 1 : published]
-    if kind == "ext4" and succeeds:
+    if kind == "ext4":
         assert flush == [("syncfs", ""), ("fsync", "unfinished")]
     else:
         assert set(flush) >= {

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from callfs.metadata.postgres.connect_failure import may_connect_later
+from callfs.metadata.postgres.connect_failure import is_pooler_waiting, may_connect_later
 from tests.support.ports import free_port
 from tests.support.postgres import shared_server
 
@@ -48,3 +48,9 @@ def test_needs_the_operator(change: dict[str, str]) -> None:
 def test_server_is_down_or_back() -> None:
     assert may_connect_later(shared_server().dsn(port=free_port()), 10)
     assert may_connect_later(shared_server().dsn(), 10)
+
+
+def test_pgbouncer_without_a_server():
+    cached = "FATAL:  server login has been failing, cached error: das Datenbanksystem startet (server_login_retry)"
+    assert is_pooler_waiting(Exception(cached))
+    assert not is_pooler_waiting(Exception("FATAL:  password authentication failed"))
