@@ -76,8 +76,10 @@ def serve(folder: Path, listen: str | None) -> None:
 
 
 def _check_empty(folder: Path) -> None:
-    """Exit if a directory without a configuration has entries, other than those of a newly created file system."""
-    if set(os.listdir(folder)) - {"lost+found"}:
+    """Exit if a directory without a configuration has entries and is not that of an earlier node."""
+    data = folder / "data"
+    ignored = {"lost+found", "data"} if data.is_dir() and not os.listdir(data) else {"lost+found"}
+    if set(os.listdir(folder)) - ignored and not (data / "callfs.sqlite3").exists():
         click.echo(
             f"callfs serve: {folder} is not empty and has no config.yaml. CallFS stores files in its own layout "
             "and cannot serve existing ones. Start it in a new directory, then log in and upload your files:\n\n"

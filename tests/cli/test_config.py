@@ -121,13 +121,14 @@ class TestConfigOption:
         assert "config.yaml in DIR" in err
         assert not Path("folder").exists()
 
-    def test_serve_refuses_existing_files(self, terminal: Terminal) -> None:
+    @pytest.mark.parametrize("name", ["1.jpg", "data", "data/1.jpg"])
+    def test_serve_refuses_existing_files(self, terminal: Terminal, name: str) -> None:
         """A directory with other files is left unchanged, and the message says how to upload them."""
-        Path("photos").mkdir()
-        Path("photos/1.jpg").touch()
+        Path("photos", name).parent.mkdir(parents=True)
+        Path("photos", name).touch()
         status, _, err = terminal.run("serve", "photos")
         assert (status, "callfs put photos /" in err) == (2, True)
-        assert os.listdir("photos") == ["1.jpg"]
+        assert os.listdir("photos") == [name.partition("/")[0]]
 
     def test_not_for_files(self, terminal: Terminal) -> None:
         """Commands for files ask a server, and don't take a configuration only to ignore it."""

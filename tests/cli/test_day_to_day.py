@@ -178,6 +178,16 @@ def test_serve(tmp_path: Path, taken_port: int) -> None:
     assert keys[0] == keys[1]
 
 
+@pytest.mark.parametrize("names", [(), ("data/callfs.sqlite3", "config.yaml.old")])
+def test_serve_after_the_configuration_was_removed(tmp_path: Path, taken_port: int, names: tuple[str, ...]) -> None:
+    """A directory that still has its data directory gets a new configuration."""
+    (tmp_path / "data").mkdir()
+    for name in names:
+        (tmp_path / name).touch()
+    assert "already in use" in callfs("serve", "--listen", f"127.0.0.1:{taken_port}", str(tmp_path)).stderr
+    assert (tmp_path / "config.yaml").exists()
+
+
 def test_serve_where_another_program_listens(tmp_path: Path, taken_port: int) -> None:
     """It says at once how to choose another address."""
     done = callfs("serve", "--listen", f"127.0.0.1:{taken_port}", str(tmp_path / "node"))
