@@ -28,11 +28,12 @@ class Copier(Protocol):
     def target(self) -> Tree:
         """The tree that is changed."""
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
         """
-        Copy a source file to a path in the target.
+        Copy a source file to a path in the target. Return whether the copy has to be private.
 
-        :param private: whether other users must be unable to read the copy, even while it is being written.
+        :param private: whether other users must be unable to read the copy, even while it is being written. If
+            ``None``, the source's current mode decides, because it may have changed since the listing.
         :param is_new: whether the path was missing from the listing of the target directory.
         """
 
@@ -50,12 +51,14 @@ class Uploader:
     note: Callable[[str], object]
     content_type: str | None = None
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
         """See :meth:`Copier.copy`."""
         local = self.source.locate(item.path)
         before = os.stat(local)
         if item.path and not stat.S_ISREG(before.st_mode):
             raise ChangedSinceListing
+        if private is None:
+            private = stat.S_ISREG(before.st_mode) and not before.st_mode & stat.S_IROTH
         try:
             self.target.client.upload(
                 local, self.target.locate(path), content_type=self.content_type, private=private, progress=progress
@@ -68,6 +71,7 @@ class Uploader:
             raise
         if _has_changed(local, before):
             self.note(f"{local} changed during the upload; the server has its earlier content")
+        return private
 
 
 def _has_changed(path: str, before: os.stat_result) -> bool:
@@ -85,18 +89,19 @@ class Downloader:
     source: RemoteTree
     target: LocalTree
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
         """See :meth:`Copier.copy`."""
         remote = self.source.locate(item.path)
         try:
             with self.target.open_parent(path) as (directory, name):
-                self.source.client.download(
+                entry = self.source.client.download(
                     remote, name, overwrite=not is_new, private=private, dir_fd=directory, progress=progress
                 )
         except FileExistsError as error:
             if is_new:
                 raise NameCollision from error
             raise
+        return entry.is_private if private is None else private
 
 
 @dataclass(frozen=True)
@@ -111,12 +116,13 @@ class RemoteCopier:
     target: RemoteTree
     overwrite: bool
 
-    def copy(self, item: Item, path: str, progress: Progress, *, private: bool, is_new: bool) -> None:
+    def copy(self, item: Item, path: str, progress: Progress, *, private: bool | None, is_new: bool) -> bool:
         """See :meth:`Copier.copy`."""
         client, source, target = self.target.client, self.source.locate(item.path), self.target.locate(path)
         with hint(() if self.overwrite else (FileAlreadyExists, PreconditionFailed), FORCE_HINT):
             if client is not self.source.client:
                 with self.source.client.open(source) as file:
+                    private = file.entry.is_private if private is None else private
                     client.write(
                         target,
                         file,
@@ -125,11 +131,14 @@ class RemoteCopier:
                         private=private,
                         progress=progress,
                     )
-                return
-            # The server makes a new copy as private as its source, but a replaced file keeps its mode.
+                return private
+            # The server gives a new copy the mode of its source, but a replaced file keeps its own.
+            if private is None:
+                private = self.overwrite and self.source.stat(item.path).private
             if private and self.overwrite:
                 with suppress(FileNotFound):
                     if not (existing := self.target.stat(path)).is_directory:
                         self.target.restrict(existing)
             client.copy(source, target, overwrite=self.overwrite)
             progress(item.size)
+            return private

@@ -7,7 +7,7 @@ import unicodedata
 from collections.abc import Iterable
 
 from callfs.cli.files.failures import UsageFailure
-from callfs.cli.files.trees import Item
+from callfs.cli.files.trees import Item, Kind, parent
 
 _TOKEN = re.compile(r"\*\*/|\*\*|\[[!^]?[^\]/]+\]|.", re.DOTALL)
 _WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
@@ -25,12 +25,25 @@ class Excludes:
 
     def __init__(self, patterns: Iterable[str] = ()) -> None:
         self._expressions = [_compile(pattern) for pattern in patterns]
+        self._caseless = [re.compile(each.pattern, each.flags | re.IGNORECASE) for each in self._expressions]
 
     def __contains__(self, item: Item) -> bool:
-        if not self._expressions:
-            return False
-        path = unicodedata.normalize("NFC", f"/{item.path}{'/' if item.is_directory else ''}")
-        return any(expression.search(path) for expression in self._expressions)
+        return _matches(self._expressions, item)
+
+    def covers_in_any_case(self, item: Item) -> bool:
+        """Return whether an entry or one of its ancestors matches if case is ignored."""
+        while self._caseless and item.path:
+            if _matches(self._caseless, item):
+                return True
+            item = Item(parent(item.path), Kind.DIRECTORY)
+        return False
+
+
+def _matches(expressions: list[re.Pattern[str]], item: Item) -> bool:
+    if not expressions:
+        return False
+    path = unicodedata.normalize("NFC", f"/{item.path}{'/' if item.is_directory else ''}")
+    return any(expression.search(path) for expression in expressions)
 
 
 def _compile(pattern: str) -> re.Pattern[str]:

@@ -5,17 +5,23 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import re
 import stat
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from callfs.cli.files.failures import ChangedSinceListing, NameCollision
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
+from callfs.cli.interrupt import cleanup_on_signal
 
 MAX_PATH_BYTES = 4095
 """The longest path that Linux accepts. Most programs could not open an entry with a longer one."""
+
+RENAME_NAME = re.compile(r"\.[0-9a-f]{16}\.callfs-rename")
+"""Matches the temporary name that an entry has while it is being renamed."""
 
 _TRAVERSE = os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
 _OTHERS_MAY_LIST = stat.S_IROTH | stat.S_IXOTH
@@ -78,14 +84,14 @@ class LocalTree(Tree):
     def _item(self, path: str, name: str, directory: int | None) -> Item:
         status = os.stat(name, dir_fd=directory, follow_symlinks=not path)
         if stat.S_ISLNK(status.st_mode):
-            if not self._is_source:
-                return _item(path, Kind.SYMLINK, status)
             try:
-                status = os.stat(name, dir_fd=directory)
+                link, status = status, os.stat(name, dir_fd=directory)
             except OSError:
                 return Item(path, Kind.BROKEN_SYMLINK)
             if stat.S_ISDIR(status.st_mode):
                 return Item(path, Kind.DIRECTORY_SYMLINK)
+            if stat.S_ISREG(status.st_mode) and not self._is_source:
+                return _item(path, Kind.FILE_SYMLINK, link)
         if stat.S_ISDIR(status.st_mode):
             return _item(path, Kind.DIRECTORY, status)
         # A pipe or device that the user named is read or written like a file.
@@ -94,18 +100,19 @@ class LocalTree(Tree):
     def children(self, directory: Item) -> Sequence[Item]:
         if not directory.is_directory:
             return []
-        items = []
+        items, missing = [], set()
         with self._open(directory.path, os.O_DIRECTORY) as descriptor:
             for name in sorted(os.listdir(descriptor)):
                 path = join(directory.path, name)
                 try:
                     items.append(self._item(path, name, descriptor))
-                except FileNotFoundError:
-                    # The entry has just been deleted, and a later listing would omit it too.
-                    continue
-                except OSError:
+                except OSError as error:
                     items.append(Item(path, Kind.UNKNOWN))
-        return items
+                    if isinstance(error, FileNotFoundError):
+                        missing.add(name)
+        # A name that is still listed has not been deleted. Some mounts list names that they cannot look up.
+        deleted = missing.difference(self._names(directory.path) if missing else ())
+        return [item for item in items if item.name not in deleted]
 
     def aliases(self, directory: str, names: Iterable[str], children: Sequence[Item]) -> Mapping[str, Item | None]:
         # Only the file system knows which names it treats as equal.
@@ -115,6 +122,12 @@ class LocalTree(Tree):
         for child in children if resolved else ():
             similar[fold(child.name)] = None if fold(child.name) in similar else child
         return {name: similar.get(fold(name)) for name in resolved}
+
+    def may_ignore_case(self, item: Item) -> bool:
+        # Swap only ASCII letters, because file systems disagree about the others.
+        swapped = os.fsdecode(os.fsencode(item.name).swapcase())
+        with self.open_parent(item.path) as (directory, _):
+            return _exists(swapped, directory)
 
     def sha256(self, item: Item) -> bytes:
         with open(os.open(self.locate(item.path), os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
@@ -136,10 +149,10 @@ class LocalTree(Tree):
     def restrict(self, item: Item) -> bool:
         if not item.path and not item.is_directory and not stat.S_ISREG(os.lstat(self._root).st_mode):
             return True
-        exposing = _OTHERS_MAY_LIST if item.is_directory else stat.S_IROTH
+        exposing = _exposing_bits(item.kind)
         with self._open(item.path) as descriptor:
             mode = os.fstat(descriptor).st_mode
-            if item.is_directory and mode & stat.S_ISVTX and mode & stat.S_IWOTH:
+            if _is_shared(mode):
                 return False
             if mode & exposing:
                 # Some file systems reject the change and others ignore it, so only the result counts.
@@ -168,12 +181,18 @@ class LocalTree(Tree):
         # A direct rename does nothing on most file systems if both names resolve to the same entry.
         temporary = f".{os.urandom(8).hex()}.callfs-rename"
         with self.open_parent(path) as (directory, name):
-            os.rename(item.name, temporary, src_dir_fd=directory, dst_dir_fd=directory)
-            # The lookup alone is not reliable, because the kernel may have cached the alias.
-            is_taken = _exists(name, directory) and fold(name) in map(fold, self._names(parent(path)))
-            os.rename(temporary, item.name if is_taken else name, src_dir_fd=directory, dst_dir_fd=directory)
-        if is_taken:
-            raise NameCollision
+            move = partial(os.rename, src_dir_fd=directory, dst_dir_fd=directory)
+            roll_back = partial(move, temporary, item.name)
+            with cleanup_on_signal(roll_back):
+                move(item.name, temporary)
+                try:
+                    # The lookup alone is not reliable, because the kernel may have cached the alias.
+                    if _exists(name, directory) and fold(name) in map(fold, self._names(parent(path))):
+                        raise NameCollision
+                    move(temporary, name)
+                except BaseException:
+                    roll_back()
+                    raise
 
     def _names(self, directory: str) -> list[str]:
         with self._open(directory, os.O_DIRECTORY) as descriptor:
@@ -188,7 +207,8 @@ class LocalTree(Tree):
                 os.unlink(name, dir_fd=directory)
 
     def _check_unchanged(self, item: Item, name: str, directory: int | None) -> None:
-        if self._item(item.path, name, directory) != item:
+        # Do not follow a symlink, because its destination may just have been deleted.
+        if _item(item.path, item.kind, os.lstat(name, dir_fd=directory)) != item:
             raise ChangedSinceListing
 
 
@@ -210,8 +230,19 @@ def _exists(name: str, directory: int | None) -> bool:
     return True
 
 
+def _exposing_bits(kind: Kind) -> int:
+    """Return the mode bits that other users need to read an entry."""
+    return _OTHERS_MAY_LIST if kind is Kind.DIRECTORY else stat.S_IROTH
+
+
+def _is_shared(mode: int) -> bool:
+    """Return whether a mode is that of a directory for all users, such as ``/tmp``."""
+    return bool(stat.S_ISDIR(mode) and mode & stat.S_ISVTX and mode & stat.S_IWOTH)
+
+
 def _item(path: str, kind: Kind, status: os.stat_result) -> Item:
-    needed = _OTHERS_MAY_LIST if kind is Kind.DIRECTORY else stat.S_IROTH
+    mode, exposing = status.st_mode, _exposing_bits(kind)
     # The mode of a pipe or device says nothing about the data that passes through it.
-    private = status.st_mode & needed != needed and (kind is Kind.DIRECTORY or stat.S_ISREG(status.st_mode))
-    return Item(path, kind, status.st_size, status.st_mtime_ns // 1000, private, status.st_ino)
+    private = mode & exposing != exposing and (kind is Kind.DIRECTORY or stat.S_ISREG(mode))
+    restrictable = bool(mode & exposing) and not _is_shared(mode)
+    return Item(path, kind, status.st_size, status.st_mtime_ns // 1000, private, restrictable, status.st_ino)

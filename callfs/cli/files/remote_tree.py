@@ -105,7 +105,8 @@ class RemoteTree(Tree):
 
 def _item(path: str, entry: Entry) -> Item:
     kind = Kind.DIRECTORY if entry.is_directory else Kind.FILE
-    return Item(path, kind, entry.size, to_microseconds(entry.mtime), entry.is_private, entry=entry)
+    restrictable = not entry.is_private and posixpath.normpath(entry.path) != "/"
+    return Item(path, kind, entry.size, to_microseconds(entry.mtime), entry.is_private, restrictable, entry=entry)
 
 
 def _etag(item: Item) -> str | None:

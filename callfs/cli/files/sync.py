@@ -7,19 +7,21 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import NoReturn
 
 from callfs.cli.files.copiers import Copier
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, is_fatal
+from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, hint, is_fatal
+from callfs.cli.files.local_tree import RENAME_NAME
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.transfer_pool import TransferPool
-from callfs.cli.files.trees import Item, Kind, parent, walk
+from callfs.cli.files.trees import Item, Kind, Tree, parent, walk
 from callfs.client import ApiError, FileNotFound
 from callfs.client.bodies import Progress
 from callfs.client.local_files import PARTIAL_NAME
 
 Report = Callable[[str, Item], object]
-"""A callback for the start of each change: ``copy``, ``delete``, ``rename`` or ``chmod``, and the item."""
+"""A callback for each change: ``copy``, ``delete``, ``rename`` or ``chmod``, and the item."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +70,8 @@ class Synchronizer:
     checksums are compared, and the time is corrected if they match. Modes are only ever made more restrictive.
 
     Entries are deleted last, one by one, and only as they were listed. An error prevents all deletions, because the
-    entry that was not copied may be the new location of one that would be deleted. A skipped entry does not.
+    entry that was not copied may be the new location of one that would be deleted. A skipped entry does not. Only
+    an entry with a conflicting type is deleted before its replacement is copied.
 
     :param report: called for each change, or ``None`` for no reports.
     """
@@ -82,7 +85,11 @@ class Synchronizer:
         self._options = options
         self._on_change = report
         self._removals: dict[str, Item] = {}
-        """The target entries to delete, by path. A directory precedes its contents."""
+        """The entries that exist only in the target, by path. A directory precedes its contents."""
+        self._replaced: dict[str, Item] = {}
+        """The target entries of the type conflicts with their contents, in the same form."""
+        self._old_paths: dict[str, str] = {}
+        """The path that each renamed target entry had before this run, by its new path."""
         self._type_conflicts: list[Pair] = []
         self._has_files = False
         self._is_incomplete = False
@@ -110,12 +117,12 @@ class Synchronizer:
 
     def delete(self) -> None:
         """
-        Wait for the transfers, delete the entries that exist only in the target, and replace conflicting ones.
+        Wait for the transfers, replace conflicting entries, and delete those that exist only in the target.
 
-        :raises UsageFailure: it is not safe to delete anything.
+        :raises UsageFailure: it is not safe to delete the remaining entries.
         """
         self._pool.drain()
-        if not (self._removals or (self._options.delete and self._is_incomplete)):
+        if not (self._removals or self._replaced or (self._options.delete and self._is_incomplete)):
             return
         if self._pool.has_errors:
             raise UsageFailure("nothing was deleted because of earlier errors; fix them or use --exclude")
@@ -125,10 +132,14 @@ class Synchronizer:
                 "nothing was deleted because the source is empty or has only directories; check that it is "
                 "mounted, or use --allow-empty"
             )
-        remaining = self._remove_all()
+        remaining = self._remove_all(self._replaced)
         for pair in self._type_conflicts:
             if pair.destination not in remaining:
                 self._walk(replace(pair, target=None), self._visit)
+        self._pool.drain()
+        if self._removals and self._pool.has_errors:
+            raise UsageFailure("nothing else was deleted because an entry could not be replaced; fix the errors")
+        self._remove_all(self._removals)
 
     # Copying
 
@@ -149,11 +160,14 @@ class Synchronizer:
         if pair.collides:
             raise NameCollision
         if source.kind is Kind.UNKNOWN:
-            # Repeat the call to get its error.
-            self._source.stat(source.path)
-            raise ChangedSinceListing
+            _raise_lookup_error(self._source, source)
         if not source.is_copyable:
             raise Skipped(f"skipped because it is {source.kind.value}")
+        if target is not None and self._is_excluded(target):
+            raise FileExistsError(
+                f"not copied because {self._target.locate(target.path)} matches --exclude; rename one of them or "
+                "exclude both"
+            )
         if target is not None and not target.is_copyable:
             raise Skipped(
                 f"skipped because {self._target.locate(target.path)} is {target.kind.value}; remove it first"
@@ -182,22 +196,20 @@ class Synchronizer:
             self._report("copy", pair.source)
             if not self._options.dry_run:
                 self._target.mkdir(pair.destination, private)
-        elif private and not keeps_mode and not pair.target.private:
-            self._report("chmod", pair.target)
         directory = pair.target or Item(pair.destination, Kind.DIRECTORY)
         is_exposed = private and (keeps_mode or not self._restrict(directory))
+        if private and not is_exposed and directory.restrictable:
+            self._report_chmod(directory)
         targets = [] if pair.target is None else self._target.children(pair.target)
         pairs, extraneous = pair_entries(sources, targets, self._target, pair.destination)
-        excludes = self._options.excludes
         for item in extraneous if self._options.delete else ():
-            if item not in excludes:
+            if self._may_delete(item):
                 self._removals |= self._list_removable(item)
         return [
             replace(child, must_be_private=is_exposed)
             for child in pairs
             # An excluded name that resolves to an unidentified entry must still prevent the deletion of that entry.
-            if (child.source not in excludes and (child.target is None or child.target not in excludes))
-            or (child.collides and extraneous)
+            if child.source not in self._options.excludes or (child.collides and extraneous)
         ]
 
     def _list_source(self, directory: Item) -> list[Item]:
@@ -210,7 +222,21 @@ class Synchronizer:
         if self._options.dry_run:
             return replace(pair, destination=target.path)
         self._target.rename(target, pair.destination)
+        self._old_paths[pair.destination] = self._old_path(target.path)
         return replace(pair, target=self._target.stat(pair.destination))
+
+    def _old_path(self, path: str) -> str:
+        """Return the path that a target entry had before this run."""
+        ancestor = path
+        while ancestor and ancestor not in self._old_paths:
+            ancestor = parent(ancestor)
+        return self._old_paths.get(ancestor, "") + path[len(ancestor) :]
+
+    def _is_excluded(self, target: Item) -> bool:
+        """Return whether a target entry matches a pattern under the path that a dry run would see."""
+        if self._old_paths:
+            target = replace(target, path=self._old_path(target.path))
+        return target in self._options.excludes
 
     def _check_name(self, path: str) -> None:
         """Raise the error that creating an entry with a suspicious name would raise."""
@@ -230,11 +256,13 @@ class Synchronizer:
     def _transfer(self, pair: Pair, is_new: bool, progress: Progress) -> None:
         private = self._is_private(pair)
         if not self._options.dry_run:
-            self._copier.copy(pair.source, pair.destination, progress, private=private, is_new=is_new)
+            wanted = None if self._options.keep_private and not private else private
+            private = self._copier.copy(pair.source, pair.destination, progress, private=wanted, is_new=is_new)
         self.totals.add("copied", pair.source.size)
-        if private:
-            # Verify the result, because a local file system may not support modes.
-            self._restrict(Item(pair.destination, Kind.FILE, private=True))
+        # Check the result: a local file system may have no modes, and an old server ignores a source's ancestors.
+        is_private = private and (self._options.dry_run or self._restrict(self._target.stat(pair.destination)))
+        if is_private and pair.target is not None and pair.target.restrictable:
+            self._report_chmod(pair.target)
 
     def _reconcile(self, pair: Pair, target: Item, progress: Progress) -> None:
         """Synchronize a file whose counterpart has the same size but another modification time or mode."""
@@ -246,9 +274,8 @@ class Synchronizer:
                 return
             if not self._options.dry_run:
                 self._target.set_mtime(target, source.mtime)
-        if self._is_private(pair) and not target.private:
-            self._report("chmod", target)
-            self._restrict(target)
+        if self._is_private(pair) and not target.private and self._restrict(target):
+            self._report_chmod(target)
         progress(source.size)
         self.totals.add("same")
 
@@ -265,6 +292,15 @@ class Synchronizer:
             self._pool.report_skipped(error, f"cannot make {self._target.locate(item.path)} private")
             return False
 
+    def _report_chmod(self, item: Item) -> None:
+        """Report that an existing target entry has been made private, unless its file system has no modes."""
+        if not self._options.dry_run and self._target.stat(item.path).restrictable:
+            return
+        self.totals.add("restricted")
+        self._report("chmod", replace(item, path=item.path or "."))
+        if not item.path and self._on_change is None:
+            self._pool.note(f"made {self._target.locate('')} private because its source is private")
+
     def _report(self, action: str, item: Item) -> None:
         if item.path and (report := self._on_change):
             self._pool.meter.print_above(lambda: report(action, item))
@@ -278,9 +314,9 @@ class Synchronizer:
             raise FileExistsError(f"{problem}; choose another target")
         if not self._options.delete:
             raise FileExistsError(f"{problem}; {self._options.conflict_hint}")
-        removable = self._list_removable(target)
+        removable = self._list_removable(target) if self._may_delete(target) else {}
         if target.path not in removable:
-            raise FileExistsError(f"{problem} with entries that are excluded or unreadable; remove it first")
+            raise FileExistsError(f"{problem} that --delete must keep, completely or in part; remove it first")
 
         def children(item: Item) -> list[Item]:
             return [child for child in self._list_source(item) if child not in self._options.excludes]
@@ -292,16 +328,27 @@ class Synchronizer:
             lambda error, item: self._pool.report_error(error, self._source.locate(item.path)),
         ):
             self._has_files |= item.kind is Kind.FILE
-        self._removals |= removable
+        self._replaced |= removable
         self._type_conflicts.append(pair)
 
+    def _may_delete(self, item: Item) -> bool:
+        """Return whether a target entry is neither excluded nor of a type that a later run could not restore."""
+        if item.kind in (Kind.DIRECTORY_SYMLINK, Kind.BROKEN_SYMLINK, Kind.SPECIAL) or self._is_excluded(item):
+            return False
+        # An earlier run may have changed the case of the path that the pattern was written for.
+        return not (self._options.excludes.covers_in_any_case(item) and self._target.may_ignore_case(item))
+
     def _list_removable(self, top: Item) -> dict[str, Item]:
-        """Return the entries of a target subtree, except excluded and unreadable ones and their ancestors."""
+        """Return the entries of a target subtree, except protected and unreadable ones and their ancestors."""
         kept: set[str] = set()
 
         def children(item: Item) -> list[Item]:
+            if item.kind is Kind.UNKNOWN:
+                _raise_lookup_error(self._target, item)
+            if RENAME_NAME.fullmatch(item.name):
+                raise Skipped("it was left by an interrupted rename; restore its name or delete it yourself")
             found = self._target.children(item)
-            included = [child for child in found if child not in self._options.excludes]
+            included = [child for child in found if self._may_delete(child)]
             if len(included) < len(found):
                 _add_with_ancestors(kept, item.path)
             return included
@@ -313,8 +360,8 @@ class Synchronizer:
         items = list(walk(top, children, on_error))
         return {item.path: item for item in items if item.path not in kept}
 
-    def _remove_all(self) -> set[str]:
-        """Delete the planned entries. Return the paths of those that still exist."""
+    def _remove_all(self, items: dict[str, Item]) -> set[str]:
+        """Delete target entries. Return the paths of those that still exist."""
         removed: set[str] = set()
 
         def remove(item: Item, _progress: Progress) -> None:
@@ -326,21 +373,28 @@ class Synchronizer:
             removed.add(item.path)
 
         # A directory that is deleted with its contents is reported and counted as one entry.
-        tops = [item for item in self._removals.values() if parent(item.path) not in self._removals]
+        tops = [item for item in items.values() if parent(item.path) not in items]
         for item in tops:
             self._report("delete", item)
-        for item in self._removals.values():
+        for item in items.values():
             if not item.is_directory:
                 self._pool.submit(self._target.locate(item.path), 0, partial(remove, item))
         self._pool.drain()
         remaining: set[str] = set()
-        for item in reversed(self._removals.values()):
+        for item in reversed(items.values()):
             if item.is_directory and item.path not in remaining:
                 self._pool.run(self._target.locate(item.path), partial(remove, item))
             if item.path not in removed:
                 _add_with_ancestors(remaining, item.path)
-        self.totals.counts["deleted"] = sum(item.path in removed for item in tops)
+        self.totals.counts["deleted"] += sum(item.path in removed for item in tops)
         return remaining
+
+
+def _raise_lookup_error(tree: Tree, item: Item) -> NoReturn:
+    """Repeat the lookup of an entry that could not be examined, to raise its error."""
+    with hint(FileNotFoundError, "its directory lists it, so check the character set of the mount"):
+        tree.stat(item.path)
+    raise ChangedSinceListing
 
 
 def _add_with_ancestors(paths: set[str], path: str) -> None:

@@ -71,12 +71,13 @@ def get(sources: tuple[str, ...], default_modes: bool, jobs: int) -> None:
             write_to_stdout(servers, remotes, failures)
             return
         target_is_directory = destination.endswith("/") or Path(destination).is_dir()
-        if len(remotes) > 1 and not target_is_directory:
+        has_several = len(remotes) > 1 or len(set(patterns)) > 1
+        if has_several and not target_is_directory:
             raise UsageFailure(
                 f"{destination} is not a directory; multiple sources require a directory as the target"
             )
         check_unique_names(remote.name for remote in remotes)
-        if len(remotes) > 1:
+        if has_several:
             destination = _as_directory(destination)
         options = SyncOptions(keep_private=not default_modes)
         similar: dict[str, list[str]] = {}
@@ -289,6 +290,8 @@ def _summary(totals: SyncTotals, failures: Failures, dry_run: bool) -> str:
         f"{count_text(counts['copied'], 'file')} copied ({size_text(totals.bytes_copied)}), "
         f"{counts['deleted']} deleted, {counts['same']} unchanged"
     )
+    if counts["restricted"]:
+        text += f", {counts['restricted']} made private"
     if failures:
         text += "; some entries were skipped or failed"
     return f"Dry run, nothing was changed. The result would be: {text}." if dry_run else f"{text}."

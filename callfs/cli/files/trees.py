@@ -19,7 +19,7 @@ class Kind(Enum):
 
     FILE = "a file"
     DIRECTORY = "a directory"
-    SYMLINK = "a symlink"
+    FILE_SYMLINK = "a symlink to a file"
     DIRECTORY_SYMLINK = "a symlink to a directory"
     BROKEN_SYMLINK = "a symlink that cannot be resolved"
     SPECIAL = "a pipe, socket or device"
@@ -34,6 +34,7 @@ class Item:
     :param path: the path relative to the tree's root, without a leading slash. It is empty for the root.
     :param mtime: the modification time in microseconds since the Unix epoch.
     :param private: whether the entry's own mode keeps other users from reading it.
+    :param restrictable: whether :meth:`Tree.restrict` would change the entry's mode.
     :param inode: the inode number of a local entry.
     :param entry: the full metadata of a remote entry.
     """
@@ -43,6 +44,7 @@ class Item:
     size: int = 0
     mtime: int = 0
     private: bool = False
+    restrictable: bool = False
     inode: int = 0
     entry: Entry | None = None
 
@@ -141,6 +143,10 @@ class Tree(ABC):
         :return: the entry for each such name, or ``None`` if it cannot be identified.
         """
         return {}
+
+    def may_ignore_case(self, item: Item) -> bool:
+        """Return whether an entry may also be reachable under its name in another case."""
+        return False
 
     @abstractmethod
     def sha256(self, item: Item) -> bytes | None:

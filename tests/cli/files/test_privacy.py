@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from callfs.cli.files.transfer_pool import TransferPool
 from callfs.client import Client, PermissionDenied
 from tests.cli.files.conftest import Run, create
 from tests.support.daemon import Daemon
@@ -85,6 +86,7 @@ def test_disk_without_modes(run: Run, tree: Path, home: str, exfat: Path) -> Non
     run("put", "t", home)
     tree.parents[1].chmod(0o700)
     run("get", f"{home}/t", str(exfat))
+    assert "made private" not in run("sync", f":{home}/t", f"{exfat}/t").stdout
     public = Path(*exfat.parts[:4], "mnt")
     assert run("get", f"{home}/t", f"{public}/again", status=4).stderr.count("other users can read it") == 3
     assert (public / "again" / "key").read_text() == "key"
@@ -103,6 +105,67 @@ def test_cp(run: Run, files: Client, daemon: Daemon, tmp_path: Path, home: str, 
     run("cp", "-rf", f"{home}/t", f"{home}/t/diary/2026", f"{home}/t/diary/page", f"{server}{home}/copy")
     assert remote_private(files, f"{home}/copy") >= {"t/key", "t/diary", "2026", "page"}
     assert run("cat", f"{home}/copy/t/public", user="bob").stdout == "public"
+
+
+def test_cp_on_an_old_server(run: Run, files: Client, home: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The copy ends up private even if the server ignores the ancestors of the source."""
+    files.write(f"{home}/diary/page", b"secret")
+    files.change(f"{home}/diary", mode=0o700)
+    monkeypatch.setattr(Client, "copy", lambda self, source, path, **_: self.write(path, self.read(source)))
+    run("cp", f"{home}/diary/page", f"{home}/copy")
+    assert files.stat(f"{home}/copy").is_private
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "put f HOME/copy",
+        "put --default-modes f HOME/copy",
+        "get HOME/f copy",
+        "get --default-modes HOME/f copy",
+        "cp -f HOME/f HOME/copy",
+        "cp -f HOME/f other:HOME/copy",
+    ],
+)
+def test_file_that_becomes_private_while_queued(
+    run: Run, files: Client, daemon: Daemon, folder: Path, home: str, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    """The mode at the start of the transfer counts too, not only the one in the listing."""
+    (create(folder.parent, "config/callfs/") / "config/callfs/servers.json").write_text(
+        json.dumps({"other": {"url": daemon.origin, "key": daemon.keys["alice"]}})
+    )
+    create(folder, "f", "copy")
+    run("put", "f", "copy", home)
+    submit = TransferPool.submit
+
+    def restrict_and_submit(*arguments):
+        (folder / "f").chmod(0o600)
+        files.change(f"{home}/f", mode=0o600)
+        submit(*arguments)
+
+    monkeypatch.setattr(TransferPool, "submit", restrict_and_submit)
+    run(*command.replace("HOME", home).split())
+    private = local_private(folder) if command.startswith("get") else remote_private(files, home)
+    assert ("copy" in private) == ("--default-modes" not in command)
+
+
+def test_mode_changes_are_reported(run: Run, files: Client, folder: Path, tree: Path, home: str) -> None:
+    """Each existing entry that is made private is listed and counted. The target itself is always named."""
+    tree.chmod(0o700)
+    run("put", "t", home)
+    back = create(folder / "back", "diary/", "key")
+    (back / "diary").chmod(0o751)
+    (back / "key").write_text("outdated")
+    for option in ("--dry-run", "--verbose"):
+        *lines, summary = run("sync", option, f":{home}/t", "back").stdout.splitlines()
+        assert {line for line in lines if "chmod" in line} == {"chmod   ./", "chmod   diary/", "chmod   key"}
+        assert summary.endswith(", 3 made private.")
+    assert "chmod" not in run("sync", "-v", f":{home}/t", "back").stdout
+    back.chmod(0o755)
+    assert "made back private" in run("sync", f":{home}/t", "back").stderr
+    back.chmod(0o1777)
+    assert "chmod   ./" not in run("sync", "-n", f":{home}/t", "back").stdout
+    assert "chmod   ./" not in run("sync", "-n", "t", ":/").stdout
 
 
 @pytest.mark.usefixtures("tree")

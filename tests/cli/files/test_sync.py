@@ -175,11 +175,19 @@ def test_unresolvable_symlinks_do_not_block_deletion(run: Run, tree: Path, home:
     ran = run("sync", "--delete", "tree", f":{home}/t", status=1)
     assert [line.split(": ")[1] for line in ran.stderr.splitlines()] == ["tree/%41", "tree/a-b", "tree/a/up"]
     assert run("ls", f"{home}/t").stdout.splitlines() == ["%41", "Grüße 😀/", "a/", "a-b", "empty/"]
-    run("sync", "--delete", f":{home}/t", "back")
-    (tree.parent / "back" / "dangling").symlink_to("nowhere")
-    (tree.parent / "back" / "link").symlink_to(tree)
-    assert "2 deleted" in run("sync", "--delete", f":{home}/t", "back").stdout
-    assert (tree / "a" / "x").exists()
+
+
+def test_links_and_pipes_in_the_target_are_kept(run: Run, files: Client, folder: Path, home: str) -> None:
+    """Only the types of entries that count as files and directories in a source are deleted."""
+    files.write(f"{home}/f", b"f")
+    back, outside = create(folder / "back", "a", "d/stale"), create(folder / "outside", "f")
+    for name, destination in (("dangling", "nowhere"), ("link", outside), ("d/link", outside), ("to-a", "a")):
+        (back / name).symlink_to(destination)
+    (back / "to-file").symlink_to(outside / "f")
+    os.mkfifo(back / "pipe")
+    assert "4 deleted" in run("sync", "--delete", "--jobs=1", f":{home}", "back").stdout
+    assert sorted(os.listdir(back)) == ["d", "dangling", "f", "link", "pipe"]
+    assert (os.listdir(back / "d"), contents(outside)) == (["link"], {"f": "f"})
 
 
 @pytest.mark.parametrize("command", ["sync", "get"])
@@ -325,3 +333,96 @@ def test_unfinished_transfers_are_not_copied(run: Run, files: Client, folder: Pa
     files.write(f"{home}/.0123456789abcdef.callfs-part", b"")
     run("sync", f":{home}", "back")
     assert os.listdir(folder / "back") == ["mine.callfs-part"]
+
+
+@pytest.mark.parametrize("in_source", [False, True])
+def test_excluded_entries_survive_a_rename(
+    run: Run, files: Client, home: str, exfat: Path, in_source: bool
+) -> None:
+    """A pattern still protects an entry after the case of its directory has changed, also in later runs."""
+    files.write(f"{home}/Photos/{'raw/' * in_source}new", b"new")
+    create(exfat, "photos/raw/only-copy", "photos/stale")
+    arguments = ("sync", "--delete", "-v", "--exclude", "/photos/raw/", f":{home}", str(exfat))
+    preview, real = (run(*arguments, *options, status=None) for options in (("--dry-run",), ()))
+    assert (preview.returncode, preview.stdout.lower().splitlines()[:-1]) == (
+        real.returncode,
+        real.stdout.lower().splitlines()[:-1],
+    )
+    run(*arguments)
+    assert contents(exfat)["Photos/raw/only-copy"] == "photos/raw/only-copy"
+    assert "Photos/stale" not in contents(exfat)
+
+
+def test_patterns_respect_case_if_the_target_does(run: Run, files: Client, folder: Path, home: str) -> None:
+    """On a server or a case-sensitive disk, a pattern does not protect a name in another case."""
+    create(folder / "t", "f", "A.TMP")
+    files.write(f"{home}/f", b"f")
+    assert "1 deleted" in run("sync", "--delete", "--exclude=*.tmp", f":{home}", "t").stdout
+    files.write(f"{home}/A.TMP", b"")
+    assert "1 deleted" in run("sync", "--delete", "--exclude=*.tmp", "t", f":{home}").stdout
+
+
+def test_only_the_target_is_excluded(run: Run, files: Client, home: str, exfat: Path) -> None:
+    """A source entry that would replace an excluded entry is reported."""
+    for name in ("A.TMP", "build"):
+        files.write(f"{home}/{name}", b"new")
+    before = contents(create(exfat, "a.tmp", "build/f"))
+    ran = run("sync", "--delete", "--exclude=*.tmp", "--exclude=build/", f":{home}", str(exfat), status=None)
+    assert (ran.returncode != 0, ran.stderr.count("matches --exclude"), contents(exfat)) == (True, 2, before)
+
+
+def test_failed_replacement_prevents_deletion(run: Run, files: Client, folder: Path, home: str) -> None:
+    """A file that moved into a directory that replaces a file is not deleted until its copy has succeeded."""
+    for name in ("x", "report"):
+        files.write(f"{home}/{name}", b"old")
+    create(folder / "t", "x/re\\port")
+    ran = run("sync", "--delete", "t", f":{home}", status=1)
+    assert (files.read(f"{home}/report"), "nothing else was deleted" in ran.stderr) == (b"old", True)
+
+
+def test_failed_rename_is_rolled_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the second step of a rename fails, the entry gets its old name back."""
+    real, local = os.rename, LocalTree(str(create(tmp_path, "photos/f")))
+
+    def failing(old, new, **keywords):
+        if new == "Photos":
+            raise OSError(errno.EIO, "Input/output error")
+        real(old, new, **keywords)
+
+    monkeypatch.setattr(os, "rename", failing)
+    with pytest.raises(OSError, match="Input/output error"):
+        local.rename(local.stat("photos"), "Photos")
+    assert os.listdir(tmp_path) == ["photos"]
+
+
+def test_interrupted_rename_is_not_deleted(run: Run, files: Client, folder: Path, home: str) -> None:
+    """An entry that a killed command left under its temporary name is reported and kept."""
+    files.write(f"{home}/f", b"f")
+    stranded = ".0123456789abcdef.callfs-rename/only-copy"
+    back = create(folder / "back", stranded, "stale")
+    ran = run("sync", "--delete", f":{home}", "back", status=None)
+    assert ((back / stranded).exists(), (back / "stale").exists()) == (True, False)
+    assert (ran.returncode, "interrupted rename" in ran.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_listed_name_that_is_not_found(
+    run: Run, files: Client, folder: Path, home: str, monkeypatch: pytest.MonkeyPatch, is_listed: bool
+) -> None:
+    """A name that cannot be looked up is an error on either side, unless it has just been deleted."""
+    files.write(f"{home}/odd", b"odd")
+    real, local = os.stat, create(folder / "t", "odd", "z")
+
+    def failing(path, **keywords):
+        if path == "odd":
+            if not is_listed:
+                (local / "odd").unlink()
+            raise FileNotFoundError(errno.ENOENT, "No such file or directory")
+        return real(path, **keywords)
+
+    monkeypatch.setattr(os, "stat", failing)
+    run("sync", "--delete", "t", f":{home}", status=3 if is_listed else 0)
+    assert [entry.name for entry in files.list(home)] == ["odd"] * is_listed + ["z"]
+    if is_listed:
+        files.remove(f"{home}/odd")
+        assert "cannot delete t/odd" in run("sync", "--delete", f":{home}", "t", status=3).stderr

@@ -21,6 +21,7 @@ MISTAKES = [
     ("put '' HOME", 2, "path is empty"),
     ("put trip https://files.example/", 2, "is a URL"),
     ("get HOME/f work:/f", 2, "is the local TARGET"),
+    ("get HOME/f* HOME/missing* trip/1", 1, "multiple sources require a directory"),
     ("cp HOME/f", 2, "TARGET is missing"),
     ("cp trip/1 HOME", 3, "use 'callfs put'"),
     ("cp HOME/f HOME/d/f", 5, "use --force"),
