@@ -17,7 +17,7 @@ class Mutant:
     :param file: the path of the file, relative to the repository.
     :param old: a fragment that occurs exactly once in the file.
     :param new: the replacement of that fragment.
-    :param test: the node ID of a test that fails with the replacement.
+    :param test: the node ID, without parameters, of a test that fails with the replacement.
     :param redundant: the reason why the replacement changes no result, so that no test can detect it.
     """
 

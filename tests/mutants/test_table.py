@@ -38,7 +38,7 @@ def test_each_mutant_applies():
 
 def test_each_named_test_exists():
     for node_id in {mutant.test for mutant in MUTANTS if mutant.test}:
-        file, *names = node_id.partition("[")[0].split("::")
+        file, *names = node_id.split("::")
         found = import_module(file.removesuffix(".py").replace("/", "."))
         for name in names:
             found = getattr(found, name, None)

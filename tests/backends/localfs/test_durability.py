@@ -9,7 +9,7 @@ from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.root import DataDirectory
-from callfs.backends.localfs.system_calls import FileSystemSync
+from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.runtime.durable_files import replace_durably
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, new_id, put
@@ -158,5 +158,10 @@ class PartialUploadTests(TestCase):
         assert before == [("fsync", f"{result}.new"), ("rename", result), ("fsync", "uploads/results")]
 
 
-def test_failed_syncfs_is_reported():
-    assert not FileSystemSync().sync(-1)
+def test_failed_syncfs_is_reported(tmp_path):
+    flusher = SyncfsFlusher(str(tmp_path))
+    descriptor = os.open(tmp_path, os.O_PATH)  # syncfs fails with EBADF on such a descriptor
+    try:
+        assert not flusher.sync(descriptor)
+    finally:
+        os.close(descriptor)
