@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import runpy
 import shlex
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,12 +18,53 @@ import callfs
 from callfs.cli import main
 from callfs.web.openapi.document import ALL_OPERATIONS
 from callfs.web.openapi.schemas import ERRORS
+from tests.support import manual
 from tests.support.published_names import commands
 
 ROOT = Path(callfs.__file__).resolve().parents[1]
 PAGES = [ROOT / "README.rst", ROOT / "CONTRIBUTING.rst", *sorted((ROOT / "docs").glob("*.rst"))]
 COMMANDS = commands(main)
 COMMAND_LINE = re.compile(r"(?:^ {4,}|-- |\| |\$\()(?:/opt/callfs/bin/)?callfs ([a-z][^\n|#&>;)]*)", re.MULTILINE)
+
+NOT_RUN = {
+    ("install", "e4aec4e8"): "apt-get install: needs the built package, which make test-deb installs",
+    ("README", "5382c8e6"): "make check: runs this test suite",
+    ("performance", "0ba20b9f"): "make bench: installs packages and runs benchmarks for 20 minutes",
+    ("install", "109e431b"): "callfs.socket: socket activation needs a running systemd",
+    ("install", "d1abf5a3"): "journalctl: needs a running journald",
+    ("s3", "cc151006"): "mc alias: needs MinIO and its client, which Debian does not package",
+    ("webdav", "9d8b3662"): "davfs: needs davfs2, which the tests do not install",
+}
+"""The blocks that no test runs, by page and checksum, with the reason. If you change one, try it manually."""
+
+
+def blocks_that_tests_run():
+    """Return the blocks that some test asks for with a call of ``block`` or ``blocks``."""
+    found = set()
+    for path in (ROOT / "tests").rglob("test_*.py"):
+        source = path.read_text()
+        if "from tests.support.manual import" not in source:
+            continue
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.Call) and getattr(node.func, "id", None) in ("block", "blocks"):
+                arguments = [ast.literal_eval(each) for each in node.args]
+                options = {each.arg: ast.literal_eval(each.value) for each in node.keywords}
+                getattr(manual, node.func.id)(*arguments, **options)  # fails if the block is gone or ambiguous
+                found.update(manual.select(*arguments, **options))
+    return found
+
+
+def test_every_block_is_run():
+    """Add a new block to its page's test in ``tests/manual``. Mark output as ``.. code-block:: text``."""
+    run = blocks_that_tests_run()
+    others = {
+        (page, f"{zlib.crc32(each.text.encode()):08x}"): f"line {each.line}: {each.text}"
+        for page in manual.PAGES
+        for each in manual.select(page)
+        if each not in run
+    }
+    assert not {key: text for key, text in others.items() if key not in NOT_RUN}
+    assert not NOT_RUN.keys() - others.keys(), "remove these entries from NOT_RUN"
 
 
 def lines(page: Path) -> Iterator[tuple[str, list[str]]]:

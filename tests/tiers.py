@@ -95,11 +95,15 @@ FULL_ONLY = (
     "client/test_interruptions.py::test_pipe[tls-",
     "client/test_large_uploads.py::test_other_content_of_the_same_time[tls-",
     "cluster/test_node.py::InMemoryTests",
+    "manual/test_clusters.py",
+    "manual/test_one_node.py::test_troubleshooting",
+    "manual/test_stores.py::test_aws",
+    "manual/test_stores.py::test_migration_to_postgres",
     "metadata/postgres/test_store.py::*::test_a_file_far_below",
     "metadata/raft/test_cluster_in_memory.py",
     "metadata/redis/test_trees.py::TreeTests::test_a_deep_tree_is_checked_in_little_memory",
 )
-"""Variants of tests whose other variants are in the standard tier, and tests that mean nothing at a small scale."""
+"""Variants of tests whose other variants are in the standard tier, and tests that are slow by nature."""
 
 SAMPLED = {
     "acceptance/test_cluster_sharing.py::*[postgres": 2,

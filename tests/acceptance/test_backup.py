@@ -1,4 +1,4 @@
-"""Backup and restore: with the guide's commands, on every metadata store, and killed in the middle."""
+"""Backup and restore: on every metadata store, and killed in the middle."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ import pytest
 from callfs.backends.localfs.labels import Label, read_label
 from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon, callfs
-from tests.support.forking import child_environment, run
+from tests.support.forking import run
 from tests.support.ports import free_port
 from tests.support.postgres import running
 from tests.support.redis import RedisServer
@@ -29,14 +29,6 @@ from tests.tiers import sized
 
 MANY = sized(1_100, 10_000)  # more than one page of a restore
 OTHER_USER = 54321
-GUIDE = Path(__file__).parents[2] / "docs" / "backup.rst"
-AS_HERE = f"""
-systemctl() {{ :; }}
-runuser() {{ shift 3; "$@"; }}
-install() {{ mkdir -p "${{@: -1}}"; }}
-callfs() {{ {sys.executable} -m callfs "$@"; }}
-"""
-"""What a test has no part of: the service and its user."""
 KILLED_PARTWAY = """
 import itertools, os, runpy, signal, sys
 directory, links = sys.argv.pop(1), itertools.count()
@@ -51,51 +43,6 @@ runpy.run_module("callfs", run_name="__main__")
 def command(daemon: Daemon, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run a command of ``callfs`` with a node's configuration."""
     return callfs(*arguments, "-c", str(daemon.config_path), folder=daemon.folder, timeout_seconds=120)
-
-
-def guide(heading: str) -> list[str]:
-    """The blocks of commands in a section of the guide."""
-    section = re.split(rf"^{heading}\n=+\n", GUIDE.read_text(), flags=re.MULTILINE)[1]
-    return re.findall(r"::\n\n((?: {4}.*\n|\n)+)", section)
-
-
-def test_the_guide(start_daemon: StartDaemon, tmp_path: Path) -> None:
-    """Two backups of a running node, then a restore: files that were changed or deleted since are back, whole."""
-    back_up, verify, restore = guide("Backup and restore")[:3]
-    backups = tmp_path / "backups"
-    backups.mkdir()
-    daemon = start_daemon()
-
-    def run_script(script: str) -> None:
-        placed = re.sub(r"^ {4}", "", script, flags=re.MULTILINE)
-        placed = placed.replace("/etc/callfs/config.yaml", str(daemon.config_path))
-        for here in (daemon.database, daemon.root):
-            placed = placed.replace(f"/var/lib/callfs/{here.name}", str(here))
-        placed = re.sub(r"/var/lib/callfs\b", str(daemon.root), placed)
-        placed = re.sub(r"(?<=\s)/backup\b", str(backups), placed)
-        done = subprocess.run(["bash", "-ec", AS_HERE + placed], env=child_environment(), check=False)
-        assert done.returncode == 0
-
-    alice = daemon.client()
-    contents = {f"/d/{number}": b"%d" % number for number in range(20)}
-    for path, content in contents.items():
-        alice.stored(path, content)
-        if path == "/d/10":
-            run_script(back_up)
-    run_script(back_up)
-    assert len(list(backups.iterdir())) == 2
-    alice.delete("/d/3")
-    alice.put("/d/4", b"changed")
-    alice.stored("/later")
-    daemon.kill()
-    daemon.database.unlink()
-    shutil.rmtree(daemon.root)
-    run_script(verify)
-    run_script(restore)
-    assert list(daemon.database.parent.glob("*-wal.*")), "the last changes of a database that was only moved"
-    daemon.start()
-    assert {path: daemon.client().content(path) for path in contents} == contents
-    assert not daemon.client().exists("/later")
 
 
 class Place:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import random
-import re
 import shutil
 import subprocess
-import textwrap
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,9 +17,9 @@ from tusclient.exceptions import TusCommunicationError
 from tests.acceptance.test_page import QUIET, WAIT_MS
 from tests.support.daemon import Daemon
 from tests.support.http import Client
+from tests.support.manual import block
 from tests.support.tcpswitch import TcpSwitch
 
-GUIDE = Path(__file__).parents[2] / "docs" / "uploads.rst"
 CONTENT = random.Random("clients").randbytes(30_000_000)
 TUS_JS_CLIENT = "tus-js-client@4.3.1"
 
@@ -42,14 +40,6 @@ def line(daemon: Daemon) -> Iterator[TcpSwitch]:
     switch.down()
 
 
-def example(title: str) -> str:
-    """The code below a heading of the guide."""
-    pattern = rf"^{title}\n-+\n[\s\S]*?:: \w+\n\n((?: {{4}}.*\n|\n)+)"
-    found = re.search(pattern, GUIDE.read_text(), re.MULTILINE)
-    assert found
-    return textwrap.dedent(found[1])
-
-
 def interrupted(line: TcpSwitch) -> None:
     """The line is down for a moment."""
     line.down()
@@ -62,7 +52,7 @@ class TestPython:
     def test_example(self, daemon: Daemon, alice: Client, film: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """The guide's lines store a file."""
         monkeypatch.chdir(film.parent)
-        exec(example("With Python"), {"base": daemon.origin, "key": daemon.keys["alice"]})
+        exec(block("uploads", language="python"), {"base": daemon.origin, "key": daemon.keys["alice"]})
         assert alice.content("/films/from-python.mp4") == CONTENT
 
     def test_interrupted(self, daemon: Daemon, alice: Client, line: TcpSwitch, home: str, film: Path) -> None:
@@ -127,7 +117,8 @@ class TestJavaScript:
     def test_example(self, page: Page, alice: Client, film: Path) -> None:
         """The guide's lines store a file."""
         page.set_input_files("input", film)
-        page.evaluate(f'{{ const file = document.querySelector("input").files[0];\n{example("With JavaScript")} }}')
+        example = block("uploads", language="javascript")
+        page.evaluate(f'{{ const file = document.querySelector("input").files[0];\n{example} }}')
         page.wait_for_function("said.length")
         assert page.evaluate("said") == ["stored"]
         assert alice.content("/films/from-javascript.mp4") == CONTENT

@@ -6,10 +6,10 @@ import base64
 import hashlib
 import json
 import re
-import shlex
 import shutil
 import subprocess
 import unicodedata
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 from xml.etree import ElementTree
@@ -17,17 +17,13 @@ from xml.etree import ElementTree
 import pytest
 
 from tests.acceptance.conftest import StartDaemon
-from tests.acceptance.test_proxies import nginx_with, running
 from tests.support.alongside import Alongside, again_and_again
 from tests.support.daemon import Daemon
-from tests.support.forking import child_environment
+from tests.support.forking import child_environment, die_with_parent
 from tests.support.http import Answer, Client, quoted
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
-GUIDE = Path(__file__).parents[2] / "docs" / "webdav.rst"
-GENERATED_KEY = "3f9c1a7e" * 8
-"""A key that is also valid base64, which rclone takes for an obscured password unless it is told otherwise."""
 LOCK = (
     b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype>'
     b"<owner>me &amp; you</owner></lockinfo>"
@@ -76,14 +72,31 @@ def test_litmus(daemon: Daemon, tmp_path: Path) -> None:
     assert litmus(f"{daemon.origin}/dav/", daemon, tmp_path) == ["16", "13", "30", "41", "4"]
 
 
+@contextmanager
+def nginx(server, folder):
+    """Run nginx with one ``server`` block."""
+    found = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
+    assert found, "nginx is missing: apt-get install nginx-light"
+    paths = "".join(f"{name}_temp_path {name};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (folder / "nginx.conf").write_text(
+        "daemon off; master_process off; pid pid; error_log log; events { }"
+        f"http {{ access_log off; client_max_body_size 0; {paths} {server} }}"
+    )
+    with subprocess.Popen(
+        [found, "-p", folder, "-e", "log", "-c", "nginx.conf"], preexec_fn=die_with_parent
+    ) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
 def test_behind_a_proxy(start_daemon: StartDaemon, tmp_path: Path) -> None:
     """A prefix that a proxy takes away is in all URLs that clients get, and understood in those that they send."""
-    port, folder = free_port(), tmp_path / "proxy"
-    folder.mkdir()
+    port = free_port()
     daemon = start_daemon({"server": {"external_url": f"http://127.0.0.1:{port}/store"}})
     to = f"proxy_pass http://{daemon.host}:{daemon.port}/; proxy_set_header Host $http_host;"
-    command = nginx_with(f"server {{ listen 443; location /store/ {{ {to} }} }}", folder, port)
-    with running(command, folder):
+    with nginx(f"server {{ listen 127.0.0.1:{port}; location /store/ {{ {to} }} }}", tmp_path):
         client = Client(("127.0.0.1", port), daemon.keys["alice"])
         eventually(lambda: answers(client), what="an answer of the proxy")
         assert litmus(f"http://127.0.0.1:{port}/store/dav/", daemon, tmp_path, "basic copymove") == ["16", "13"]
@@ -147,42 +160,6 @@ def test_saved_document(daemon: Daemon, alice: Client, bob: Client, nobody: Clie
     assert asked(daemon.client(), "DELETE", f"{home}/~WRL1.tmp").status == 204
     assert (alice.names(home), bob.get(path).status) == (["doc"], 403)
     assert nobody.request("GET", urlsplit(link).path).body == content
-
-
-def test_rclone(start_daemon: StartDaemon, tmp_path: Path) -> None:
-    """The guide's commands synchronize a tree with its times, detect changes by checksum, and get it back."""
-    daemon = start_daemon({"auth": {"api_key_users": {"alice": GENERATED_KEY}}})
-    alice, here, back = Client((daemon.host, daemon.port), GENERATED_KEY), tmp_path / "photos", tmp_path / "back"
-    for number in range(12):
-        file = here / f"d{number % 4}" / f"f {number} & é.txt"
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_bytes(bytes([number]) * number)
-
-    def rclone(line: str) -> str:
-        ran = subprocess.run(
-            [program("rclone"), "-v", *shlex.split(line)[1:]],
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-            cwd=tmp_path,
-            env=child_environment() | {"RCLONE_CONFIG": str(tmp_path / "rclone.conf")},
-        )
-        assert ran.returncode == 0, ran.stderr
-        return ran.stderr
-
-    guide = GUIDE.read_text().replace("\\\n", "").replace("https://files.example.org:8443", daemon.origin)
-    configure, synchronize, _mount = re.findall(r"^    rclone .*", guide, re.MULTILINE)
-    rclone(configure.replace("KEY", GENERATED_KEY))
-    assert rclone(synchronize).count("Copied (new)") == 12
-    assert "Copied" not in rclone(synchronize)
-    assert "Copied" not in rclone(f"{synchronize} --checksum")
-    (here / "d3/f 11 & é.txt").write_bytes(b"same length")
-    assert rclone(f"{synchronize} --checksum").count("Copied (replaced existing)") == 1
-    assert alice.content("/photos/d3/f 11 & é.txt") == b"same length"
-    rclone("rclone sync files:photos back")
-    files = {path.relative_to(here): path.read_bytes() for path in here.rglob("*") if path.is_file()}
-    assert {path.relative_to(back): path.read_bytes() for path in back.rglob("*") if path.is_file()} == files
 
 
 def test_listing(alice: Client, home: str) -> None:

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
-import textwrap
 from pathlib import Path
 
 import pytest
 
 from tests.support.daemon import Daemon
-
-PAGE = Path(__file__).parents[2] / "docs" / "python.rst"
+from tests.support.manual import blocks
 
 
 @pytest.mark.parametrize("transport", ["http"], indirect=True)
@@ -21,11 +18,9 @@ def test_examples(daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("BASE", daemon.origin)
     monkeypatch.setenv("KEY", daemon.keys["alice"])
-    blocks = re.findall(r"\.\. code-block:: python\n\n((?:    .*\n|\n)+)", PAGE.read_text())
-    assert len(blocks) > 5
     names: dict[str, object] = {}
-    for block in blocks:
-        exec(textwrap.dedent(block), names)
+    for each in blocks("python"):
+        exec(each, names)
 
 
 def test_no_server_is_imported() -> None:

@@ -3,28 +3,25 @@
 from __future__ import annotations
 
 import re
-import textwrap
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import yaml
 
 from callfs.config.schema import Config
 from tests.config.support import Folder
+from tests.support.manual import PAGES, select
 
-DOCS = Path(__file__).parents[2] / "docs"
 SECTIONS = {key.partition(".")[0] for key, _ in Config().items()}
 FILES = re.compile(r"(?<=[ :])/(?:etc|run)/[\w./-]+")
 
 
 def examples() -> Iterator[tuple[str, str]]:
     """Each block that has sections of the configuration, with its page."""
-    for page in sorted(DOCS.glob("*.rst")):
-        for block in re.findall(r"::\n\n((?: {4}.*\n|\n)+)", page.read_text()):
-            text = textwrap.dedent(block)
-            if set(re.findall(r"^(\w+):$", text, re.MULTILINE)) & SECTIONS:
-                yield page.stem, text
+    for page in PAGES:
+        for each in select(page):
+            if set(re.findall(r"^(\w+):$", each.text, re.MULTILINE)) & SECTIONS:
+                yield page, each.text
 
 
 @pytest.mark.parametrize(("page", "text"), list(examples()))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import subprocess
 import sys
@@ -17,8 +16,6 @@ from callfs.client.resumed_uploads import encode_metadata
 from tests.cli.files.conftest import Run
 from tests.support.daemon import Daemon, callfs
 from tests.support.forking import child_environment
-
-PAGE = Path(__file__).parents[3] / "docs" / "commands.rst"
 
 
 def a_tree(folder: Path) -> None:
@@ -302,28 +299,6 @@ def test_files_of_editors(daemon: Daemon, tmp_path: Path) -> None:
     assert callfs("ls", environment=environment).returncode == 0
     store.write_text("{")
     assert "remove it and log in again" in callfs("ls", environment=environment).stderr
-
-
-def test_examples(daemon: Daemon, tmp_path: Path) -> None:
-    """All commands of the documentation, in their order."""
-    script = "\n".join(re.findall(r"\.\. code-block:: sh\n\n((?:    .*\n|\n)+)", PAGE.read_text()))
-    program = tmp_path / "bin" / "callfs"
-    program.parent.mkdir()
-    program.write_text(f'#!/bin/sh\nexec {sys.executable} -m callfs "$@"\n')
-    program.chmod(0o755)
-    environment = child_environment(
-        {
-            "BASE": daemon.origin,
-            "KEY": daemon.keys["alice"],
-            "XDG_CONFIG_HOME": str(tmp_path),
-            "PATH": f"{program.parent}:{os.environ['PATH']}",
-        }
-    )
-    ran = subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", script], env=environment, cwd=tmp_path, capture_output=True, text=True
-    )
-    assert ran.returncode == 0, ran.stderr
-    assert (tmp_path / "here" / "spring" / "1.jpg").read_text() == "one\n"
 
 
 @pytest.mark.parametrize("command", list(COMMANDS))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Sequence
-from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -24,8 +23,7 @@ from tests.cluster.test_changed_addresses import all_know
 from tests.cluster.test_node import ClusterCase
 from tests.cluster.transport.certificates import Authority
 from tests.cluster.transport.test_transport import Peer, PeerCase, error_of
-
-GUIDE = Path(__file__).parents[3] / "docs/raft.rst"
+from tests.support.manual import block
 
 
 @pytest.fixture(scope="module")
@@ -149,8 +147,7 @@ class BoundTests(PeerCase):
     async def test_the_commands_of_the_guide_make_certificates_that_open(self) -> None:
         """As they are written there."""
         folder = temporary_folder(self)
-        guide = GUIDE.read_text()
-        commands, _, _ = guide[guide.index("    openssl req -x509") :].partition("\n\n")
+        commands = block("raft", "openssl req")
         await deferToThread(
             subprocess.run, ["sh", "-e", "-c", commands], cwd=folder, check=True, capture_output=True
         )

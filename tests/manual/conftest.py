@@ -1,0 +1,38 @@
+"""Disposable machines for the manual's commands."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tests.support.machine import Machine
+from tests.support.namespaces import Namespace
+
+
+@pytest.fixture
+def new_machine(tmp_path_factory):
+    """Return a function that creates a machine. Machines that are given an address can reach each other."""
+    with ExitStack() as stack:
+        router = stack.enter_context(closing(Namespace()))
+
+        def create(address=None):
+            machine = stack.enter_context(closing(Machine(tmp_path_factory.mktemp("machine"))))
+            if address:
+                machine.connect(router, address)
+            return machine
+
+        yield create
+
+
+@pytest.fixture
+def machine(new_machine):
+    """A machine with the package installed and the service stopped."""
+    return new_machine().install()
+
+
+@pytest.fixture
+def node(machine):
+    """A machine with the service running."""
+    machine.run("systemctl start callfs")
+    return machine

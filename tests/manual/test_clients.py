@@ -1,0 +1,82 @@
+"""The pages for users of a node."""
+
+from __future__ import annotations
+
+import re
+
+from tests.support.manual import block, blocks, fill
+
+GENERATED_KEY = "3f9c1a7e" * 8
+"""A key that is also valid base64, which rclone takes for an obscured password unless it is told otherwise."""
+
+
+def error_codes(output):
+    return re.findall(r'\{"code":"([A-Z_]+)"', output)
+
+
+def test_readme(new_machine):
+    """The quick start works in a checkout whose dependencies are installed."""
+    machine = new_machine()
+    machine.run('cp "$SOURCE"/{Makefile,README.rst,setup.cfg} . && ln -s "$VENV" .venv && unset VENV')
+    machine.run("touch .venv/.run-installed")
+    machine.run(f"{{ {block('README', 'make run')} }} > printed 2>&1 &")
+    machine.wait_ready()
+    machine.wait_for("grep Bearer printed")
+    machine.run("KEY=" + re.search(r"Bearer ([\w-]+)", machine.output)[1])
+    output = machine.run(block("README", "alias call"))
+    assert machine.read("README.rst") in output
+    assert '"token"' in output
+    assert not error_codes(output)
+
+
+def test_rest_api(node):
+    """Only the requests fail that the page says will fail."""
+    node.run(fill(block("api", "KEY=..."), key=node.key))
+    output = "".join(node.run(each) for each in blocks("api", "$BASE/", ""))
+    assert error_codes(output) == [
+        "PRECONDITION_FAILED",
+        "BAD_REQUEST",  # no bucket
+        "BAD_REQUEST",  # no second node
+        "LINK_USED",
+        "DIRECTORY_NOT_EMPTY",
+    ]
+    session = block("api", language="console")
+    assert node.run(session).strip() == session.splitlines()[1]
+    assert '"openapi"' in node.run(block("routes"))
+
+
+def test_uploads(node):
+    for each in blocks("uploads", language=""):
+        node.run(each)
+        assert not error_codes(node.output)
+    assert node.client().content("/films/film.mp4") == node.path("film.mp4").read_bytes()
+
+
+def test_command_line(node):
+    assert "--verify" in node.run(block("cli"))
+    for each in blocks("commands"):
+        node.run(each)
+    assert node.read("here/spring/1.jpg") == "one\n"
+
+
+def test_rclone(machine):
+    """rclone synchronizes a tree with its times, detects changes by checksum, and mounts it."""
+    machine.trust_new_certificate("/etc/callfs/server", "files.example.org")
+    machine.configure(block("tls", "external_url: https://files.example.org:8443"))
+    machine.configure({"auth": {"api_key_users": {"alice": GENERATED_KEY}}})
+    machine.run(block("tls", "chown root:callfs"))
+    for number in range(12):
+        machine.write(f"photos/d{number % 4}/f {number} & é.txt", "x" * number)
+    commands, _, mount = fill(block("webdav", "rclone"), key=GENERATED_KEY).strip().rpartition("\n")
+
+    def transfers(script):
+        machine.run(f"export RCLONE_VERBOSE=1\n{script}")
+        return machine.output.count("Copied (")
+
+    assert transfers(commands) == 12
+    assert transfers("rclone sync photos files:photos; rclone sync --checksum photos files:photos") == 0
+    machine.write("photos/d3/f 11 & é.txt", "same length")
+    assert transfers("rclone sync --checksum photos files:photos") == 1
+    machine.run(f"mkdir -p /mnt/files\n{mount} &")
+    machine.wait_for("test -d /mnt/files/photos")
+    machine.run("diff -r photos /mnt/files/photos; umount /mnt/files")

@@ -1,0 +1,162 @@
+"""The pages for the operator of one node."""
+
+from __future__ import annotations
+
+import re
+
+import yaml
+
+from tests.support.archives import unpack
+from tests.support.manual import ROOT, block, blocks, fill
+
+RELEASED = ROOT / "tests" / "data" / "format-1"
+
+
+def blob_id(machine, path):
+    return machine.run(f"callfs where {path}").splitlines()[-1].split()[0]
+
+
+def test_installation_from_source(new_machine):
+    machine = new_machine()
+    machine.run('cd "$SOURCE"')
+    machine.run(block("install", "python3 -m venv"))
+    machine.run(block("install", "enable --now callfs\n"))
+    machine.run("cd; echo content > report.pdf")
+    add_user, _, first_steps = block("install", "callfs user add").partition("\n")
+    machine.use_key(machine.run(add_user).strip())
+    output = machine.run(first_steps)
+    assert '"name":"report.pdf"' in output
+    assert "FINDING" not in output
+    inspect = fill(block("install", "callfs completion"), blob=blob_id(machine, "/docs/report.pdf"))
+    assert machine.run(inspect).count("/docs/report.pdf") == 2
+    assert "owned by alice" in machine.run(block("install", language="console"))
+    machine.run("systemctl stop callfs")
+    machine.run(f"{{ {block('install', 'callfs server')} }} &")
+    machine.wait_ready()
+    assert machine.client().content("/docs/report.pdf") == b"content\n"
+
+
+def test_drop_in_files(machine):
+    """systemd accepts them. Only a real service manager could apply them."""
+    for number, text in enumerate(blocks("install", "[Service]")):
+        machine.write(f"/etc/systemd/system/callfs.service.d/{number}.conf", text)
+    machine.run("systemd-analyze verify --man=no --recursive-errors=no callfs.service")
+    assert "callfs" not in machine.output
+
+
+def test_users(node):
+    assert "alice" not in node.run(block("users", "callfs user add")).partition("USER")[2]
+    bob = node.client(node.run("callfs user add bob").strip())
+    node.use_key(node.run("callfs user add alice").strip())
+    node.run(block("users", "0700"))
+    node.client().stored("/alice/private")
+    assert bob.get("/alice/private").status == 404
+
+
+def test_self_signed_certificate(machine):
+    output = machine.run("callfs tls self-signed --directory /etc/callfs")
+    machine.configure(output[output.index("server:") :])
+    machine.run("cp /etc/callfs/server.crt /etc/callfs/ca.crt")
+    machine.configure(block("tls", "internal_proxy_ca_file"))
+    machine.run("systemctl start callfs")
+    assert '"ok"' in machine.run(block("tls", "--cacert"))
+    machine.run("rm /etc/callfs/server.*; callfs tls self-signed --directory /etc/callfs")
+    machine.run(block("tls", "systemctl reload"))
+    machine.wait_for(block("tls", "--cacert"))
+
+
+def test_configuration_and_monitoring(machine):
+    for name in ("alice", "internal", "links"):
+        machine.write(f"/etc/callfs/secrets/{name}", f"a-secret-of-its-own-for-{name}-0123456789\n")
+    machine.configure(block("configuration", "api_key_users"))
+    machine.configure(block("api", "cors_origins"))
+    session = block("configuration", language="console")
+    assert machine.attempt(session)
+    assert machine.output == session.partition("\n")[2]
+    assert '"auto"  # default' in machine.run(block("operations", language="console"))
+    machine.configure(block("operations", "workers: 1"))
+    machine.run("systemctl start callfs")
+    assert machine.client(machine.read("/etc/callfs/secrets/alice").strip()).names("/") == []
+    preflight = {"Origin": "https://app.example.org", "Access-Control-Request-Method": "PUT"}
+    assert machine.client().request("OPTIONS", "/v1/files/a", None, preflight)["Access-Control-Allow-Origin"]
+    machine.configure({"auth": {"api_key_users": {"bob": "b" * 40}}})
+    machine.run(block("configuration", "systemctl reload"))
+    machine.wait_for(f"KEY={'b' * 40} call $BASE/v1/whoami")
+
+    assert re.findall(r'\{"status":"(\w+)"', machine.run(block("monitoring", language="console"))) == [
+        "ok",
+        "ready",
+    ]
+    assert "callfs_ready" in machine.run(block("metrics"))
+    machine.configure(block("monitoring", "listen_addr"))
+    machine.run("systemctl restart callfs")
+    prometheus = yaml.safe_load(block("monitoring", "scrape_configs"))
+    assert (ROOT / "etc/prometheus" / prometheus["rule_files"][0]).exists()
+    (target,) = prometheus["scrape_configs"][0]["static_configs"][0]["targets"]
+    assert "callfs_ready" in machine.run(f"curl -fsS http://{target}/metrics")
+
+
+def test_troubleshooting(node):
+    node.client().stored("/file")
+    assert "FINDING" not in node.run(block("troubleshooting", "callfs doctor"))
+    assert "/file" in node.run(fill(block("troubleshooting", "metadata find"), blob=blob_id(node, "/file")))
+    node.run("systemctl stop callfs")
+    for each in blocks("troubleshooting", "callfs fsck"):
+        assert "Clean" in node.run(each)
+
+
+def test_backup(node):
+    """A restore brings back the files that were changed or deleted, and so do the labels of the blobs."""
+    node.run("install -d -o callfs /backup")
+    node.write("/etc/cron.daily/callfs-backup", block("backup", "#!/bin/sh"))
+    node.run("chmod +x /etc/cron.daily/callfs-backup")
+    client = node.client()
+    contents = {f"/d/{number}": b"%d" % number for number in range(4)}
+    for path, content in contents.items():
+        client.stored(path, content)
+        if path in ("/d/1", "/d/3"):
+            node.run("/etc/cron.daily/callfs-backup")
+    client.delete("/d/1")
+    client.put("/d/2", b"changed")
+    client.stored("/later")
+    assert node.run(block("backup", "--verify")).count("is intact") == 2
+
+    def files():
+        return {path: node.client().content(path) for path in contents}
+
+    node.run("kill -KILL $(cat /run/callfs.pid); cd /var/lib/callfs; rm -r callfs.sqlite3 */; chown root: .")
+    node.run(block("backup", "callfs restore"))
+    assert list(node.path("/var/lib/callfs").glob("*-wal.*")), "the log of the lost database was not set aside"
+    assert files() == contents
+    assert not node.client().exists("/later")
+    node.run("systemctl stop callfs; rm /var/lib/callfs/callfs.sqlite3*")
+    node.run(block("backup", "--rebuild-metadata"))
+    node.run("systemctl start callfs")
+    assert files() == contents
+
+
+def test_upgrade_and_rollback(machine):
+    """The files of a released version survive the upgrade, and the rollback restores the earlier metadata."""
+    unpack(RELEASED / "sqlite.tar.xz", machine.path("/var/lib/callfs"))
+    machine.configure({"instance_discovery": {"instance_id": "node-1"}})
+    machine.configure({"backend": {"localfs_root_path": "/var/lib/callfs/root"}})
+    machine.run("chown -R callfs: /var/lib/callfs; mkdir /opt/callfs")
+    machine.run("mv /lib/systemd/system/callfs.service /etc/systemd/system")
+    # The old version is represented by the export that it wrote.
+    machine.write("/usr/local/bin/callfs", f'#!/bin/bash\ncp {RELEASED}/export.jsonl "${{@: -1}}"\n')
+    machine.run("chmod +x /usr/local/bin/callfs")
+
+    def sizes():
+        listed = machine.client().directory("/", recursive="true", limit=1000).json()["items"]
+        return {entry["path"]: entry["size"] for entry in listed if entry["type"] == "file"}
+
+    *upgrade, rollback = blocks("upgrade")
+    for each in upgrade:
+        machine.run(each)
+    upgraded = sizes()
+    assert len(upgraded) > 5
+    machine.client().stored("/later")
+    machine.run(rollback)
+    assert sizes() == upgraded
+    largest = max(upgraded, key=upgraded.get)
+    assert len(machine.client().content(largest)) == upgraded[largest]

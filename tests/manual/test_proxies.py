@@ -1,0 +1,117 @@
+"""nginx and Caddy in front of a node."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.support import tus
+from tests.support.http import Client, Trust
+from tests.support.manual import block
+from tests.support.waiting import eventually
+from tests.support.websocket import WebSocket, websocket_target
+
+HOST = "files.example.org"
+CONTENT = b"0123456789abcdef" * 200_000
+"""More than nginx accepts by default."""
+
+
+class ProxyClient(Client):
+    """A client that connects to a loopback address, but asks for :data:`HOST`."""
+
+    def __init__(self, key, certificate):
+        super().__init__(("127.0.0.1", 443), key)
+        self._trust = Trust(str(certificate))
+
+    def connect(self, **options):
+        wire = super().connect(**options)
+        wire.socket = self._trust.wrap_socket(wire.socket, server_hostname=HOST)
+        wire.address = (HOST, 443)
+        return wire
+
+
+def nginx(machine, upstream=None):
+    """Start nginx, optionally with another ``upstream`` block, and return the certificate to trust."""
+    configuration = block("tls", "proxy_pass")
+    if upstream:
+        configuration = upstream + configuration.partition("}\n")[2]
+    machine.trust_new_certificate(f"/etc/ssl/{HOST}", HOST)
+    machine.write("/etc/nginx/conf.d/callfs.conf", configuration)
+    machine.run("nginx")
+    return f"/etc/ssl/{HOST}.crt"
+
+
+def caddy(machine):
+    """Start Caddy with its own CA instead of a public one, and return the certificate to trust."""
+    machine.write("Caddyfile", "{\n local_certs\n skip_install_trust\n}\n" + block("tls", "reverse_proxy"))
+    certificate = "/home/reader/.local/share/caddy/pki/authorities/local/root.crt"
+    machine.run(f"export CURL_CA_BUNDLE={certificate}; caddy run &")
+    return certificate
+
+
+@pytest.mark.parametrize("proxy", [nginx, caddy])
+def test_proxy(machine, proxy):
+    """Every protocol works through the proxy, and a client cannot choose the address that the node sees."""
+    machine.configure(block("tls", "trusted_proxies"))
+    machine.run("systemctl start callfs")
+    certificate = proxy(machine)
+    machine.wait_for(f"curl -fsS https://{HOST}/health")
+    client = ProxyClient(machine.key, machine.path(certificate))
+    with machine.network.entered():
+        check_large_file(machine, client)
+        check_webdav(client)
+        check_interrupted_upload(machine, client)
+        check_forged_address(machine)
+        if proxy is nginx:
+            url = tus.begun(client, 1, path="/later")
+            machine.run("systemctl stop callfs")
+            assert tus.look(client, url).status == 423
+    client.close()
+
+
+def check_large_file(machine, client):
+    machine.path("large").write_bytes(CONTENT)
+    machine.run(f"call --http2 -T large https://{HOST}/v1/files/large")
+    assert client.content("/large") == CONTENT
+    with WebSocket(client, websocket_target("/large", "mode=download")) as connection:
+        frames, code = connection.receive_all()
+    assert (b"".join(frame.payload for frame in frames), code) == (CONTENT, 1000)
+
+
+def check_webdav(client):
+    assert client.request("MKCOL", "/dav/a%20b/").status == 201
+    assert client.request("PUT", "/dav/a%20b/100%25", CONTENT).status == 201
+    for method, source, target in (("MOVE", "100%25", "%C3%A9"), ("COPY", "%C3%A9", "copy")):
+        headers = {"Destination": f"https://{HOST}/dav/a%20b/{target}"}
+        assert client.request(method, f"/dav/a%20b/{source}", None, headers).status == 201
+    assert client.request("PROPFIND", "/dav/a%20b/", None, {"Depth": "1"}).status == 207
+    assert sorted(client.names("/a b")) == ["copy", "é"]
+
+
+def check_interrupted_upload(machine, client):
+    url = tus.begun(client, len(CONTENT), path="/resumed").removeprefix(f"https://{HOST}")
+    headers = {**client.authorization(), **tus.VERSION, **tus.BYTES, "Upload-Offset": "0"}
+    sent = CONTENT[:2_000_000]
+
+    def stored_bytes():
+        return sum(path.stat().st_size for path in machine.path("/var/lib/callfs").rglob("*") if path.is_file())
+
+    before = stored_bytes()
+    with client.connect() as wire:
+        wire.send_request("PATCH", url, {**headers, "Transfer-Encoding": "chunked"})
+        wire.send(b"%x\r\n%s\r\n" % (len(sent), sent))
+        eventually(lambda: stored_bytes() - before > len(sent) // 2, what="the start of the body on the node")
+    offset = tus.offset_of(client, url)
+    assert len(sent) // 4 < offset <= len(sent)
+    assert tus.add(client, url, offset, CONTENT[offset:]).status == 204
+    assert client.content("/resumed") == CONTENT
+
+
+def check_forged_address(machine):
+    """A client on the proxy's own, trusted address cannot forge one either."""
+    for address in ("127.0.0.2", "127.0.0.1"):
+        forged = "-H 'X-Forwarded-For: 192.0.2.7' -H 'X-Real-IP: 192.0.2.7' -H 'Forwarded: for=192.0.2.7'"
+        machine.run(f"call --interface {address} {forged} -T /dev/null https://{HOST}/v1/files/from-{address}")
+        machine.wait_for(f"grep from-{address} /var/log/callfs.log")
+        assert json.loads(machine.output)["client_address"] == address

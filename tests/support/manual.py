@@ -1,0 +1,80 @@
+"""
+Read the literal blocks of the README and the manual, so that tests can run them as printed.
+
+Call :func:`block` and :func:`blocks` with literal arguments. ``tests/test_documentation.py`` finds these calls in
+the source of the tests, and fails for a block that no test asks for.
+"""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+PAGES = {path.stem: path for path in (ROOT / "README.rst", *sorted((ROOT / "docs").glob("*.rst")))}
+
+PLACEHOLDERS = {
+    "key": r"(?<=^KEY=)\.\.\.|(?<=pass=)KEY",
+    "access_key": r"AKIA\.\.\.",
+    "blob": r"\bBLOB$|01mag1f2x4zvgnyxp8q73k00dm",
+}
+"""The values that a reader fills in. Tests replace nothing else in a block that they run."""
+
+_INTRODUCTION = re.compile(r"( *)(?:\.\. (?:code-block|code|sourcecode):: *(\S*)|(?! *\.\. ).*::)")
+
+
+@dataclass(frozen=True)
+class Block:
+    """A literal block. Its language is empty after ``::``, and ``text`` or ``json`` if it shows output."""
+
+    page: str
+    line: int
+    language: str
+    text: str
+
+
+@cache
+def parse(page):
+    """Return all blocks of a page, in order."""
+    lines = PAGES[page].read_text().splitlines()
+    found, end = [], 0
+    for index, line in enumerate(lines):
+        if index < end or not (match := _INTRODUCTION.fullmatch(line)):
+            continue
+        end = index + 1
+        while end < len(lines) and (not lines[end] or lines[end].startswith(match[1] + " ")):
+            end += 1
+        text = textwrap.dedent("\n".join(lines[index + 1 : end])).strip("\n") + "\n"
+        found.append(Block(page, index + 1, match[2] or "", text))
+    return found
+
+
+def select(page, containing="", language=None):
+    """Return the blocks of a page that contain a text, except those that show output."""
+    found = [each for each in parse(page) if each.language not in ("text", "json") and containing in each.text]
+    return [each for each in found if language in (None, each.language)]
+
+
+def blocks(page, containing="", language=None):
+    """Return the text of every matching block."""
+    found = select(page, containing, language)
+    assert found, f"no block of {PAGES[page].name} contains {containing!r}"
+    return [each.text for each in found]
+
+
+def block(page, containing="", language=None):
+    """Return the text of the only matching block."""
+    found = blocks(page, containing, language)
+    assert len(found) == 1, f"{len(found)} blocks of {PAGES[page].name} contain {containing!r}"
+    return found[0]
+
+
+def fill(text, **values):
+    """Replace :data:`PLACEHOLDERS` in a block."""
+    for name, value in values.items():
+        text, count = re.subn(PLACEHOLDERS[name], value, text, flags=re.MULTILINE)
+        assert count, f"the block has no placeholder for {name}:\n{text}"
+    return text
