@@ -40,6 +40,7 @@ test: $(VENV)/.test-installed servers ## lint, types and every feature on real s
 OTHER_PYTHONS ?= 3.12 3.13
 
 test-full: $(VENV)/.test-installed servers ## all transports, stores and seeds, lowest dependencies, other Pythons
+	@command -v aws >/dev/null || etc/dev/apt-install awscli
 	@$(MAKE) --no-print-directory -j2 lint types
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
 	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
