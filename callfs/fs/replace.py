@@ -11,27 +11,24 @@ original to a backup name, which is recorded so that the next file at the origin
 from __future__ import annotations
 
 import re
-from contextlib import aclosing, suppress
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import (
     CallFSError,
-    ChecksumMismatch,
     Conflict,
     FileNotFound,
-    PeerUnavailable,
     PreconditionFailed,
     ResourceLocked,
 )
 from callfs.fs import namespace
-from callfs.fs.content.read import open_file, require_blob
+from callfs.fs.content.read import open_file
 from callfs.fs.content.write import put_file
 from callfs.fs.context import FileContext, microseconds
-from callfs.fs.copies.copy_file import copy_file
-from callfs.fs.placement.copy_blob import iter_chunks, report_damage
-from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
+from callfs.fs.copies.copy_file import as_upload, copy_file, loses_protection
+from callfs.fs.types import MoveRequest, Upload
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
@@ -62,9 +59,9 @@ class Replacements:
 
     async def mode_of_copy(self, source: Inode, path: str, replaced: Inode | None = None) -> int:
         """Return the source's mode, made private if a copy at ``path`` would otherwise gain readers."""
-        *ancestors, last = await self._context.metadata.get_chain(source.path)
-        guards = [last, *(each for each in ancestors if not paths.is_within(path, each.path))]
-        return _restricted(source.mode, *guards, *filter(None, [replaced]))
+        if source.mode & OTHERS_MAY_READ and await loses_protection(self._context, source, path):
+            return source.mode & _OWNER_BITS
+        return source.mode if replaced is None else _restricted(source.mode, replaced)
 
     async def put(self, principal: Principal, path: str, upload: Upload) -> Written:
         """Write a file. If the previous file at the path has just become a backup, succeed it."""
@@ -199,23 +196,10 @@ class Replacements:
         the other's write, and remove both files.
         """
         opened = await open_file(self._context, principal, source)
-        inode, blob = opened.inode, require_blob(opened.inode)
         try:
-            check_preconditions(inode, of_source)
-            async with aclosing(iter_chunks(opened.reader)) as body:
-                upload = Upload(
-                    body=body,
-                    max_size=blob.size,
-                    declared_size=blob.size,
-                    content_type=inode.content_type,
-                    headers=inode.headers,
-                    digests=(ExpectedDigest("sha256", blob.sha256),),
-                    preconditions=of_target,
-                )
-                return inode, await put_file(self._context, principal, path, upload)
-        except ChecksumMismatch:
-            report_damage(self._context.metrics, source, blob)
-            raise PeerUnavailable(f"the content of {source} is corrupt") from None
+            check_preconditions(opened.inode, of_source)
+            async with as_upload(self._context, opened, of_target) as upload:
+                return opened.inode, await put_file(self._context, principal, path, upload)
         finally:
             opened.reader.close()
 

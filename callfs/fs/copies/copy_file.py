@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 
 from callfs.backends.interfaces import BlobMissing, ICopyingBackend
 from callfs.errors import ChecksumMismatch, PeerUnavailable
@@ -20,7 +20,7 @@ from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
 from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal
-from callfs.paths import subtree_start
+from callfs.paths import is_within
 from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import returns_deferred
 
@@ -112,26 +112,50 @@ async def _copy_by_streaming(
     coding: Coding | None,
     replace: bool,
 ) -> Written:
+    mode = await _mode_of_copy(context, opened.inode, path)
+    async with as_upload(context, opened, preconditions, mode, backend, coding) as upload:
+        write = put_file if replace else create_file
+        return await write(context, principal, path, upload, opened.inode.content_id)
+
+
+@asynccontextmanager
+async def as_upload(
+    context: FileContext,
+    opened: OpenFile,
+    preconditions: Preconditions,
+    mode: int = FILE_MODE,
+    backend: str | None = None,
+    coding: Coding | None = None,
+) -> AsyncIterator[Upload]:
+    """
+    Provide an upload that streams an open file and must match its digest. The caller closes the reader.
+
+    :raises callfs.errors.PeerUnavailable: the write failed because the content is corrupt.
+    """
     inode = opened.inode
-    mode = await _mode_of_copy(context, inode, path)
     try:
         async with aclosing(iter_chunks(opened.reader)) as body:
-            upload = _make_upload(inode, body, mode, preconditions, backend, coding)
-            write = put_file if replace else create_file
-            return await write(context, principal, path, upload, inode.content_id)
+            yield _make_upload(inode, body, mode, preconditions, backend, coding)
     except ChecksumMismatch:
         report_damage(context.metrics, inode.path, require_blob(inode))
         raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None
 
 
+async def loses_protection(context: FileContext, source: Inode, path: str) -> bool:
+    """
+    Return whether a private directory contains the source but not ``path``.
+
+    If the source has moved or its mode has changed since it was looked up, assume so.
+    """
+    *ancestors, last = await context.metadata.get_chain(source.path)
+    return (last.id, last.mode) != (source.id, source.mode) or any(
+        not each.mode & OTHERS_MAY_READ and not is_within(path, each.path) for each in ancestors
+    )
+
+
 async def _mode_of_copy(context: FileContext, source: Inode, path: str) -> int:
     """Return a mode that denies the copy at ``path`` to the users who cannot read the source."""
-    *ancestors, last = await context.metadata.get_chain(source.path)
-    # A private ancestor that also contains the copy protects it in the same way.
-    is_private = last.id != source.id or any(
-        not each.mode & OTHERS_MAY_READ and not path.startswith(subtree_start(each.path)) for each in ancestors
-    )
-    return source.mode & (_PRIVATE_MODE if is_private else FILE_MODE)
+    return source.mode & (_PRIVATE_MODE if await loses_protection(context, source, path) else FILE_MODE)
 
 
 def _make_upload(

@@ -21,7 +21,7 @@ LOCK = (
 
 
 class WebdavCase(RouteCase):
-    async def setUp(self) -> None:  # type: ignore[override]
+    async def setUp(self) -> None:
         await super().setUp()
         files = FileResource(self.filesystem, PlacementValidator(NODE, self.backend_names), MAX_UPLOAD_BYTES)
         webdav = WebdavResource(self.filesystem, files, self.now, lambda: None)

@@ -51,7 +51,7 @@ class TestReplacing(WebdavCase):
                 modes.append(document.mode)
             return result
 
-        self.store.apply = watch  # type: ignore[method-assign, assignment]
+        self.store.apply = watch
         for name, steps in SAVES.items():
             for user, is_linked in ((ALICE, False), (ALICE, True), (ADMIN, False), (ADMIN, True)):
                 directory = f"/{name} {user.user} {is_linked}"
@@ -203,7 +203,7 @@ class TestReplacing(WebdavCase):
             return written
 
         self.addCleanup(setattr, replace, "put_file", write.put_file)
-        replace.put_file = put_file  # type: ignore[attr-defined, assignment]
+        replace.put_file = put_file
 
     async def test_opposite_moves(self) -> None:
         """Two linked files that are moved over each other concurrently are not both removed."""
@@ -230,3 +230,14 @@ class TestReplacing(WebdavCase):
         await self.patch("/doc~", {"owner": "bob"}, principal=ADMIN)
         assert await self.status("PUT", "/doc", b"new") == 201
         assert (await self.inode("/doc")).owner == "alice"
+
+    async def test_source_that_has_moved(self):
+        """Its former ancestors can no longer be checked, so the copy is private."""
+        source = (await self.put("/private/doc")).inode
+        await self.patch("/private", {"mode": "0700", "name": "renamed"})
+        assert await self.filesystem.replacements.mode_of_copy(source, "/copy") == 0o600
+
+    async def test_source_that_has_become_private(self):
+        source = (await self.put("/doc")).inode
+        await self.patch("/doc", {"mode": "0600"})
+        assert await self.filesystem.replacements.mode_of_copy(source, "/copy") == 0o600
