@@ -290,7 +290,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     The terms of a link. The defaults describe a single-use file download.
 
-    :param as_admin: whether the creator is an administrator, and can therefore read everything.
+    :param as_admin: whether the creator was an administrator. Only older versions read it.
     :param password: a salted hash of the password.
     :param uses: the number of completed transfers, tracked while uses remain.
     """

@@ -41,7 +41,7 @@ class Total:
 
 class Inventory:
     """
-    One pass over the metadata of a backup. The attributes are complete once :meth:`blobs` is exhausted.
+    A single scan of the metadata of a backup. The attributes are complete once :meth:`blobs` is exhausted.
 
     :param generation: the directory of the backup.
     :param instance_id: the node that was backed up.
