@@ -199,6 +199,12 @@ class LinkUsed(CallFSError):
     code = "LINK_USED"
 
 
+class CursorExpired(CallFSError):
+    """The change feed no longer has the changes that follow the cursor."""
+
+    code = "CURSOR_EXPIRED"
+
+
 class PreconditionFailed(CallFSError):
     """``If-Match`` or another precondition is not satisfied."""
 

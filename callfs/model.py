@@ -177,7 +177,7 @@ class Inode(msgspec.Struct, frozen=True, kw_only=True):
         relocation.
     :param blob: the content of a file.
     :param headers: additional headers stored with a file, keyed by lowercase name, or ``None`` if there are none.
-        WebDAV properties of both files and directories are also stored here.
+        WebDAV properties and system attributes of both files and directories are also stored here.
     """
 
     id: str
@@ -249,12 +249,15 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
         exist.
     :param if_unmodified_since: a timestamp. The mtime, truncated to whole seconds, must not be later.
     :param lock_tokens: the lock tokens that the client submitted (RFC 4918, section 6).
+    :param inside: the ID of a directory that must still be an ancestor of a written file. Without this condition, a
+        write would recreate a moved private directory with the default mode. The store must support format 3.
     """
 
     if_match: tuple[str, ...] | None = None
     if_none_match: tuple[str, ...] | None = None
     if_unmodified_since: int | None = None
     lock_tokens: tuple[str, ...] = ()
+    inside: str | None = None
 
 
 NO_PRECONDITIONS = Preconditions()

@@ -22,6 +22,7 @@ from callfs.fs.context import always_true
 from callfs.locks.instrumented import InstrumentedLocks
 from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.store import SqliteStore
@@ -139,7 +140,7 @@ def inline_space_check(
     if isinstance(store, SqliteStore):
         return lambda: gauge.has_space() or store.has_free_pages()
     # A Raft cluster stores inline content only once every node supports it.
-    return lambda: store.supports_inline_content and gauge.has_space()
+    return lambda: store.supports(Feature.INLINE_CONTENT) and gauge.has_space()
 
 
 def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:

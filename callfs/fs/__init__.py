@@ -6,7 +6,8 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``filesystem``: the entry point, :class:`callfs.fs.filesystem.Filesystem`
 - ``types``: its arguments and results
 - ``context``, ``settings``: the dependencies and settings of every operation
-- ``namespace``: directories, listings, removal, moves and locks
+- ``namespace``: directories, listings, removal and moves
+- ``write_locks``: WebDAV locks
 - ``replace``: replaces files and keeps their mode, owner and links
 - ``users``: the configured users
 - ``tree_walk``: traverses trees of any depth

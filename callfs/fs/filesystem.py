@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUploadStore, IPeers
 from callfs.errors import PeerUnavailable
-from callfs.fs import namespace
+from callfs.fs import namespace, write_locks
 from callfs.fs.content import read, write
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, do_nothing
 from callfs.fs.copies import copy_file
@@ -333,23 +333,25 @@ class Filesystem:
 
         :param seconds: the time until the lock expires, unless it is refreshed.
         """
-        return await namespace.lock_path(self._context, principal, path, seconds, exclusive, deep, owner)
+        return await write_locks.lock_path(self._context, principal, path, seconds, exclusive, deep, owner)
 
     async def refresh_lock(
         self, principal: Principal, path: str, tokens: tuple[str, ...], seconds: float
     ) -> Locked:
         """Extend a lock. Raises the errors of :class:`callfs.metadata.commands.RefreshLock`."""
-        return await namespace.refresh_lock(self._context, principal, path, tokens, seconds)
+        return await write_locks.refresh_lock(self._context, principal, path, tokens, seconds)
 
     async def unlock(self, principal: Principal, path: str, token: str) -> None:
         """Release a lock. Raises the errors of :class:`callfs.metadata.commands.UnlockPath`."""
-        await namespace.unlock_path(self._context, principal, path, token)
+        await write_locks.unlock_path(self._context, principal, path, token)
 
-    async def locks(self) -> Sequence[WriteLock]:
+    async def locks(self, path: str, below: bool = False) -> Sequence[WriteLock]:
         """
-        Return all locks. :func:`callfs.metadata.decisions.tree.write_locks.locks_on` selects those of one file.
+        Return the active locks that cover a path, which need not exist. No permissions are checked.
+
+        :param below: also return the locks on its descendants.
         """
-        return await namespace.write_locks(self._context)
+        return await write_locks.locks_at(self._context, path, below)
 
     async def redeem_link(self, token: str) -> OpenFile:
         """

@@ -1,5 +1,5 @@
 """
-Namespace operations: creating and listing directories, and removing, moving and locking files and trees.
+Namespace operations: creating and listing directories, and removing and moving files and trees.
 
 Each change is a single command. Before a move relocates any content, it is validated with the command's own rules.
 The command validates it again when it is applied.
@@ -7,27 +7,20 @@ The command validates it again when it is applied.
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
-from typing import cast
+from typing import Any, cast
 
-from callfs.errors import BadRequest, Conflict, FileNotFound, InsufficientStorage, NotADirectory, PermissionDenied
+from callfs.errors import FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.content.read import stat
-from callfs.fs.context import FileContext, locked, microseconds
+from callfs.fs.context import FileContext, locked
 from callfs.fs.placement.relocate import Relocation, check_target
 from callfs.fs.placement.rules import METADATA_ONLY, backend_type
 from callfs.fs.types import MoveRequest, Page
 from callfs.metadata.commands import (
     CreateDirectory,
-    Locked,
-    LockPath,
     Move,
-    RefreshLock,
     Remove,
-    UnlockPath,
-    WriteLock,
     Written,
 )
 from callfs.metadata.decisions.facts import Facts
@@ -35,9 +28,10 @@ from callfs.metadata.decisions.tree.lookup import existing_inode
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.remove import remove as decide_remove
 from callfs.metadata.decisions.tree.rename import move as decide_move
-from callfs.metadata.decisions.tree.write_locks import locks_in
+from callfs.metadata.features import Feature, require
+from callfs.metadata.records import Row
 from callfs.model import Inode, Preconditions, Principal
-from callfs.paths import ROOT, ancestors, name, parent
+from callfs.paths import ancestors, name, parent
 from callfs.permissions import may_delete, may_read
 from callfs.runtime.deferreds import returns_deferred
 
@@ -162,21 +156,8 @@ async def remove(
     inode = await context.metadata.get(path, principal)
     if inode is None:
         raise FileNotFound(f"{path} does not exist")
-    if preconditions.lock_tokens and not inode.is_directory and not directory_expected:
-        await _release_before_removal(context, principal, inode, preconditions)
     await context.background.shield(_remove(context, principal, path, recursive, directory_expected, preconditions))
     context.metrics.file_operation("delete", backend_type(inode))
-
-
-async def _release_before_removal(
-    context: FileContext, principal: Principal, file: Inode, preconditions: Preconditions
-) -> None:
-    """Release the client's locks on a file. Afterwards they could not be released, and would count until expiry."""
-    for lock in await write_locks(context):
-        if lock.path == file.path and lock.token in preconditions.lock_tokens and lock.user == principal.user:
-            await check_remove(context, principal, file.path, preconditions)
-            with suppress(Conflict):
-                await unlock_path(context, principal, file.path, lock.token)
 
 
 async def check_remove(context: FileContext, principal: Principal, path: str, preconditions: Preconditions) -> None:
@@ -220,11 +201,7 @@ _PAGE_SIZE = 1000
 
 
 class _NotPrefetched(Exception):
-    """The decision needs a path that was not prefetched, namely that of a conflicting lock."""
-
-    def __init__(self, path: str) -> None:
-        super().__init__(path)
-        self.path = path
+    """The decision needs a fact that was not prefetched. The arguments are the store's method and its arguments."""
 
 
 class _PrefetchedFacts:
@@ -242,22 +219,29 @@ class _PrefetchedFacts:
     ) -> None:
         self.rules = rules
         self.enforces_mode = enforces_mode
-        self._chains = chains
+        self._facts: dict[tuple[Any, ...], Any] = {("get_chain", path): chain for path, chain in chains.items()}
         self._with_children = with_children
         self._longest = longest
 
     def chain(self, path: str) -> Sequence[Inode]:
-        if path not in self._chains:
-            raise _NotPrefetched(path)
-        return self._chains[path]
+        return cast(Sequence[Inode], self._fact("get_chain", path))
+
+    def records(self, start: str, end: str, limit: int) -> Sequence[Row]:
+        return cast(Sequence[Row], self._fact("records", start, end, limit))
+
+    def _fact(self, *query: Any) -> Any:
+        if query not in self._facts:
+            raise _NotPrefetched(*query)
+        return self._facts[query]
 
     async def decide(self, context: FileContext, decision: Callable[[Facts], object]) -> None:
-        """Run a decision for its errors, fetching the paths that it turns out to need."""
+        """Run a decision for its errors, fetching the facts that it turns out to need."""
         while True:
             try:
                 decision(cast(Facts, self))
             except _NotPrefetched as missing:
-                self._chains[missing.path] = await context.metadata.get_chain(missing.path)
+                method, *arguments = missing.args
+                self._facts[missing.args] = await getattr(context.metadata, method)(*arguments)
             else:
                 return
 
@@ -312,8 +296,8 @@ async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
 
 
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
-    if request.attributes.headers and not context.metadata.supports_headers:
-        raise BadRequest("this metadata store cannot store file headers other than the content type")
+    if request.attributes.headers:
+        require(context.metadata, Feature.HEADERS, "storing headers other than the content type")
     relocated = None
     if request.backend is not None or request.instance is not None:
         relocated = await _relocate(context, principal, request)
@@ -372,52 +356,3 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
         attributes=request.attributes,
         preconditions=request.preconditions,
     )
-
-
-async def lock_path(
-    context: FileContext, principal: Principal, path: str, seconds: float, exclusive: bool, deep: bool, owner: str
-) -> Locked:
-    if not context.metadata.supports_headers:
-        raise BadRequest("locks are unavailable until all nodes of the cluster are upgraded")
-    at = context.now()
-    command = LockPath(
-        at=at,
-        principal=principal,
-        path=path,
-        token=uuid.UUID(bytes=context.token_bytes(16), version=4).urn,
-        ends_at=at + microseconds(seconds),
-        exclusive=exclusive,
-        deep=deep,
-        owner=owner,
-    )
-    try:
-        return await context.metadata.apply(command)
-    except InsufficientStorage:
-        await _release_ended_locks(context, principal)
-    return await context.metadata.apply(command)
-
-
-async def _release_ended_locks(context: FileContext, principal: Principal) -> None:
-    """Release the principal's locks whose paths now have other entries. A lock on a missing path must expire."""
-    for lock in await write_locks(context):
-        inode = await context.metadata.get(lock.path, principal) if lock.user == principal.user else None
-        if inode is not None and inode.id != lock.inode_id:
-            with suppress(Conflict, FileNotFound):
-                await unlock_path(context, principal, lock.path, lock.token)
-
-
-async def refresh_lock(
-    context: FileContext, principal: Principal, path: str, tokens: tuple[str, ...], seconds: float
-) -> Locked:
-    at = context.now()
-    command = RefreshLock(at=at, principal=principal, path=path, tokens=tokens, ends_at=at + microseconds(seconds))
-    return await context.metadata.apply(command)
-
-
-async def unlock_path(context: FileContext, principal: Principal, path: str, token: str) -> None:
-    await context.metadata.apply(UnlockPath(at=context.now(), principal=principal, path=path, token=token))
-
-
-async def write_locks(context: FileContext) -> Sequence[WriteLock]:
-    root = await context.metadata.get(ROOT)
-    return () if root is None else locks_in(root, context.now())

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import (
-    CallFSError,
     Conflict,
     FileNotFound,
     PreconditionFailed,
@@ -29,9 +28,11 @@ from callfs.fs.content.write import put_file
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.copies.copy_file import as_upload, copy_file, loses_protection
 from callfs.fs.types import MoveRequest, Upload
+from callfs.fs.write_locks import locks_at
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, may_write
@@ -146,7 +147,7 @@ class Replacements:
     def _backup_marker(self, principal: Principal, source: Inode, path: str) -> dict[str, str] | None:
         """Return the header change that records whether a move to ``path`` makes the file a backup."""
         is_backup = paths.parent(path) == paths.parent(source.path) and _BACKUP_NAME.search(path) is not None
-        if is_backup and self._context.metadata.supports_headers:
+        if is_backup and self._context.metadata.supports(Feature.HEADERS):
             return {
                 _RENAMED_FROM: f"{self._context.now()} {_rename_key(principal, source, paths.name(source.path))}"
             }
@@ -224,7 +225,7 @@ class Replacements:
         return await namespace.move(self._context, principal, request)
 
     async def _is_referenced(self, file: Inode, counts_locks: bool) -> bool:
-        locks = await namespace.write_locks(self._context) if counts_locks else ()
+        locks = await locks_at(self._context, file.path) if counts_locks else ()
         return any(lock.inode_id == file.id for lock in locks) or await self._is_linked(file)
 
     async def _is_linked(self, file: Inode) -> bool:
@@ -286,11 +287,6 @@ class Replacements:
         owner = backup.owner if principal.is_admin else None
         changes = AttributeChanges(backup.mode, backup.mtime, owner=owner, headers=unmarked)
         await self._move(principal, copy, backup.path, None, changes, tokens)
-        # The rename ended the file's locks, and moving it back has made them valid again.
-        for lock in await namespace.write_locks(context):
-            if (lock.inode_id, lock.path) == (backup.id, path) and lock.token not in tokens.lock_tokens:
-                with suppress(CallFSError):
-                    await namespace.unlock_path(context, principal, path, lock.token)
         return original
 
 

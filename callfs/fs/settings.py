@@ -82,7 +82,7 @@ class JanitorSettings:
         stays on disk for up to this long.
     :param garbage_delay_seconds: how long blobs that are not on a local disk outlive a removed tree.
     :param statistics_interval_seconds: the interval between queries for the store's statistics, which are slow.
-    :param link_purge_interval_seconds: the interval between purges of expired and used links.
+    :param link_purge_interval_seconds: the interval between purges of expired and used links, and of expired locks.
     :param used_link_age_seconds: how long the record of a used link is retained.
     :param copies_interval_seconds: the interval between checks for directories left by interrupted copies.
     :param staging_interval_seconds: the interval between checks for abandoned staged blobs.

@@ -17,95 +17,13 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from heapq import heappop, heappush
 from itertools import takewhile
-from types import MappingProxyType
-from typing import Any
 
 from twisted.internet.defer import Deferred
 
 from callfs import paths
-from callfs.metadata.commands import (
-    ClaimLink,
-    Command,
-    ConsumeLink,
-    CreateDirectory,
-    CreateFile,
-    ForgetInstance,
-    IssueLink,
-    LockPath,
-    MarkDraining,
-    Move,
-    NoteCopy,
-    PostponeReplication,
-    PutFile,
-    QueueRepair,
-    RefreshLock,
-    RegisterInstance,
-    Relocate,
-    Remove,
-    RevokeLink,
-    SettleClaim,
-    UnlockPath,
-)
 
 LockSet = tuple[str, ...]
-"""The resources that a command locks: paths, and keys without a leading slash for resources that have no path."""
-
-
-def lock_set(command: Command[Any]) -> LockSet:
-    """Return the resources that a command locks."""
-    get_resources: Callable[[Any], LockSet] = _LOCK_SETS.get(type(command), _queue_of)
-    return get_resources(command)
-
-
-def _queue_of(command: Command[Any]) -> LockSet:
-    return (f"queue {command.__struct_config__.tag}",)
-
-
-def _path_of(command: CreateFile | PutFile | CreateDirectory | Remove) -> LockSet:
-    return (command.path,)
-
-
-def _root_of(_: Command[Any]) -> LockSet:
-    """Lock the root, whose inode stores all WebDAV locks, in-progress copies and drain flags."""
-    return (paths.ROOT,)
-
-
-def _instance_of(command: RegisterInstance | ForgetInstance) -> LockSet:
-    return (f"instance {command.instance_id}",)
-
-
-def _link(token_hash: bytes) -> str:
-    return f"link {token_hash.hex()}"
-
-
-def _link_of(command: ConsumeLink | ClaimLink | SettleClaim | RevokeLink) -> LockSet:
-    return (_link(command.token_hash),)
-
-
-_LOCK_SETS: Mapping[type[Command[Any]], Callable[[Any], LockSet]] = MappingProxyType(
-    {
-        CreateFile: _path_of,
-        PutFile: _path_of,
-        CreateDirectory: _path_of,
-        Remove: _path_of,
-        Move: lambda command: (command.source, command.destination),
-        Relocate: lambda command: (f"inode {command.inode_id}", f"replication {command.blob.id}"),
-        PostponeReplication: lambda command: (f"replication {command.blob_id}",),
-        QueueRepair: lambda command: (f"replication {command.blob_id}",),
-        LockPath: _root_of,
-        RefreshLock: _root_of,
-        UnlockPath: _root_of,
-        NoteCopy: _root_of,
-        IssueLink: lambda command: (command.path, _link(command.token_hash)),
-        ConsumeLink: _link_of,
-        ClaimLink: _link_of,
-        SettleClaim: _link_of,
-        RevokeLink: _link_of,
-        RegisterInstance: _instance_of,
-        ForgetInstance: lambda command: (*_instance_of(command), paths.ROOT),
-        MarkDraining: _root_of,
-    }
-)
+"""The resources that a command locks; see :meth:`callfs.metadata.commands.Command.locks`."""
 
 
 class Ticket:

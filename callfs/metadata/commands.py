@@ -8,14 +8,19 @@ layer already made (permissions, existence, the expected generation), because th
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+from typing import ClassVar, Generic, TypeVar
 
 import msgspec
 
+from callfs import paths
+from callfs.metadata import system_attributes
 from callfs.metadata.export.format import (
     MAX_BATCH_RECORDS,
     Record,
+    feature_of,
 )
+from callfs.metadata.features import Feature
+from callfs.metadata.records import DropRecords, SetRecord
 from callfs.model import (
     NO_PRECONDITIONS,
     BlobRef,
@@ -23,9 +28,11 @@ from callfs.model import (
     Inode,
     Link,
     LinkTerms,
+    LocalPlacement,
     Preconditions,
     Principal,
     ReplicationTask,
+    S3Placement,
 )
 
 R = TypeVar("R")
@@ -38,9 +45,49 @@ class Command(
     The base class of all commands. ``R`` is the type of the command's result.
 
     :param at: the timestamp of the change, set by the command's creator.
+    :cvar since: the feature that introduced the command.
+    :cvar needs_space: whether the command adds data. A Raft cluster accepts all others on a full disk, because they
+        free space or help to free it.
     """
 
     at: int
+
+    since: ClassVar[Feature] = Feature.BASIC
+    needs_space: ClassVar[bool] = False
+
+    def required_feature(self) -> Feature:
+        """Return the feature that all nodes must support. A command with newer fields overrides this."""
+        return self.since
+
+    def locks(self) -> tuple[str, ...]:
+        """
+        Return the resources that the command locks exclusively. Other commands may run concurrently.
+
+        A resource is a path, whose ancestors get shared locks, or a name without a leading slash. Stores also
+        prefetch the paths. By default, commands of one type run one at a time.
+        """
+        return (f"queue {self.__struct_config__.tag}",)
+
+
+def _link(token_hash: bytes) -> str:
+    return f"link {token_hash.hex()}"
+
+
+def _feature_of_blob(blob: BlobRef) -> Feature:
+    return Feature.BASIC if isinstance(blob.placement, (LocalPlacement, S3Placement)) else Feature.INLINE_CONTENT
+
+
+def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
+    if headers is None:
+        return Feature.BASIC
+    return Feature.FORMAT_3 if system_attributes.has_any(headers) else Feature.HEADERS
+
+
+def _feature_of_write(command: CreateFile | PutFile) -> Feature:
+    if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
+        return Feature.FORMAT_3
+    of_mode = Feature.BASIC if command.mode is None else Feature.COPY_TRACKING
+    return max(of_mode, _feature_of_headers(command.headers), _feature_of_blob(command.blob))
 
 
 class Written(msgspec.Struct, frozen=True):
@@ -65,6 +112,9 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     :param content: the file's content if the blob is inline, or the checksums of all chunks if it is erasure-coded.
         The store must support inline content or shards, respectively.
     :param mode: the mode of a new file, if not the default. The store must support copy tracking.
+    :param mtime: the modification time, if not ``at``. The store must support format 3.
+    :param succeeds: the ID of another file whose links pass to this one, if that file still exists. The principal
+        must be allowed to write it. The store must support format 3.
     :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     :raises callfs.errors.Conflict: the blob is condemned.
@@ -82,6 +132,16 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     headers: dict[str, str] | None = None
     content: bytes = b""
     mode: int | None = None
+    mtime: int | None = None
+    succeeds: str | None = None
+
+    needs_space = True
+
+    def required_feature(self) -> Feature:
+        return _feature_of_write(self)
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
 
 
 class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, tag="put_file"):
@@ -94,7 +154,7 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     :param garbage_not_before_at: the earliest time at which replaced blobs that are not on a local disk may be
         deleted.
     :param replicate: a replication task to queue in the same transaction.
-    :param content: see :class:`CreateFile`, which also describes ``mode``.
+    :param content: see :class:`CreateFile`, which also describes ``mode``, ``mtime`` and ``succeeds``.
     :raises callfs.errors.PermissionDenied: the file belongs to another user.
     :raises callfs.errors.PreconditionFailed: a precondition does not hold.
     :raises callfs.errors.NotAFile: the path is a directory.
@@ -117,6 +177,16 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     headers: dict[str, str] | None = None
     content: bytes = b""
     mode: int | None = None
+    mtime: int | None = None
+    succeeds: str | None = None
+
+    needs_space = True
+
+    def required_feature(self) -> Feature:
+        return _feature_of_write(self)
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
 
 
 class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_directory"):
@@ -132,6 +202,11 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     inode_id: str
     parent_ids: tuple[str, ...]
     preconditions: Preconditions = NO_PRECONDITIONS
+
+    needs_space = True
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
 
 
 class Removed(msgspec.Struct, frozen=True):
@@ -160,6 +235,9 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     directory_expected: bool = False
     preconditions: Preconditions = NO_PRECONDITIONS
 
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
+
 
 class Purged(msgspec.Struct, frozen=True):
     """The number of rows changed or removed."""
@@ -172,11 +250,13 @@ class TakeApart(Command[Purged], frozen=True, kw_only=True, tag="take_apart"):
     Purge a batch of inodes from removed trees, leaves first. Blobs are queued as garbage.
 
     :param limit: the maximum number of files and directories, which keeps the transaction short.
-    :return: the number purged, which is less than ``limit`` if nothing is left.
+    :return: the number purged if nothing is left, and otherwise ``limit``.
     """
 
     garbage_not_before_at: int
     limit: int = 50
+
+    since = Feature.BACKGROUND_PURGE
 
 
 class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -212,6 +292,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
 
     :param overwrite_tree: replace the destination regardless of its type, including all of its descendants.
     :param directory_expected: whether the client's source path had a trailing slash.
+    :param succeeds: see :class:`CreateFile`. If that file is the overwritten one, its locks pass too.
     :raises callfs.errors.FileNotFound: the source does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.
     :raises callfs.errors.BadRequest: either path is the root, a directory would move into itself, nothing would
@@ -237,13 +318,23 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     directory_expected: bool = False
     attributes: AttributeChanges = AttributeChanges()
     preconditions: Preconditions = NO_PRECONDITIONS
+    succeeds: str | None = None
+
+    def required_feature(self) -> Feature:
+        if self.succeeds is not None:
+            return Feature.FORMAT_3
+        of_overwrite = Feature.WRITE_LOCKS if self.overwrite_tree else Feature.BASIC
+        return max(of_overwrite, _feature_of_headers(self.attributes.headers))
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.source, self.destination)
 
 
 class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     A WebDAV write lock, which prevents changes by other clients until it expires.
 
-    :param path: the path of the file or directory. The lock applies only while the inode there is ``inode_id``.
+    :param path: the path of the file or directory. The lock ends when the inode there is moved or removed.
     :param exclusive: whether the lock excludes all other locks on the resource.
     :param deep: whether the lock also covers all descendants.
     :param owner: the client's description of itself, as XML.
@@ -284,6 +375,11 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     deep: bool
     owner: str
 
+    since = Feature.WRITE_LOCKS
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path, f"locks of {self.principal.user}")
+
 
 class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"):
     """
@@ -297,6 +393,11 @@ class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"
     path: str
     tokens: tuple[str, ...]
     ends_at: int
+
+    since = Feature.WRITE_LOCKS
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
 
 
 class Unlocked(msgspec.Struct, frozen=True):
@@ -315,6 +416,11 @@ class UnlockPath(Command[Unlocked], frozen=True, kw_only=True, tag="unlock_path"
     path: str
     token: str
 
+    since = Feature.WRITE_LOCKS
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
+
 
 class NoteCopy(Command[None], frozen=True, kw_only=True, tag="note_copy"):
     """
@@ -326,6 +432,11 @@ class NoteCopy(Command[None], frozen=True, kw_only=True, tag="note_copy"):
 
     inode_id: str
     ends_at: int
+
+    since = Feature.COPY_TRACKING
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"copy {self.inode_id}",)
 
 
 class Relocated(msgspec.Struct, frozen=True):
@@ -362,6 +473,12 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
     replicate: ReplicationTask | None = None
     content: bytes = b""
 
+    def required_feature(self) -> Feature:
+        return _feature_of_blob(self.blob)
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"inode {self.inode_id}", f"replication {self.blob.id}")
+
 
 class PostponeReplication(Command[Purged], frozen=True, kw_only=True, tag="postpone_replication"):
     """
@@ -373,6 +490,9 @@ class PostponeReplication(Command[Purged], frozen=True, kw_only=True, tag="postp
     blob_id: str
     due_at: int
     by: str | None = None
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"replication {self.blob_id}",)
 
 
 class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"):
@@ -393,6 +513,11 @@ class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"
     damaged: tuple[str, ...]
     by: str
 
+    since = Feature.SHARDS
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"replication {self.blob_id}",)
+
 
 class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     """
@@ -410,6 +535,14 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     expires_at: int
     more: LinkTerms | msgspec.UnsetType = msgspec.UNSET
 
+    needs_space = True
+
+    def required_feature(self) -> Feature:
+        return Feature.BASIC if self.more is msgspec.UNSET else Feature.LINK_TERMS
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path, _link(self.token_hash))
+
 
 class ConsumeLink(Command[Link], frozen=True, kw_only=True, tag="consume_link"):
     """
@@ -421,6 +554,9 @@ class ConsumeLink(Command[Link], frozen=True, kw_only=True, tag="consume_link"):
     """
 
     token_hash: bytes
+
+    def locks(self) -> tuple[str, ...]:
+        return (_link(self.token_hash),)
 
 
 class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
@@ -437,6 +573,11 @@ class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
     token_hash: bytes
     claim: Claim
 
+    since = Feature.LINK_TERMS
+
+    def locks(self) -> tuple[str, ...]:
+        return (_link(self.token_hash),)
+
 
 class SettleClaim(Command[Link], frozen=True, kw_only=True, tag="settle_claim"):
     """
@@ -450,6 +591,11 @@ class SettleClaim(Command[Link], frozen=True, kw_only=True, tag="settle_claim"):
     claim_id: str
     used: bool
 
+    since = Feature.LINK_TERMS
+
+    def locks(self) -> tuple[str, ...]:
+        return (_link(self.token_hash),)
+
 
 class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
     """
@@ -460,6 +606,11 @@ class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
 
     principal: Principal
     token_hash: bytes
+
+    since = Feature.LINK_TERMS
+
+    def locks(self) -> tuple[str, ...]:
+        return (_link(self.token_hash),)
 
 
 class PurgeLinks(Command[Purged], frozen=True, kw_only=True, tag="purge_links"):
@@ -515,6 +666,9 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     api_endpoint: str
     replace_root: bool = False
 
+    def locks(self) -> tuple[str, ...]:
+        return (f"instance {self.instance_id}",)
+
 
 class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_draining"):
     """
@@ -525,6 +679,11 @@ class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_drainin
 
     instance_id: str
     draining: bool
+
+    since = Feature.DRAINING
+
+    def locks(self) -> tuple[str, ...]:
+        return (paths.ROOT,)
 
 
 class ForgetInstance(Command[Purged], frozen=True, kw_only=True, tag="forget_instance"):
@@ -541,6 +700,9 @@ class ForgetInstance(Command[Purged], frozen=True, kw_only=True, tag="forget_ins
 
     instance_id: str
 
+    def locks(self) -> tuple[str, ...]:
+        return (f"instance {self.instance_id}", paths.ROOT)
+
 
 class BeginImport(Command[None], frozen=True, kw_only=True, tag="begin_import"):
     """
@@ -554,6 +716,8 @@ class BeginImport(Command[None], frozen=True, kw_only=True, tag="begin_import"):
     import_id: str
     again: bool = False
 
+    needs_space = True
+
 
 class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_records"):
     """
@@ -566,6 +730,11 @@ class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_record
 
     import_id: str
     records: tuple[Record, ...]
+
+    needs_space = True
+
+    def required_feature(self) -> Feature:
+        return max(map(feature_of, self.records), default=Feature.BASIC)
 
 
 class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"):
@@ -591,3 +760,40 @@ class FinishImport(Command[None], frozen=True, kw_only=True, tag="finish_import"
 
     import_id: str
     store_id: str
+
+
+class Activate(Command[None], frozen=True, kw_only=True, tag="activate"):
+    """
+    Convert the locks and copy markers that format 2 kept in the root inode to records. This command is idempotent.
+
+    A Raft state applies it implicitly before the first entry that has format 3's version. The other stores apply it
+    when they are opened.
+    """
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (paths.ROOT,)
+
+
+MAX_RECORD_WRITES = 1000
+
+
+class WriteRecords(Command[None], frozen=True, kw_only=True, tag="write_records"):
+    """
+    Change records atomically. This serves record kinds whose rules need no decision of their own.
+
+    :param lock: a name without a leading slash. Commands with the same name run one at a time.
+    :param writes: at most :data:`MAX_RECORD_WRITES` changes, to different keys. A :class:`SetRecord` whose ``new``
+        equals its ``old`` only asserts the value.
+    :raises callfs.errors.Conflict: a record does not have the expected value. Nothing was changed.
+    :raises callfs.errors.BadRequest: there are too many changes, or a key or value is invalid.
+    """
+
+    lock: str
+    writes: tuple[SetRecord | DropRecords, ...]
+
+    since = Feature.FORMAT_3
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"records {self.lock}",)

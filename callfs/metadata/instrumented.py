@@ -13,7 +13,7 @@ from callfs.runtime.interface_proxies import make_proxy
 
 R = TypeVar("R")
 
-_NOT_COUNTED = ("open", "close")
+_NOT_COUNTED = ("open", "close", "supports")
 
 
 def instrumented_store(

@@ -12,6 +12,8 @@ from zope.interface import Attribute, Interface
 from callfs.errors import StartupError
 from callfs.metadata.commands import Command
 from callfs.metadata.export.format import Record
+from callfs.metadata.features import Feature
+from callfs.metadata.records import Row
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 
 R = TypeVar("R")
@@ -66,7 +68,7 @@ class StoredFile(msgspec.Struct, frozen=True):
 
 class IMetadataStore(Interface):
     """
-    A store of inodes, links and queues.
+    A store of inodes, links, queues and records.
 
     - **Atomicity**: a command is applied completely or not at all. Clients never see an intermediate state.
     - **Durability**: once :meth:`apply` fires with a result, the change survives a crash.
@@ -82,30 +84,10 @@ class IMetadataStore(Interface):
 
     rules: int = Attribute("The rules version that commands follow; see :mod:`callfs.metadata.decisions.facts`.")
 
-    enforces_mode: bool = Attribute(
-        "Whether ``mode`` restricts access. This and the ``supports_*`` flags are false while the cluster may "
-        "include nodes that predate the feature."
-    )
+    enforces_mode: bool = Attribute("Whether ``mode`` restricts access, which it does from rules version 2.")
 
-    supports_headers: bool = Attribute("Whether files can have additional stored headers.")
-
-    supports_inline_content: bool = Attribute(
-        "Whether the store can hold the content of small files (blobs with inline placement)."
-    )
-
-    supports_shards: bool = Attribute("Whether files can be erasure-coded.")
-
-    supports_repair_queue: bool = Attribute("Whether repairs of lost shards can be queued.")
-
-    supports_link_terms: bool = Attribute("Whether links can have terms and their uses can be claimed.")
-
-    supports_copy_tracking: bool = Attribute(
-        "Whether in-progress copies can be recorded and new files can be given a mode."
-    )
-
-    supports_draining: bool = Attribute(
-        "Whether nodes can be marked as draining, which closes them to new content."
-    )
+    def supports(feature: Feature) -> bool:
+        """Return whether a feature is available. It is not while a Raft cluster includes nodes that predate it."""
 
     def open(importing: bool = False, expected_id: str | None = None) -> Deferred[None]:
         """
@@ -184,6 +166,15 @@ class IMetadataStore(Interface):
         it.
 
         To traverse a tree of any depth, start a new walk at each directory whose path is too long.
+        """
+
+    def records(start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
+        """
+        Return a page of the record table, from ``start`` (inclusive) to ``end`` (exclusive), in key order.
+
+        Use :class:`callfs.metadata.records.RecordKind` instead of calling this directly.
+
+        :param reverse: return the last records of the range instead, in descending order.
         """
 
     def get_link(token_hash: bytes) -> Deferred[Link | None]:

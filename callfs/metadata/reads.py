@@ -8,7 +8,9 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, succeed
 
+from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
+from callfs.metadata.records import Row
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import ELLIPSIS
 from callfs.permissions import visible
@@ -25,29 +27,25 @@ class StoreReads(ABC):
     ``limit`` last.
 
     :ivar queries: the module or class that holds the query functions.
+    :ivar version: the latest command version that all nodes support.
     """
 
     queries: Any
+    version = COMMAND_VERSION
 
     @property
-    @abstractmethod
+    def rules(self) -> int:
+        """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
+        return rules_of(self.version)
+
+    @property
     def enforces_mode(self) -> bool:
         """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
+        return self.version > 1
 
-    @property
-    @abstractmethod
-    def supports_inline_content(self) -> bool:
-        """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
-
-    @property
-    @abstractmethod
-    def supports_shards(self) -> bool:
-        """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
-
-    @property
-    @abstractmethod
-    def supports_repair_queue(self) -> bool:
-        """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
+    def supports(self, feature: Feature) -> bool:
+        """Return whether all nodes support a feature."""
+        return self.version >= feature
 
     @abstractmethod
     def _threaded(self, query: Callable[..., Any], *args: Any, limited: bool = True) -> Deferred[Any]:
@@ -80,8 +78,6 @@ class StoreReads(ABC):
 
     def get_with_content(self, path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
         """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
-        if not self.supports_inline_content:
-            return self.get(path, seen_by).addCallback(lambda inode: None if inode is None else StoredFile(inode))
         is_restricted = seen_by is not None and not seen_by.is_admin and self.enforces_mode
         return self._look_up_file(path, seen_by if is_restricted else None)
 
@@ -91,8 +87,6 @@ class StoreReads(ABC):
 
     def get_content(self, blob_id: str) -> Deferred[bytes | None]:
         """Return a blob's inline data."""
-        if not self.supports_inline_content and not self.supports_shards:
-            return succeed(None)
         return self._inline(self.queries.get_content, blob_id)
 
     def get_by_id(self, inode_id: str) -> Deferred[Inode | None]:
@@ -122,6 +116,10 @@ class StoreReads(ABC):
     def walk_below(self, directory_id: str, after_path: str = "", limit: int = 1000) -> Deferred[Sequence[Inode]]:
         """Return a page of the descendants of a directory at any depth."""
         return self._page(limit, self.queries.walk_below, directory_id, after_path)
+
+    def records(self, start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
+        """Return a page of the record table."""
+        return self._page(limit, self.queries.records, start, end, reverse)
 
     def get_link(self, token_hash: bytes) -> Deferred[Link | None]:
         """Return the link with this token hash."""

@@ -16,7 +16,8 @@ import yaml
 
 from callfs.cli.metadata.export_file import validate_export
 from callfs.metadata.commands import WriteLock
-from callfs.metadata.decisions.tree.write_locks import LOCKS, MAX_LOCK_CHARACTERS_PER_USER
+from callfs.metadata.decisions.root_values import LOCKS
+from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER
 from callfs.metadata.export.format import (
     CondemnedRecord,
     ExportWriter,

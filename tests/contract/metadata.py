@@ -27,10 +27,11 @@ from tests.contract.metadata_nodes import NodesOfCopiesContract
 from tests.contract.metadata_queues import GarbageContract, InstanceContract, LinkContract, SweepContract
 from tests.contract.metadata_races import RaceContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
+from tests.contract.metadata_records import FeedContract, Format3RulesContract, RecordContract
 from tests.contract.metadata_trees import MoveContract, TreeRemovalContract
 
 
-class MetadataContract(
+class AnyVersionContract(
     CreationContract,
     ReplacementContract,
     HeaderContract,
@@ -54,4 +55,8 @@ class MetadataContract(
     RaceContract,
     MachineContract,
 ):
-    """All of it."""
+    """The part that also holds in a Raft cluster with older nodes."""
+
+
+class MetadataContract(AnyVersionContract, RecordContract, FeedContract, Format3RulesContract):
+    """The whole contract."""

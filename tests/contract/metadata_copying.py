@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from callfs.errors import ResourceLocked
+from callfs.fs.maintenance.abandoned_copies import copy_leases
 from callfs.metadata.commands import LockPath, NoteCopy
-from callfs.metadata.decisions.tree.unfinished_copies import copies_in
+from callfs.metadata.features import Feature
 from callfs.model import Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR
@@ -16,14 +17,11 @@ class CopyContract(StoreTests):
     """``NoteCopy``, and ``mode`` in ``CreateFile`` and ``PutFile``."""
 
     async def noted(self) -> Mapping[str, int]:
-        """What the root has."""
-        root = await self.store.get("/")
-        assert root is not None
-        return copies_in(root)
+        return await copy_leases(self.store)
 
     async def test_notes(self) -> None:
         """Each is by itself, lasts longer when it is renewed, and goes when it is taken away, once or twice."""
-        if not self.store.supports_copy_tracking:
+        if not self.store.supports(Feature.COPY_TRACKING):
             return
         for inode_id, ends_at in (("a", 10), ("b", 20), ("a", 30)):
             assert await self.apply(NoteCopy(at=self.make.tick(), inode_id=inode_id, ends_at=ends_at)) is None
@@ -35,7 +33,7 @@ class CopyContract(StoreTests):
 
     async def test_new_files_with_a_mode(self) -> None:
         """A new file has the mode that it was ordered with, also none at all; a replaced one keeps its own."""
-        if not self.store.supports_copy_tracking:
+        if not self.store.supports(Feature.COPY_TRACKING):
             return
         assert (await self.apply(self.make.create("/a", mode=0o600))).inode.mode == 0o600
         assert (await self.apply(self.make.put("/b", mode=0))).inode.mode == 0
@@ -43,7 +41,7 @@ class CopyContract(StoreTests):
 
     async def test_beside_locks(self) -> None:
         """Locks and notes, which are kept in one place, leave each other alone."""
-        if not self.store.supports_copy_tracking:
+        if not self.store.supports(Feature.COPY_TRACKING):
             return
         await self.apply(self.make.create("/f"))
         await self.apply(NoteCopy(at=self.make.tick(), inode_id="a", ends_at=10))

@@ -17,6 +17,7 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.metadata.commands import Condemn
+from callfs.metadata.features import Feature
 from callfs.model import LocalPlacement, Preconditions, Principal, S3Placement
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN, NODE
@@ -233,7 +234,7 @@ class HeaderContract(StoreTests):
     async def test_they_come_with_the_content(self) -> None:
         """New content brings its own; a move and a relocation keep them; each can be changed and taken away."""
         first = {"content-encoding": "gzip", "cache-control": "no-cache"}
-        if not self.store.supports_headers:
+        if not self.store.supports(Feature.HEADERS):
             await self.refused(self.make.create("/f", headers=first), MetadataUnavailable)
             return
         created = (await self.apply(self.make.create("/f", headers=first))).inode

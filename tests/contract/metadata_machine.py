@@ -26,6 +26,7 @@ from callfs.metadata.commands import (
     Removed,
     TakeApart,
 )
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
 from callfs.model import (
     INLINE,
@@ -74,7 +75,7 @@ class MetadataMachine(RuleBasedStateMachine):
 
     def content(self, size: int, place: Placement, order: ReplicationTask | None) -> dict[str, Any]:
         """The fields of a command that writes a file; where the store keeps no contents nothing is inline."""
-        if place != INLINE or not self.store.supports_inline_content:
+        if place != INLINE or not self.store.supports(Feature.INLINE_CONTENT):
             blob = self.make.blob(size, LocalPlacement("node-1") if place == INLINE else place)
             return {"blob": blob, "replicate": order}
         fields = self.make.small(self.make.token_bytes(size))
@@ -146,7 +147,7 @@ class MetadataMachine(RuleBasedStateMachine):
         conditions = self.conditions(condition, path)
         self.both(self.make.put(path, principal=principal, preconditions=conditions, **content))
 
-    @precondition(lambda self: self.store.supports_shards)
+    @precondition(lambda self: self.store.supports(Feature.SHARDS))
     @rule(path=PATHS, principal=USERS, places=st.lists(SHARD_PLACES, min_size=2, max_size=3), condition=CONDITIONS)
     def put_shards(self, path: str, principal: Principal, places: list[Any], condition: str) -> None:
         """Create or replace a file in shards."""
@@ -155,7 +156,7 @@ class MetadataMachine(RuleBasedStateMachine):
         self.contents[fields["blob"].id] = fields["content"]
         self.both(self.make.put(path, principal=principal, preconditions=conditions, **fields))
 
-    @precondition(lambda self: self.store.supports_shards)
+    @precondition(lambda self: self.store.supports(Feature.SHARDS))
     @rule(data=st.data(), principal=USERS, place=SHARD_PLACES)
     def replace_shard(self, data: st.DataObject, principal: Principal, place: Any) -> None:
         """Put a new shard in the place of another, sometimes upon a view of the file that is past."""

@@ -123,7 +123,8 @@ class ReadingContract(StoreTests):
         assert len(await self.store.walk("/", max_depth=100)) == 101
         await self.apply(self.make.move("/0", "/zero"))
         assert await self.store.get("/zero" + deep.removeprefix("/0")) is not None
-        assert await self.remove_tree("/zero") == 200
+        await self.remove_tree("/zero")
+        assert (await self.store.statistics()).directories == len(await self.listed_paths()) + 1
 
     async def test_the_deepest_possible_path(self) -> None:
         """As many one-letter names as a path can hold."""

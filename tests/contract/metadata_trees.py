@@ -16,6 +16,7 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.metadata.commands import AttributeChanges, TakeApart
+from callfs.metadata.features import Feature
 from callfs.model import Preconditions, Principal, S3Placement
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN
@@ -218,7 +219,7 @@ class MoveContract(StoreTests):
 
     async def test_properties_stay(self) -> None:
         """A file keeps its properties when its content is replaced, and a folder has some, too."""
-        if not self.store.supports_headers:
+        if not self.store.supports(Feature.HEADERS):
             return
         await self.apply(self.make.create("/f", headers={"cache-control": "no-store"}))
         await self.apply(self.make.change("/f", headers={"{urn:x}colour": "<colour/>"}))

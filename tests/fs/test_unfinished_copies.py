@@ -7,8 +7,7 @@ from twisted.internet.defer import Deferred
 from callfs.errors import FileNotFound, MetadataUnavailable, ServiceUnavailable
 from callfs.fs.copies.unfinished import LEASE_SECONDS, RENEWAL_INTERVAL_SECONDS
 from callfs.fs.filesystem import MoveRequest
-from callfs.fs.maintenance.abandoned_copies import remove_abandoned
-from callfs.metadata.decisions.tree.unfinished_copies import copies_in
+from callfs.fs.maintenance.abandoned_copies import copy_leases, remove_abandoned
 from callfs.model import NO_PRECONDITIONS
 from tests.support.engine import ALICE, BOB, EngineCase, started
 
@@ -40,7 +39,7 @@ class TestUnfinishedCopies(EngineCase):
 
     async def noted(self) -> int:
         """How many copies are noted."""
-        return len(copies_in(await self.filesystem.stat(ALICE, "/")))
+        return len(await copy_leases(self.store))
 
     async def killed(self) -> None:
         """A copy that its node had no time to clean up."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError
 
-from callfs.metadata.command_scheduler import CommandScheduler, Ticket, lock_set
+from callfs.metadata.command_scheduler import CommandScheduler, Ticket
 from callfs.metadata.commands import Command
 from tests.support.commands import Commands
 
@@ -23,8 +23,8 @@ def come(*turns: Ticket) -> list[bool]:
 def meet(one: Command[Any], other: Command[Any]) -> bool:
     """Whether the later of two commands waits for the earlier."""
     lanes = CommandScheduler()
-    lanes.enter(lock_set(one))
-    return not lanes.enter(lock_set(other)).granted.called
+    lanes.enter(one.locks())
+    return not lanes.enter(other.locks()).granted.called
 
 
 def test_what_is_about_other_things_passes_by() -> None:

@@ -109,9 +109,9 @@ class MovingTests(SqliteBinding, TestCase):
         await self.source.apply(self.make.create("/small", **self.make.small(b"bytes")))
         reading, _ = await self.lines_of(self.source)
         target = await self.open_store()
-        target.supports_inline_content = False
+        target.version = 1
         moving = Import(target, now=self.make.tick, token_bytes=self.make.token_bytes)
-        with pytest.raises(ImportMismatch, match="inline_max_size"):
-            await moving.begin(again=False, has_contents=reading.has_contents)
+        with pytest.raises(ImportMismatch, match="upgrade all nodes"):
+            await moving.begin(again=False, required_feature=reading.required_feature)
         await target.close()
         await target.open()

@@ -19,7 +19,7 @@ from callfs.cluster.interfaces import (
     Step,
 )
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.raft.codec import COMMAND_VERSION
+from callfs.metadata.features import COMMAND_VERSION
 from callfs.raft.membership import Member
 from callfs.raft.types import Role, Status
 from callfs.runtime.deferreds import returns_deferred

@@ -16,7 +16,7 @@ from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.cluster.log.file import FILE_NAME, LogFile, LogUnusable
 from callfs.cluster.log.lost_majority import NothingToRecover, Recovery, Survivor
 from callfs.config.schema import Config
-from callfs.metadata.raft.codec import COMMAND_VERSION
+from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, current_state, read_meta
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.runtime.file_owner import preserve_ownership

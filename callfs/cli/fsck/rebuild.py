@@ -230,7 +230,7 @@ async def _fill(
 ) -> None:
     instance_id, now = config.instance_discovery.instance_id, wall_clock()
     importer, tally = Import(store, now=wall_clock, token_bytes=secrets.token_bytes), Tally()
-    await importer.begin(again=True, has_contents=False)
+    await importer.begin(again=True)
 
     def records() -> Iterator[Record]:
         yield from tree.records(instance_id, now)

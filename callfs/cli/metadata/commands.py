@@ -23,6 +23,7 @@ from callfs.ids import is_blob_id
 from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
 from callfs.metadata.export.format import Counts
 from callfs.metadata.export.reader import ExportReader, ExportUnreadable
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 
 
@@ -84,7 +85,7 @@ def import_command(file: str, again: bool) -> None:
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         with open_input(file) as stream:
-            supports_all = store.supports_inline_content and store.supports_shards
+            supports_all = store.supports(Feature.FORMAT_3)
             if file == STDIO and not supports_all:
                 # Spool the input, because records that the store cannot hold must be detected before the import
                 # starts.
@@ -148,7 +149,7 @@ async def import_batches(
     if prescanned is None:
         await importer.begin(again)
     else:
-        await importer.begin(again, prescanned.has_contents, prescanned.has_shards)
+        await importer.begin(again, prescanned.required_feature)
     try:
         with _progress("Importing", None if prescanned is None else prescanned.tally.counts.all) as bar:
             while records:
@@ -181,4 +182,4 @@ def _format_counts(counts: Counts) -> str:
         count_text(counts.instances, "node"),
         count_text(counts.replications, "pending replica"),
     )
-    return ", ".join(parts)
+    return ", ".join((*parts, count_text(counts.records, "other record")) if counts.records else parts)

@@ -49,6 +49,7 @@ from callfs.fs.placement.rules import LOCAL_BACKEND, placement_for, task_for_new
 from callfs.fs.types import Upload
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import CreateFile, PutFile, Written
+from callfs.metadata.features import Feature
 from callfs.model import INLINE, NO_PRECONDITIONS, BlobRef, ErasurePlacement, Placement, Principal, ReplicationTask
 from callfs.runtime.written_file import set_written_path
 
@@ -86,11 +87,15 @@ def create_command_factory(
             content_id=content_id or new_content_id(context.token_bytes),
             blob=blob,
             content_type=upload.content_type,
-            headers=upload.headers if upload.headers is not None and context.metadata.supports_headers else None,
+            headers=upload.headers
+            if upload.headers is not None and context.metadata.supports(Feature.HEADERS)
+            else None,
             parent_ids=ids[1:],
             preconditions=upload.preconditions,
             replicate=_replication_task(context, blob),
-            mode=upload.mode if upload.mode is not None and context.metadata.supports_copy_tracking else None,
+            mode=upload.mode
+            if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
+            else None,
         )
 
     return command
@@ -101,7 +106,7 @@ def _replication_task(context: FileContext, blob: BlobRef) -> ReplicationTask | 
     if context.settings.replica_backend is None and not blob.shards:
         return None
     task = task_for_new_content(blob, context.settings.replica_backend, context.write_target_id)
-    can_be_queued = context.metadata.supports_repair_queue or not blob.shards
+    can_be_queued = context.metadata.supports(Feature.SHARDS) or not blob.shards
     return task if can_be_queued else None
 
 
@@ -137,12 +142,16 @@ def put_command_factory(
             content_id=content_id or new_content_id(context.token_bytes),
             blob=blob,
             content_type=upload.content_type,
-            headers=upload.headers if upload.headers is not None and context.metadata.supports_headers else None,
+            headers=upload.headers
+            if upload.headers is not None and context.metadata.supports(Feature.HEADERS)
+            else None,
             parent_ids=ids[1:],
             garbage_not_before_at=context.garbage_not_before(at),
             preconditions=upload.preconditions,
             replicate=_replication_task(context, blob),
-            mode=upload.mode if upload.mode is not None and context.metadata.supports_copy_tracking else None,
+            mode=upload.mode
+            if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
+            else None,
         )
 
     return command
@@ -338,7 +347,7 @@ class _Write(msgspec.Struct, frozen=True):
 
     def _command(self, hashers: Mapping[str, Hasher]) -> Callable[[BlobRef], PublishCommand]:
         """Return the command factory for a body that has been hashed."""
-        if not (self.upload.stores_checksums and self.context.metadata.supports_headers):
+        if not (self.upload.stores_checksums and self.context.metadata.supports(Feature.HEADERS)):
             return self.command
         headers = (self.upload.headers or {}) | checksums.as_header(hashers)
         return lambda blob: replace(self.command(blob), headers=headers)

@@ -14,6 +14,7 @@ from callfs.fs import namespace
 from callfs.fs.context import FileContext, microseconds
 from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import AttributeChanges, NoteCopy
+from callfs.metadata.features import Feature
 from callfs.model import Preconditions, Principal
 from callfs.runtime.deferreds import returns_deferred
 
@@ -64,7 +65,7 @@ class CopyDirectory:
         """Record the lease. See :class:`callfs.metadata.commands.NoteCopy`."""
         context = self._context
         # A Raft cluster enables this command only when all nodes support it.
-        if context.metadata.supports_copy_tracking:
+        if context.metadata.supports(Feature.COPY_TRACKING):
             await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self._inode_id, ends_at=ends_at))
 
 

@@ -9,6 +9,7 @@ from callfs.fs.erasure.placement import surplus
 from callfs.fs.erasure.shard_storage import shard_placements
 from callfs.fs.placement.rules import S3_BACKEND
 from callfs.metadata.commands import QueueRepair
+from callfs.metadata.features import Feature
 from callfs.model import Inode, LocalPlacement
 
 
@@ -26,7 +27,7 @@ async def queue_repair(context: StorageContext, inode: Inode, damaged: Collectio
 
 
 async def _queue(context: StorageContext, inode: Inode, damaged: Collection[str]) -> bool:
-    if inode.blob is None or not context.metadata.supports_repair_queue:
+    if inode.blob is None or not context.metadata.supports(Feature.SHARDS):
         return False
     command = QueueRepair(
         at=context.now(),

@@ -12,6 +12,7 @@ from callfs.fs.links.tokens import NOT_FOUND, LinkTokens, parse_token, token_has
 from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import ConsumeLink, IssueLink
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import DEFAULT_LINK_TERMS, Inode, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import ELLIPSIS
@@ -41,7 +42,7 @@ async def issue(
             "owner to create the link"
         )
     # Only older versions read this term, instead of looking up the creator's current role.
-    if principal.is_admin and context.metadata.supports_link_terms and inode.owner != principal.user:
+    if principal.is_admin and context.metadata.supports(Feature.LINK_TERMS) and inode.owner != principal.user:
         terms = msgspec.structs.replace(terms, as_admin=True)
     random = tokens.new_random(context.token_bytes)
     at = context.now()

@@ -18,6 +18,7 @@ from callfs.fs.links.use import LinkUse
 from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import DEFAULT_LINK_TERMS, InodeType, Link, LinkTerms, Principal
 from callfs.runtime.deferreds import returns_deferred
@@ -56,7 +57,7 @@ class SharedLinks:
     @property
     def counts_uses(self) -> bool:
         """Whether uses can be claimed. They cannot while the cluster includes nodes of an older version."""
-        return self._context.metadata.supports_link_terms
+        return self._context.metadata.supports(Feature.LINK_TERMS)
 
     async def issue(
         self,

@@ -10,13 +10,21 @@ from callfs import paths
 from callfs.errors import FileNotFound, ResourceLocked
 from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.metadata.commands import NoteCopy, Remove
-from callfs.metadata.decisions.tree.unfinished_copies import copies_in
+from callfs.metadata.decisions.root_values import copies_in
+from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
 
 _CLEANER = Principal(ROOT_USER, is_admin=True)
 
 _log = Logger()
+
+
+async def copy_leases(metadata: IMetadataStore) -> dict[str, int]:
+    """Return the directory IDs of in-progress copies, each mapped to the time at which it counts as abandoned."""
+    leases = {lease.name: lease.value async for lease in COPY_LEASES.read_all(metadata)}
+    # The root holds the leases while a Raft cluster has older nodes.
+    return {**copies_in((await metadata.get_chain(paths.ROOT))[0]), **leases}
 
 
 async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], garbage_delay: int) -> int:
@@ -29,9 +37,7 @@ async def remove_abandoned(metadata: IMetadataStore, now: Callable[[], int], gar
     :param garbage_delay: how long blobs that are not on a local disk outlive the directory, in microseconds.
     :return: the number of directories removed.
     """
-    root = await metadata.get(paths.ROOT)
-    removed = 0
-    leases = {} if root is None else copies_in(root)
+    removed, leases = 0, await copy_leases(metadata)
     for inode_id in [inode_id for inode_id, ends_at in leases.items() if ends_at <= now()]:
         inode = await metadata.get_by_id(inode_id)
         if inode is not None and has_temporary_name(inode.path):

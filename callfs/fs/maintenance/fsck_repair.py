@@ -12,6 +12,7 @@ from callfs.fs.maintenance.orphans import Verdict, check_orphan_ratio, condemn_a
 from callfs.fs.placement.rules import without_blob
 from callfs.ids import UploadCount
 from callfs.metadata.commands import Relocate, Remove
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import (
     ROOT_USER,
@@ -154,7 +155,7 @@ class Repair:
 
         The task is necessary because no scan detects a missing shard once its reference has been removed.
         """
-        if not blob.shards or not self._metadata.supports_repair_queue:
+        if not blob.shards or not self._metadata.supports(Feature.SHARDS):
             return None
         placement = next(shard.placement for shard in blob.shards if shard.id == lost_id)
         if isinstance(placement, LocalPlacement):

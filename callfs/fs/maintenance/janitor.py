@@ -1,4 +1,4 @@
-"""Background cleanup of garbage, expired and used links, abandoned staged blobs and copies, and orphaned blobs."""
+"""Background cleanup of garbage, ended links and locks, abandoned staged blobs and copies, and orphaned blobs."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import ResourceLocked
+from callfs.fs import write_locks
 from callfs.fs.context import microseconds
 from callfs.fs.maintenance.abandoned_copies import remove_abandoned
 from callfs.fs.maintenance.garbage import GarbageQueue
@@ -21,6 +22,7 @@ from callfs.fs.placement.rules import LOCAL_BACKEND
 from callfs.fs.settings import JanitorSettings
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import PurgeLinks, TakeApart
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
@@ -74,6 +76,9 @@ class Janitor(Service):
         self._statistics = self._job("statistics", self._update_statistics, settings.statistics_interval_seconds)
         self._links = self._job("links", self._purge_links, settings.link_purge_interval_seconds)
         self._copies = self._job("copies", self._remove_copies, settings.copies_interval_seconds)
+        self._write_locks = self._job(
+            "write_locks", self._delete_expired_locks, settings.link_purge_interval_seconds
+        )
         self._removed_trees = self._job(
             "removed_trees", self._purge_removed_trees, settings.garbage_interval_seconds
         )
@@ -94,7 +99,7 @@ class Janitor(Service):
         Service.startService(self)
         for job in (self._removed_trees, *self._garbage, *self._restores, self._statistics):
             job.start(immediately=True)
-        for job in (self._links, self._copies, *self._staging, *self._sweeps):
+        for job in (self._links, self._copies, self._write_locks, *self._staging, *self._sweeps):
             job.start()
 
     @returns_deferred
@@ -104,7 +109,7 @@ class Janitor(Service):
             return
         Service.stopService(self)
         jobs = (self._removed_trees, *self._garbage, *self._restores, self._statistics, self._links)
-        jobs += (self._copies, *self._staging, *self._sweeps)
+        jobs += (self._copies, self._write_locks, *self._staging, *self._sweeps)
         stopped = [job.stop() for job in jobs]
         for pending in list(self._cancellable):
             pending.cancel()
@@ -226,7 +231,7 @@ class Janitor(Service):
         :raises callfs.errors.MetadataUnavailable: the store is unavailable. A later run resumes the purge.
         """
         # A Raft cluster enables the newer rules only when all nodes support them.
-        while self._metadata.rules > 1 and not self._removed_trees.should_stop():
+        while self._metadata.supports(Feature.BACKGROUND_PURGE) and not self._removed_trees.should_stop():
             began_seconds, at = self._clock.seconds(), self._now()
             not_before_at = at + microseconds(self._settings.garbage_delay_seconds)
             result = await self._metadata.apply(
@@ -243,6 +248,9 @@ class Janitor(Service):
         delay = microseconds(self._settings.garbage_delay_seconds)
         if await remove_abandoned(self._metadata, self._now, delay):
             self.kick()
+
+    async def _delete_expired_locks(self) -> None:
+        await write_locks.delete_expired(self._metadata, self._now())
 
     async def _purge_links(self) -> None:
         purged = _LINK_PURGE_BATCH_SIZE

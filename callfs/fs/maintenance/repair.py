@@ -14,6 +14,7 @@ from callfs.fs.erasure.rebuild import rebuild
 from callfs.fs.erasure.shard_storage import BackendShardStorage, shard_placements
 from callfs.fs.placement.copy_blob import NewContent
 from callfs.fs.placement.relocate import MAX_RELOCATION_ATTEMPTS, switch_copies
+from callfs.metadata.features import Feature
 from callfs.model import (
     ROOT_USER,
     BlobPlacement,
@@ -98,7 +99,7 @@ def _remaining_task(
     context: StorageContext, layout: ErasurePlacement, damaged: Collection[str], blob: BlobRef
 ) -> ReplicationTask | None:
     """Return the task for the shards that still need repair, or ``None`` if there is nothing to queue."""
-    if not missing_indexes(blob, layout, damaged) or not context.metadata.supports_repair_queue:
+    if not missing_indexes(blob, layout, damaged) or not context.metadata.supports(Feature.SHARDS):
         return None
     remaining = tuple(each.id for each in blob.shards if each.id in damaged)
     return ReplicationTask(DamagedShards(remaining), context.settings.instance_id)

@@ -7,6 +7,7 @@ from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.maintenance.heartbeat import ALIVE_SECONDS
 from callfs.metadata.commands import MarkDraining
 from callfs.metadata.decisions.instances import draining_in
+from callfs.metadata.features import Feature
 from callfs.model import Inode
 from callfs.paths import ROOT
 
@@ -16,7 +17,7 @@ DRAIN_STATE_TTL_SECONDS = 1.0
 
 async def mark_draining(context: StorageContext, instance_id: str, draining: bool) -> bool:
     """Set or clear a node's draining flag, and return whether the flag changed."""
-    if not context.metadata.supports_draining:
+    if not context.metadata.supports(Feature.DRAINING):
         return False
     command = MarkDraining(at=context.now(), instance_id=instance_id, draining=draining)
     return bool((await context.metadata.apply(command)).count)

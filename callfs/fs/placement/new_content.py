@@ -7,6 +7,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.erasure.stripes import fitting_chunk_size, max_content_size
 from callfs.fs.placement.rules import is_reachable, placement_for
 from callfs.fs.types import Coding, Upload
+from callfs.metadata.features import Feature
 from callfs.model import INLINE, MAX_SHARDS, ErasurePlacement, Inode, Placement
 
 
@@ -56,7 +57,7 @@ def coded_placement(context: FileContext, coding: Coding) -> ErasurePlacement:
     settings = context.settings.erasure
     if not settings.enabled:
         raise BadRequest("erasure coding isn't available on this server; omit the erasure coding options")
-    if not context.metadata.supports_shards:
+    if not context.metadata.supports(Feature.SHARDS):
         raise ServiceUnavailable("erasure coding is unavailable until all nodes of the cluster are upgraded")
     data_shards = coding.data_shards or settings.data_shards
     parity_shards = coding.parity_shards or settings.parity_shards
@@ -73,7 +74,7 @@ def _is_coded_automatically(context: FileContext, upload: Upload) -> bool:
     blob.
     """
     settings = context.settings.erasure
-    if not settings.enabled or not settings.automatic or not context.metadata.supports_shards:
+    if not settings.enabled or not settings.automatic or not context.metadata.supports(Feature.SHARDS):
         return False
     if upload.backend is not None or upload.coding is not None:
         return False

@@ -13,14 +13,14 @@ from callfs.fs.content.commit import publish_content, write_placements
 from callfs.fs.content.write import put_command_factory, put_file
 from callfs.fs.content.write_checks import check_put
 from callfs.fs.context import FileContext
-from callfs.fs.namespace import move, write_locks
+from callfs.fs.namespace import move
 from callfs.fs.placement.copy_blob import NewContent, iter_chunks
 from callfs.fs.placement.new_content import placement_of_content
 from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
 from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.write_locks import locks_at
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import AttributeChanges, Written
-from callfs.metadata.decisions.tree.write_locks import covers
 from callfs.model import INLINE, LocalPlacement, Placement, Preconditions, Principal
 from callfs.runtime.written_file import set_written_path
 
@@ -49,12 +49,11 @@ async def check_upload(context: FileContext, principal: Principal, plan: UploadP
     """
     upload = upload_of(plan)
     placement_of_content(context, await check_put(context, principal, plan.path, upload), upload)
-    locks = [lock for lock in await write_locks(context) if covers(lock, plan.path)]
+    locks = await locks_at(context, plan.path)
     tokens = plan.preconditions.lock_tokens
     held_paths = {lock.path for lock in locks if lock.token in tokens and lock.user == principal.user}
     for lock in locks:
-        locked_inode = None if lock.path in held_paths else await context.metadata.get(lock.path)
-        if locked_inode is not None and locked_inode.id == lock.inode_id:
+        if lock.path not in held_paths:
             raise ResourceLocked(f"{lock.path} is locked by {lock.user}")
 
 

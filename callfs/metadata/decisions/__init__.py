@@ -11,4 +11,6 @@ result and the effects that the store must apply, or raises an error that reject
 - ``links``: share links
 - ``instances``: node registration and draining
 - ``imports``: imports into an empty store
+- ``records``: compare-and-set on the record table
+- ``root_values``, ``legacy``, ``activate``: format 2's values in the root inode, and their conversion
 """

@@ -10,6 +10,7 @@ from typing import Any, assert_never
 
 import msgspec
 
+from callfs.metadata.records import DropRecords, SetRecord
 from callfs.model import (
     BlobRef,
     ErasurePlacement,
@@ -146,7 +147,11 @@ class RemoveTree(msgspec.Struct, frozen=True):
 
 
 class DetachTree(msgspec.Struct, frozen=True):
-    """Make a directory and its descendants unreachable, to be purged later."""
+    """
+    Move a directory into the directory of removed trees, with its ID as its name, to be purged later.
+
+    The directory may already be part of a removed tree.
+    """
 
     inode: Inode
 
@@ -244,6 +249,12 @@ class SetStoreId(msgspec.Struct, frozen=True):
     store_id: str
 
 
+class Append(msgspec.Struct, frozen=True):
+    """Append an encoded :class:`callfs.metadata.feed.Change` to the change feed. The store assigns its position."""
+
+    value: bytes
+
+
 Effect = (
     AddInode
     | ChangeInode
@@ -269,6 +280,9 @@ Effect = (
     | AddCondemned
     | MarkImport
     | SetStoreId
+    | SetRecord
+    | DropRecords
+    | Append
 )
 
 

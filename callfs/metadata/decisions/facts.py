@@ -14,6 +14,7 @@ from typing import Protocol
 
 import msgspec
 
+from callfs.metadata.records import Row
 from callfs.model import Inode, Instance, Link, Replication
 
 
@@ -54,6 +55,7 @@ class Facts(Protocol):
       long.
     - 2: a removed tree is detached and purged in the background, and only the length of the destination path is
       checked.
+    - 3: locks and copy markers are records, a lock ends with its file, and changes are appended to the feed.
     """
     enforces_mode: bool
     """Whether ``mode`` restricts access."""
@@ -75,6 +77,16 @@ class Facts(Protocol):
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
         """Return the directory's foreign entry count if ``owner`` owned it. This scans every entry."""
 
+    def removed_entries(self, directory_id: str, limit: int) -> Sequence[Inode]:
+        """
+        Return the first entries of a directory in a removed tree, sorted by name. Their paths are ``.../<name>``.
+
+        :param directory_id: the directory, or :data:`callfs.model.REMOVED_INODE_ID` for the tops of all such trees.
+        """
+
+    def records(self, start: str, end: str, limit: int) -> Sequence[Row]:
+        """Return the first records from ``start`` (inclusive) to ``end`` (exclusive). The feed cannot be read."""
+
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
         """Return whether any of the blobs is condemned."""
 
@@ -83,6 +95,9 @@ class Facts(Protocol):
 
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
+
+    def links_of(self, inode_id: str) -> Sequence[Link]:
+        """Return all links to an inode, sorted by token hash."""
 
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""

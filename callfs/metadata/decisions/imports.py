@@ -10,8 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from callfs import paths
 from callfs.errors import BadRequest, Conflict
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
+from callfs.metadata.decisions.activate import conversion_effects
 from callfs.metadata.decisions.effects import (
     AddCondemned,
     AddGarbage,
@@ -27,6 +29,7 @@ from callfs.metadata.decisions.effects import (
     UseLink,
 )
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.tree import changes
 from callfs.metadata.export.format import (
     MAX_BATCH_RECORDS,
     CondemnedRecord,
@@ -36,8 +39,11 @@ from callfs.metadata.export.format import (
     LinkRecord,
     Record,
     ReplicationRecord,
+    TableRecord,
 )
-from callfs.model import ROOT_INODE_ID
+from callfs.metadata.feed import ChangeKind
+from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord
+from callfs.model import ROOT_INODE_ID, ROOT_USER
 
 
 def begin_import(command: BeginImport, facts: Facts) -> Decision:
@@ -45,9 +51,9 @@ def begin_import(command: BeginImport, facts: Facts) -> Decision:
     active_import = facts.unfinished_import()
     if active_import is not None and not command.again:
         raise Conflict("an import into this store was started but not finished")
-    if active_import is None and not facts.is_empty():
+    if active_import is None and (not facts.is_empty() or any(facts.records(*each, 1) for each in EXPORTED_RANGES)):
         raise Conflict("the store isn't empty; an import needs a store that has never been used")
-    return Decision(None, (MarkImport(command.import_id),))
+    return Decision(None, (MarkImport(command.import_id), *(DropRecords(*each) for each in EXPORTED_RANGES)))
 
 
 def import_records(command: ImportRecords, facts: Facts) -> Decision:
@@ -59,9 +65,11 @@ def import_records(command: ImportRecords, facts: Facts) -> Decision:
 
 
 def finish_import(command: FinishImport, facts: Facts) -> Decision:
-    """Decide :class:`FinishImport`."""
+    """Decide :class:`FinishImport`. The feed does not contain the imported files, so it reports a rescan."""
     _check_active(command.import_id, facts)
-    return Decision(None, (SetStoreId(command.store_id),))
+    conversion = conversion_effects(facts, command.at) if facts.rules >= 3 else ()
+    rescan = changes.record(facts, ChangeKind.RESCAN, command.at, ROOT_USER, None, (facts.chain(paths.ROOT)[0], ()))
+    return Decision(None, (*conversion, *rescan, SetStoreId(command.store_id)))
 
 
 def _check_active(import_id: str, facts: Facts) -> None:
@@ -87,3 +95,5 @@ def _effects(record: Record) -> Iterator[Effect]:
             yield PutInstance(record.instance)
         case ReplicationRecord():
             yield QueueReplication(record.replication)
+        case TableRecord():
+            yield SetRecord(record.key, None, record.value)

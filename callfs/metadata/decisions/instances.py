@@ -9,7 +9,7 @@ from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, Purged, RegisterInstance
 from callfs.metadata.decisions.effects import ChangeInode, Decision, PutInstance, RemoveInstance
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.tree.properties import set_root_value
+from callfs.metadata.decisions.root_values import set_root_value
 from callfs.model import Inode, Instance
 
 

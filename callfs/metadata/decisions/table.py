@@ -1,8 +1,8 @@
 """
 Maps each command to its decision function, which returns a decision or raises a documented error.
 
-Queue maintenance commands (purge, drop, condemn, postpone) and ``ClearImport`` are never rejected and have no entry
-here. Each store implements them with a few set-based statements.
+A command that is listed here needs no code in any store. The commands in :data:`MAINTENANCE_COMMANDS` have no
+decision: they are never rejected, and each store implements them with a few set-based statements.
 """
 
 from __future__ import annotations
@@ -12,13 +12,18 @@ from types import MappingProxyType
 from typing import Any
 
 from callfs.metadata.commands import (
+    Activate,
     BeginImport,
     ClaimLink,
+    ClearImport,
     Command,
+    Condemn,
     ConsumeLink,
     CreateDirectory,
     CreateFile,
+    DropGarbage,
     FinishImport,
+    ForgetCondemned,
     ForgetInstance,
     ImportRecords,
     IssueLink,
@@ -26,6 +31,8 @@ from callfs.metadata.commands import (
     MarkDraining,
     Move,
     NoteCopy,
+    PostponeReplication,
+    PurgeLinks,
     PutFile,
     QueueRepair,
     RefreshLock,
@@ -34,8 +41,12 @@ from callfs.metadata.commands import (
     Remove,
     RevokeLink,
     SettleClaim,
+    TakeApart,
     UnlockPath,
+    WriteRecords,
 )
+from callfs.metadata.decisions import legacy
+from callfs.metadata.decisions.activate import activate
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
@@ -43,7 +54,9 @@ from callfs.metadata.decisions.instances import forget_instance, mark_draining, 
 from callfs.metadata.decisions.links import claim_link, consume_link, issue_link, revoke_link, settle_claim
 from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.placement.repair import queue_repair
+from callfs.metadata.decisions.records import write_records
 from callfs.metadata.decisions.tree.create import create_directory, create_file, put_file
+from callfs.metadata.decisions.tree.purge import take_apart
 from callfs.metadata.decisions.tree.remove import remove
 from callfs.metadata.decisions.tree.rename import move
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
@@ -55,6 +68,7 @@ DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mappi
         PutFile: put_file,
         CreateDirectory: create_directory,
         Remove: remove,
+        TakeApart: take_apart,
         Move: move,
         Relocate: relocate,
         QueueRepair: queue_repair,
@@ -73,5 +87,20 @@ DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mappi
         BeginImport: begin_import,
         ImportRecords: import_records,
         FinishImport: finish_import,
+        Activate: activate,
+        WriteRecords: write_records,
     }
 )
+
+LEGACY_DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
+    {
+        **DECISIONS,
+        LockPath: legacy.lock_path,
+        RefreshLock: legacy.refresh_lock,
+        UnlockPath: legacy.unlock_path,
+        NoteCopy: legacy.note_copy,
+    }
+)
+"""The decisions before rules version 3, which only Raft nodes use."""
+
+MAINTENANCE_COMMANDS = (PurgeLinks, DropGarbage, Condemn, ForgetCondemned, PostponeReplication, ClearImport)

@@ -14,6 +14,7 @@ from callfs.errors import OutcomeUnknown
 from callfs.ids import TokenBytes
 from callfs.metadata.commands import BeginImport, ClearImport, FinishImport, ImportRecords
 from callfs.metadata.export.format import Counts, ExportWriter, Header, Record, Tally
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 
 Progress = Callable[[int], None]
@@ -63,26 +64,19 @@ class Import:
         self._now = now
         self._id = token_bytes(_IMPORT_ID_BYTES).hex()
 
-    async def begin(self, again: bool, has_contents: bool = False, has_shards: bool = False) -> None:
+    async def begin(self, again: bool, required_feature: Feature = Feature.BASIC) -> None:
         """
         Start the import. Daemons refuse to open the store until it is finished.
 
         :param again: first clear the data left by an unfinished import.
-        :param has_contents: whether the export includes inline content.
-        :param has_shards: whether the export includes erasure-coded files.
-        :raises ImportMismatch: the store does not support these features. The import was not started.
+        :param required_feature: the feature that the export's records need.
+        :raises ImportMismatch: the store does not support that feature. The import was not started.
         :raises callfs.errors.Conflict: the store is not empty, or it has an unfinished import and ``again`` is
             false.
         """
-        if has_shards and not self._store.supports_shards:
+        if not self._store.supports(required_feature):
             raise ImportMismatch(
-                "the export contains erasure-coded files, which this type of store doesn't support"
-            )
-        if has_contents and not self._store.supports_inline_content:
-            raise ImportMismatch(
-                "the export contains inline content of small files, which this type of store doesn't support. In "
-                "the old store, set backend.inline_max_size to 0, move the files to a backend (PATCH each "
-                "top-level directory with backend: localfs), and export again"
+                "the export needs features that some nodes of this cluster don't support; upgrade all nodes first"
             )
         await self._store.apply(BeginImport(at=self._now(), import_id=self._id, again=again))
         while again:

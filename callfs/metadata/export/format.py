@@ -9,8 +9,8 @@ Inodes are sorted bytewise by path, so each directory precedes its entries. If a
 request, its descendants follow later in a separate section, where ``...`` stands for that directory. Small files
 include their inline content, and erasure-coded files include their chunk checksums.
 
-Binary data is base64-encoded, and timestamps are microseconds since 1970. Garbage queue IDs are specific to a store
-and are not exported.
+Binary data is base64-encoded, and timestamps are microseconds since 1970. Garbage queue IDs, the change feed and
+the progress of jobs are specific to a store, and are not exported.
 """
 
 from __future__ import annotations
@@ -22,14 +22,16 @@ from typing import Any
 import msgspec
 
 from callfs import paths
-from callfs.model import MAX_CHECKSUM_BYTES, BlobRef, Inode, Instance, Link, Replication
+from callfs.metadata import system_attributes
+from callfs.metadata.features import Feature
+from callfs.model import MAX_CHECKSUM_BYTES, BlobRef, DamagedShards, Inode, Instance, Link, Replication
 
 FORMAT = "callfs-metadata"
-VERSION = 4
+VERSION = 5
 OLDEST_VERSION = 1
 """
-The oldest readable format version. Version 2 added the replication queue, version 3 inline content, and version 4
-erasure-coded files.
+The oldest readable format version. Version 2 added the replication queue, version 3 inline content, version 4
+erasure-coded files, and version 5 the record table.
 """
 
 MAX_BATCH_RECORDS = 1000
@@ -99,7 +101,16 @@ class ReplicationRecord(_Line, frozen=True, kw_only=True, tag="replication"):
     replication: Replication
 
 
-Record = InodeRecord | LinkRecord | GarbageRecord | CondemnedRecord | InstanceRecord | ReplicationRecord
+class TableRecord(_Line, frozen=True, kw_only=True, tag="table"):
+    """A row of the record table (since version 5); see :mod:`callfs.metadata.records`."""
+
+    key: str
+    value: bytes
+
+
+Record = (
+    InodeRecord | LinkRecord | GarbageRecord | CondemnedRecord | InstanceRecord | ReplicationRecord | TableRecord
+)
 
 GROUPS: tuple[type[Any], ...] = (
     InodeRecord,
@@ -108,7 +119,24 @@ GROUPS: tuple[type[Any], ...] = (
     CondemnedRecord,
     InstanceRecord,
     ReplicationRecord,
+    TableRecord,
 )
+
+
+def feature_of(record: Record) -> Feature:
+    """Return the feature that a store needs to import a record."""
+    match record:
+        case TableRecord():
+            return Feature.FORMAT_3
+        case LinkRecord() if record.link.more is not msgspec.UNSET:
+            return Feature.LINK_TERMS
+        case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):
+            return Feature.SHARDS
+        case InodeRecord(inode=inode) if inode.headers is not None:
+            if system_attributes.has_any(inode.headers):
+                return Feature.FORMAT_3
+            return Feature.DRAINING if "draining" in inode.headers else Feature.HEADERS
+    return Feature.BASIC if inline_data_blob(record) is None else Feature.INLINE_CONTENT
 
 
 class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -120,6 +148,7 @@ class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     condemned: int = 0
     instances: int = 0
     replications: int = 0
+    records: int = 0
 
     @property
     def all(self) -> int:

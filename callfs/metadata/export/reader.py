@@ -26,9 +26,12 @@ from callfs.metadata.export.format import (
     LinkRecord,
     Record,
     ReplicationRecord,
+    TableRecord,
     Tally,
-    inline_data_blob,
+    feature_of,
 )
+from callfs.metadata.features import Feature
+from callfs.metadata.records import EXPORTED_RANGES, key_problem
 from callfs.model import (
     MAX_CHECKSUM_BYTES,
     MAX_INLINE_BYTES,
@@ -47,7 +50,7 @@ from callfs.model import (
 
 MAX_LINE_BYTES = 16 << 20
 """
-The maximum line length, which is more than any valid record needs. The root's record is large because it holds all
+The maximum line length, which is more than any valid record needs. Before version 5, the root's record held all
 WebDAV locks.
 """
 
@@ -69,8 +72,7 @@ class ExportReader:
     An incremental parser that validates an export as far as possible without a store.
 
     :ivar tally: the tally of the records read so far.
-    :ivar has_contents: whether any record is a small file with inline content.
-    :ivar has_shards: whether any record is an erasure-coded file.
+    :ivar required_feature: the feature that a store needs to import those records.
     """
 
     def __init__(self) -> None:
@@ -80,13 +82,14 @@ class ExportReader:
         self._ended = False
         self._group = 0
         self._path = ""
+        self._key = ""
         # Directories whose paths are prefixes of the latest path. All other directories have been read completely.
         self._directories: list[tuple[str, str]] = []
         self._top_id = ROOT_INODE_ID
         # Directories with overlong paths whose sections have not started yet.
         self._pending_sections: set[str] = set()
         self.tally = Tally()
-        self.has_contents = self.has_shards = False
+        self.required_feature = Feature.BASIC
 
     @property
     def header(self) -> Header:
@@ -131,10 +134,7 @@ class ExportReader:
         self._hash.update(line)
         self._check(value)
         self.tally.add([value])
-        blob = inline_data_blob(value)
-        if blob is not None:
-            self.has_contents = self.has_contents or not isinstance(blob.placement, ErasurePlacement)
-            self.has_shards = self.has_shards or isinstance(blob.placement, ErasurePlacement)
+        self.required_feature = max(self.required_feature, feature_of(value))
         return value
 
     def end(self) -> None:
@@ -188,6 +188,10 @@ class ExportReader:
             raise self._line_error(problem)
         if isinstance(record, InodeRecord):
             self._check_position(record.inode)
+        elif isinstance(record, TableRecord):
+            if record.key <= self._key:
+                raise self._line_error("the record is out of order")
+            self._key = record.key
 
     def _check_position(self, inode: Inode) -> None:
         """
@@ -392,6 +396,11 @@ def _replication_problem(record: ReplicationRecord) -> str | None:
     return None
 
 
+def _table_problem(record: TableRecord) -> str | None:
+    is_exported = any(start <= record.key < end for start, end in EXPORTED_RANGES)
+    return key_problem(record.key) or (None if is_exported else "this kind of record is never exported")
+
+
 _PROBLEMS: Mapping[type[Any], Callable[[Any], str | None]] = MappingProxyType(
     {
         InodeRecord: _inode_problem,
@@ -400,5 +409,6 @@ _PROBLEMS: Mapping[type[Any], Callable[[Any], str | None]] = MappingProxyType(
         CondemnedRecord: _condemned_problem,
         InstanceRecord: _instance_problem,
         ReplicationRecord: _replication_problem,
+        TableRecord: _table_problem,
     }
 )

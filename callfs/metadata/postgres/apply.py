@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from callfs.errors import CallFSError, OutcomeUnknown
 from callfs.ids import TokenBytes
-from callfs.metadata.command_scheduler import CommandScheduler, Ticket, lock_set
+from callfs.metadata.command_scheduler import CommandScheduler, Ticket
 from callfs.metadata.commands import Command, FinishImport
 from callfs.metadata.postgres.commit import (
     COMMAND_ID_BYTES,
@@ -89,7 +89,7 @@ class CommandExecutor:
         deadline = self._attempts.deadline(
             _FINISH_IMPORT_TIMEOUT_SECONDS if isinstance(command, FinishImport) else 0.0
         )
-        pending = _PendingCommand(command, self._scheduler.enter(lock_set(command)), deadline)
+        pending = _PendingCommand(command, self._scheduler.enter(command.locks()), deadline)
         result_deferred: Deferred[Any] = Deferred(lambda _: self._cancel(pending))
         work = Deferred.fromCoroutine(self._execute(pending))
         self._in_flight.add(work)

@@ -68,15 +68,6 @@ class PostgresStore(StoreReads):
     """
 
     queries = queries
-    rules = 2
-    enforces_mode = True
-    supports_headers = True
-    supports_inline_content = True
-    supports_shards = True
-    supports_repair_queue = True
-    supports_link_terms = True
-    supports_copy_tracking = True
-    supports_draining = True
     _log = Logger()
 
     def __init__(

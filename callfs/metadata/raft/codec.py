@@ -10,6 +10,8 @@ Each entry has a version, and its command follows that version's rules wherever 
 - Version 3: adds link terms, WebDAV locks, and moves that replace a tree.
 - Version 4: in-progress copies are recorded, and have their source's access restrictions from the start.
 - Version 5: nodes can be marked as draining.
+- Version 6: format 3, with the record table and the change feed. The first entry of this version activates its
+  rules for all later entries, whatever their version.
 
 Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
 """
@@ -17,7 +19,7 @@ Newer command types and fields are omitted unless they are used, because a node 
 from __future__ import annotations
 
 import typing
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Any
 
@@ -25,83 +27,8 @@ import msgspec
 
 from callfs import errors
 from callfs.errors import CallFSError, InternalError, RetryableError
-from callfs.metadata import commands
-from callfs.metadata.commands import (
-    ClaimLink,
-    Command,
-    CreateFile,
-    ImportRecords,
-    IssueLink,
-    LockPath,
-    MarkDraining,
-    Move,
-    NoteCopy,
-    PutFile,
-    QueueRepair,
-    RefreshLock,
-    Relocate,
-    RevokeLink,
-    SettleClaim,
-    TakeApart,
-    UnlockPath,
-)
-from callfs.metadata.decisions.instances import DRAINING
-from callfs.metadata.export.format import InodeRecord, LinkRecord, Record, ReplicationRecord
-from callfs.model import BlobRef, DamagedShards, LocalPlacement, S3Placement
-from callfs.raft.membership import OLDEST_VERSION
-
-COMMAND_VERSION = 5
-"""The latest version. For a new feature, increment it and update :data:`VERSIONS` or :data:`NEWER_FIELDS`."""
-
-VERSIONS: Mapping[type[Command[Any]], int] = MappingProxyType(
-    {
-        TakeApart: 2,
-        QueueRepair: 2,
-        ClaimLink: 3,
-        SettleClaim: 3,
-        RevokeLink: 3,
-        LockPath: 3,
-        RefreshLock: 3,
-        UnlockPath: 3,
-        NoteCopy: 4,
-        MarkDraining: 5,
-    }
-)
-"""The minimum version of each command type that was added after version 1."""
-
-
-def _needs_version_2(blob: BlobRef) -> bool:
-    return not isinstance(blob.placement, (LocalPlacement, S3Placement))
-
-
-def _version_of_write(command: CreateFile | PutFile) -> int:
-    return 4 if command.mode is not None else 1 + (command.headers is not None or _needs_version_2(command.blob))
-
-
-NEWER_FIELDS: Mapping[type[Command[Any]], Callable[[Any], int]] = MappingProxyType(
-    {
-        CreateFile: _version_of_write,
-        PutFile: _version_of_write,
-        Move: lambda command: 3 if command.overwrite_tree else 1 + (command.attributes.headers is not None),
-        Relocate: lambda command: 1 + _needs_version_2(command.blob),
-        IssueLink: lambda command: 1 if command.more is msgspec.UNSET else 3,
-        ImportRecords: lambda command: max(map(_version_of_record, command.records), default=1),
-    }
-)
-"""For each older command type, a function that returns the version that its field values require."""
-
-
-def _version_of_record(record: Record) -> int:
-    if isinstance(record, LinkRecord):
-        return 1 if record.link.more is msgspec.UNSET else 3
-    if isinstance(record, ReplicationRecord):
-        return 1 + isinstance(record.replication.order.target, DamagedShards)
-    if not isinstance(record, InodeRecord):
-        return 1
-    if DRAINING in (record.inode.headers or {}):
-        return 5
-    blob = record.inode.blob
-    return 1 + (record.inode.headers is not None or (blob is not None and _needs_version_2(blob)))
+from callfs.metadata.commands import Command
+from callfs.metadata.decisions.table import DECISIONS, MAINTENANCE_COMMANDS
 
 
 class UnknownCommand(Exception):
@@ -127,19 +54,13 @@ class _RawOutcome(msgspec.Struct, frozen=True, array_like=True):
     result: msgspec.Raw
 
 
-def _command_types() -> tuple[type[Command[Any]], ...]:
-    """Return all command classes."""
-    found = [value for value in vars(commands).values() if isinstance(value, type) and Command in value.__bases__]
-    return tuple(sorted(found, key=lambda kind: kind.__name__))
-
-
 def _class_hierarchy(base: type[CallFSError]) -> Iterator[type[CallFSError]]:
     yield base
     for derived in base.__subclasses__():
         yield from _class_hierarchy(derived)
 
 
-COMMAND_TYPES = _command_types()
+COMMAND_TYPES = tuple(sorted((*DECISIONS, *MAINTENANCE_COMMANDS), key=lambda kind: kind.__name__))
 _COMMAND_DECODER: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(typing.Union[COMMAND_TYPES])  # noqa: UP007 - built at run time
 _OUTCOME_DECODER = msgspec.msgpack.Decoder(_RawOutcome)
 _RESULT_DECODERS: Mapping[type[Command[Any]], msgspec.msgpack.Decoder[Any]] = MappingProxyType(
@@ -159,18 +80,6 @@ _ERRORS: Mapping[str, type[CallFSError]] = MappingProxyType(
     }
 )
 _encode = msgspec.msgpack.Encoder().encode
-
-
-def version_of(command: Command[Any]) -> int:
-    """Return the minimum version that a command requires."""
-    kind = type(command)
-    needed = NEWER_FIELDS.get(kind)
-    return VERSIONS.get(kind, OLDEST_VERSION) if needed is None else needed(command)
-
-
-def rules_of(version: int) -> int:
-    """Return the rules version (see :class:`callfs.metadata.decisions.facts.Facts`) for a command version."""
-    return 1 if version == OLDEST_VERSION else 2
 
 
 def encode_command(command: Command[Any]) -> bytes:

@@ -11,15 +11,15 @@ from callfs.cluster.command_envelope import UNVERSIONED
 from callfs.cluster.interfaces import Outcome, Step
 from callfs.errors import CallFSError, InternalError
 from callfs.metadata.commands import Command
+from callfs.metadata.features import COMMAND_VERSION, LATEST_RULES, Feature, rules_of
 from callfs.metadata.raft.codec import (
-    COMMAND_VERSION,
     UnknownCommand,
     decode_command,
     encode_error,
     encode_result,
-    rules_of,
 )
 from callfs.metadata.raft.sessions import Sessions
+from callfs.metadata.sqlite.activation import activate, is_activated
 from callfs.metadata.sqlite.errors import primary_code
 from callfs.metadata.sqlite.transaction import Transaction
 
@@ -80,6 +80,9 @@ class Execution:
     """
     The execution of steps in one transaction. Each command follows the rules of its own version.
 
+    The exception is format 3. An entry of an older version can follow one of version 6, and must not bypass the
+    feed or the lock records. The first entry of version 6 therefore activates format 3 for all later entries.
+
     :param connection: a connection with an open transaction. The caller must roll back after any exception.
     :param parts: the other parts of the replicated state, keyed by the first byte of their commands.
     :param on_failure: called from an ``except`` clause, on any thread, to report a programming error.
@@ -98,7 +101,8 @@ class Execution:
         self._parts = parts
         self._on_failure = on_failure
         self._use_savepoints = use_savepoints
-        self._rules = rules_of(COMMAND_VERSION)
+        self._is_activated = is_activated(connection)
+        self._rules = LATEST_RULES
         self._transaction = Transaction(connection, self._rules)
         self._decoded: dict[bytes, Command[Any]] = {}
 
@@ -133,13 +137,22 @@ class Execution:
                 f"log entry {step.index} has version {request.version}, but this CallFS supports only up to "
                 f"{COMMAND_VERSION}; install the version that the other nodes run"
             )
+        if request.version >= Feature.FORMAT_3 and not self._is_activated:
+            self._activate()
         if request.version != UNVERSIONED:
             self._use_version(request.version)
         return sessions.execute_once(step.index, request, self._execute_command)
 
+    def _activate(self) -> None:
+        """Activate format 3. This is outside the command's savepoint, so that a rejection does not undo it."""
+        self._transaction.flush()
+        activate(self._connection)
+        self._is_activated = True
+        self._rules, self._transaction = LATEST_RULES, Transaction(self._connection, LATEST_RULES)
+
     def _use_version(self, version: int) -> None:
         """Switch to the rules of a command version. Few transactions contain more than one version."""
-        rules = rules_of(version)
+        rules = LATEST_RULES if self._is_activated else rules_of(version)
         if rules != self._rules:
             self._transaction.flush()
             self._rules, self._transaction = rules, Transaction(self._connection, rules)

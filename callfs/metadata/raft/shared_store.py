@@ -22,7 +22,8 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.cluster.interfaces import Applied, IReplicator
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable
-from callfs.metadata.raft.codec import COMMAND_VERSION, encode_error
+from callfs.metadata.features import COMMAND_VERSION
+from callfs.metadata.raft.codec import encode_error
 from callfs.metadata.raft.store import ReplicatedStore, store_id
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import to_client_error

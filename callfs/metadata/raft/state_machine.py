@@ -32,7 +32,7 @@ from callfs.cluster.interfaces import (
 )
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
-from callfs.metadata.raft.codec import COMMAND_VERSION
+from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.execute import Halted, StatePart
 from callfs.metadata.raft.snapshots import SnapshotDirectory
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, SwitchFailed

@@ -13,17 +13,13 @@ from zope.interface import implementer
 from callfs.cluster.interfaces import Applied
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.commands import (
-    BeginImport,
+    Activate,
     Command,
-    CreateDirectory,
-    CreateFile,
-    ImportRecords,
-    IssueLink,
     Purged,
-    PutFile,
     TakeApart,
 )
 from callfs.metadata.export.format import Record
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import (
     IMetadataStore,
     ReplicationBacklog,
@@ -31,22 +27,19 @@ from callfs.metadata.interfaces import (
     UnfinishedImport,
     WrongStore,
 )
-from callfs.metadata.raft.codec import decode_outcome, encode_command, rules_of, version_of
+from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.reads import StoreReads
+from callfs.metadata.records import Row
 from callfs.metadata.sql.statements import ANY_CHILD
 from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite.activation import is_activated
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.rows import REMOVED
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
 
 R = TypeVar("R")
-
-_SPACE_CONSUMING_COMMANDS = (CreateFile, PutFile, CreateDirectory, IssueLink, BeginImport, ImportRecords)
-"""
-The commands that add data. All others are accepted on a full disk, because they free space or help to free it.
-"""
 
 
 class Replicator(Protocol):
@@ -94,51 +87,12 @@ class ReplicatedStore(StoreReads):
         self._replicator = replicator
         self._state = state
         self._open = False
+        self._is_activated = False
 
     @property
-    def rules(self) -> int:
-        """The rules version for new commands, which is the latest one that all members support."""
-        return rules_of(self._replicator.version())
-
-    @property
-    def enforces_mode(self) -> bool:
-        """Whether ``mode`` restricts access."""
-        return self.rules > 1
-
-    @property
-    def supports_headers(self) -> bool:
-        """Whether files can have additional stored headers."""
-        return self.rules > 1
-
-    @property
-    def supports_inline_content(self) -> bool:
-        """Whether the store can hold the content of small files."""
-        return self.rules > 1
-
-    @property
-    def supports_shards(self) -> bool:
-        """Whether files can be erasure-coded."""
-        return self.rules > 1
-
-    @property
-    def supports_repair_queue(self) -> bool:
-        """Whether repairs of lost shards can be queued."""
-        return self.rules > 1
-
-    @property
-    def supports_link_terms(self) -> bool:
-        """Whether links can have terms."""
-        return self._replicator.version() > 2
-
-    @property
-    def supports_copy_tracking(self) -> bool:
-        """Whether in-progress copies can be recorded and new files can be given a mode."""
-        return self._replicator.version() > 3
-
-    @property
-    def supports_draining(self) -> bool:
-        """Whether nodes can be marked as draining."""
-        return self._replicator.version() > 4
+    def version(self) -> int:  # type: ignore[override]
+        """The latest command version that all members support."""
+        return self._replicator.version()
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
@@ -193,8 +147,8 @@ class ReplicatedStore(StoreReads):
     def _propose(self, command: Command[R]) -> Deferred[R]:
         proposed = self._replicator.propose(
             METADATA + encode_command(command),
-            version_of(command),
-            needs_space=isinstance(command, _SPACE_CONSUMING_COMMANDS),
+            int(command.required_feature()),
+            needs_space=command.needs_space,
         )
 
         def decode(applied: Applied) -> R:
@@ -222,6 +176,24 @@ class ReplicatedStore(StoreReads):
 
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
+
+    def records(self, start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
+        """
+        Return a page of the record table.
+
+        The first read after an upgrade activates format 3, unless a command has done so. Otherwise a reader could
+        start to follow the feed before all changes are appended to it.
+        """
+        read = super().records
+        if self._is_activated or not self.supports(Feature.FORMAT_3):
+            return read(start, end, limit, reverse)
+        return self._activate().addCallback(lambda _: read(start, end, limit, reverse))
+
+    @returns_deferred
+    async def _activate(self) -> None:
+        if not await self._inline(is_activated):
+            await self._propose(Activate(at=0))
+        self._is_activated = True
 
     def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
         """Return the replication backlog per node. Unlike in the base class, the read timeout applies."""

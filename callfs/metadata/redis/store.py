@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable
 from callfs.ids import TokenBytes
-from callfs.metadata.command_scheduler import CommandScheduler, lock_set
+from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
@@ -54,15 +54,6 @@ class RedisStore(StoreReads):
     """
 
     queries = RedisQueries
-    rules = 2
-    enforces_mode = True
-    supports_headers = True
-    supports_inline_content = True
-    supports_shards = True
-    supports_repair_queue = True
-    supports_link_terms = True
-    supports_copy_tracking = True
-    supports_draining = True
     _log = Logger()
 
     def __init__(
@@ -161,7 +152,7 @@ class RedisStore(StoreReads):
         if commands is None or pool is None:
             raise MetadataUnavailable("the metadata store isn't open")
         deadline = pool.deadline()
-        ticket = self._scheduler.enter(lock_set(command))
+        ticket = self._scheduler.enter(command.locks())
         done: Deferred[None] = Deferred()
         self._in_flight.add(done)
         try:

@@ -1,4 +1,4 @@
-"""Reads the queues of an SQL store in pages, for an export."""
+"""Reads the queues and the record table of an SQL store in pages, for an export."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from callfs.metadata.export.format import (
     LinkRecord,
     Record,
     ReplicationRecord,
+    TableRecord,
 )
+from callfs.metadata.records import EXPORTED_RANGES
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import instance_from_row, link_from_row, placement, replication_from_row, unpack_id
 from callfs.model import BlobRef
@@ -26,6 +28,7 @@ _GARBAGE = "SELECT blob_id, size, sha256, kind, instance_id, not_before_at FROM 
 _CONDEMNED = "SELECT blob_id, condemned_at FROM condemned ORDER BY blob_id"
 _REPLICATIONS = """SELECT blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts
     FROM replications ORDER BY blob_id"""
+_RECORDS = "SELECT key, value FROM records WHERE key >= '{}' AND key < '{}' ORDER BY key"
 
 
 Pages = Callable[[str], Iterator[Sequence[_Row]]]
@@ -43,6 +46,7 @@ def queue_pages(pages: Pages) -> Generator[Sequence[Record], None, None]:
             _REPLICATIONS,
             lambda row: ReplicationRecord(replication=replication_from_row((row[0], unpack_id(row[1]), *row[2:]))),
         ),
+        *((_RECORDS.format(*bounds), _table_record) for bounds in EXPORTED_RANGES),
     )
     for query, record in queries:
         for rows in pages(query):
@@ -51,3 +55,7 @@ def queue_pages(pages: Pages) -> Generator[Sequence[Record], None, None]:
 
 def _garbage(row: _Row) -> Record:
     return GarbageRecord(blob=BlobRef(row[0], row[1], row[2], placement(row[3], row[4])), not_before_at=row[5])
+
+
+def _table_record(row: _Row) -> Record:
+    return TableRecord(key=row[0], value=row[1])

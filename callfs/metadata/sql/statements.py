@@ -16,6 +16,11 @@ LINK = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_
     WHERE token_hash = ?"""
 LINKS_OF = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
     WHERE ? IN ('', created_by) AND (expires_at, token_hash) > (?, ?) ORDER BY expires_at, token_hash LIMIT ?"""
+LINKS_OF_INODE = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM links
+    WHERE inode_id = ? ORDER BY token_hash"""
+RECORDS = "SELECT key, value FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
+LAST_RECORDS = "SELECT key, value FROM records WHERE key >= ? AND key < ? ORDER BY key DESC LIMIT ?"
+DROP_RECORDS = "DELETE FROM records WHERE key >= ? AND key < ?"
 CONDEMNED = """SELECT blob_id FROM condemned
     WHERE blob_id > ? AND condemned_at < ? ORDER BY blob_id LIMIT ?"""
 INSTANCES = "SELECT id, root_id, api_endpoint, last_seen_at FROM instances ORDER BY id"

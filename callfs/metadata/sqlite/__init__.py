@@ -11,7 +11,7 @@ The SQLite metadata store (``metadata_store.type: sqlite``).
 - ``activity``: a shared counter that shows whether a commit may have happened
 - ``database_file``: opening, validating and upgrading the database file
 - ``file_lock``: the lock file that gives one process write access
-- ``upgrade``, ``added_columns``: conversion from format 1, and columns added without a new format
+- ``upgrade``, ``additions``, ``activation``: conversion from format 1, later additions, and the switch to format 3
 - ``errors``, ``disk``: classification of SQLite errors, and reserved space for deletions on a full disk
 - ``schema/``: the tables
 """

@@ -11,7 +11,8 @@ from urllib.parse import quote
 
 from callfs.ids import TokenBytes, new_store_id
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.sqlite.added_columns import ADD_COLUMNS_SQL, add_columns, missing_columns
+from callfs.metadata.sqlite import additions
+from callfs.metadata.sqlite.activation import FORMAT_2, FORMAT_3
 from callfs.metadata.sqlite.errors import is_contended, is_damaged
 from callfs.metadata.sqlite.queries import unfinished_import
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
@@ -34,15 +35,11 @@ _WRITER_CACHE_KIBIBYTES = 16 * 1024
 _WAL_SIZE_LIMIT_BYTES = 64 * 1024 * 1024
 
 
-SCHEMA_VERSION = 4
-"""The ``user_version`` of a database written by this version of CallFS."""
-
-
 def schema() -> str:
     """Return the SQL that creates all tables in an empty database and marks it as a CallFS database."""
     tables = (resources.files("callfs.metadata.sqlite") / "schema/tables.sql").read_text("utf-8")
-    pragmas = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {SCHEMA_VERSION};\n"
-    return f"{tables}\n{ADD_COLUMNS_SQL}{pragmas}"
+    pragmas = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {FORMAT_2};\n"
+    return f"{tables}\n{additions.ADDITIONS_SQL}{pragmas}"
 
 
 class _StateCounters(NamedTuple):
@@ -69,6 +66,7 @@ class DatabaseFile:
         self.read_only = read_only
         self.is_unwritable = False
         self._busy_seconds = busy_seconds
+        self._lacks_records = False
 
     def writer(self, busy_seconds: float) -> sqlite3.Connection:
         """Open the only connection that writes and checkpoints. Each of its commits is durable."""
@@ -86,6 +84,8 @@ class DatabaseFile:
         Open a read-only connection. Unless ``may_wait`` is true, it fails immediately if the database is busy.
         """
         connection = self._connect("ro" if self.read_only else "rw", self._busy_seconds if may_wait else 0)
+        if self._lacks_records:
+            connection.execute(additions.EMPTY_RECORDS_SQL)
         connection.execute("PRAGMA query_only = ON")
         return connection
 
@@ -236,6 +236,7 @@ class DatabaseFile:
             version = self._check_schema_version(connection)
             self._check_integrity(connection)
             self._check_identity(connection, version, expected_id)
+            self._lacks_records = self.read_only and additions.lacks_records(connection)
             if version == FORMAT_1:
                 self._empty_write_ahead_log(connection)
         finally:
@@ -252,17 +253,17 @@ class DatabaseFile:
         tables = connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()[0][0]
         if application != APPLICATION_ID and (application or version or tables):
             raise StoreUnusable(f"{self.path} is the database of another program")
-        latest = SCHEMA_VERSION
+        latest = FORMAT_3
         if version > latest:
             raise StoreUnusable(
                 f"the database {self.path} has schema {version}, written by a newer CallFS, but this version "
                 f"supports only {latest}; reinstall the newer version"
             )
-        if self.read_only and (version < latest or missing_columns(connection)):
+        if self.read_only and (version < FORMAT_2 or additions.lacks_link_terms(connection)):
             raise StoreUnusable(
                 f"the database {self.path} has the older schema {version}: start the daemon once to upgrade it"
             )
-        if version not in (0, FORMAT_1, latest):
+        if version not in (0, FORMAT_1, FORMAT_2, latest):
             raise StoreUnusable(
                 f"the database {self.path} has schema {version}, which no released CallFS version uses"
             )
@@ -320,7 +321,7 @@ class DatabaseFile:
                 connection.execute("INSERT INTO store (id) VALUES (?)", (new_store_id(token_bytes),))
                 connection.executemany(ADD_TOP, [(ROOT,), (REMOVED,)])
                 connection.execute("COMMIT")
-            add_columns(connection)
+            additions.add_missing(connection)
         finally:
             connection.close()
 

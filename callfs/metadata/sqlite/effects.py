@@ -11,6 +11,7 @@ from callfs.metadata.decisions.effects import (
     AddGarbage,
     AddInode,
     AddLink,
+    Append,
     ChangeInode,
     ChangeLink,
     DetachTree,
@@ -34,6 +35,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
     UseLink,
 )
+from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     LOCAL_KIND,
@@ -298,6 +300,23 @@ def _set_store_id(cache: TransactionCache, effect: SetStoreId) -> None:
     cache.connection.execute(sql.SET_STORE_ID, (effect.store_id,))
 
 
+def _set_record(cache: TransactionCache, effect: SetRecord) -> None:
+    """Write without comparing, because the decision read the old value in this transaction."""
+    if effect.new is None:
+        cache.connection.execute(statements.DELETE_RECORD, (effect.key,))
+    else:
+        cache.connection.execute(statements.SET_RECORD, (effect.key, effect.new))
+
+
+def _drop_records(cache: TransactionCache, effect: DropRecords) -> None:
+    cache.flush()  # so that the result does not depend on how commands were batched
+    cache.connection.execute(sql.DROP_RECORDS, (effect.start, effect.end))
+
+
+def _append(cache: TransactionCache, effect: Append) -> None:
+    cache.append_change(effect.value)
+
+
 EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = MappingProxyType(
     {
         AddInode: _add_inode,
@@ -324,6 +343,9 @@ EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = Mappin
         AddCondemned: _add_condemned,
         MarkImport: _mark_import,
         SetStoreId: _set_store_id,
+        SetRecord: _set_record,
+        DropRecords: _drop_records,
+        Append: _append,
     }
 )
 """The handler for each effect. A handler runs in the cache's transaction and keeps the cache up to date."""

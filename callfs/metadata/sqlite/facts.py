@@ -6,8 +6,15 @@ from collections.abc import Sequence
 
 from callfs import paths
 from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
+from callfs.metadata.records import Row
 from callfs.metadata.sql import statements as sql
-from callfs.metadata.sql.rows import LOCAL_KIND, instance_from_row, replication_from_row
+from callfs.metadata.sql.rows import (
+    LOCAL_KIND,
+    inode_from_row,
+    instance_from_row,
+    link_from_row,
+    replication_from_row,
+)
 from callfs.metadata.sqlite import queries, statements
 from callfs.metadata.sqlite.rows import pack_id, with_inode_id
 from callfs.metadata.sqlite.transaction_cache import TransactionCache
@@ -89,6 +96,15 @@ class SqliteFacts:
     def _stored_id(self, directory: str) -> bytes | str:
         return pack_id(self.chain(directory)[-1].id)
 
+    def removed_entries(self, directory_id: str, limit: int) -> Sequence[Inode]:
+        """Return the first entries of a directory in a removed tree."""
+        rows = self._cache.connection.execute(statements.CHILDREN, (pack_id(directory_id), "", limit)).fetchall()
+        return [inode_from_row(row, paths.join(paths.ELLIPSIS, row[2])) for row in rows]
+
+    def records(self, start: str, end: str, limit: int) -> Sequence[Row]:
+        """Return the first records of a range."""
+        return queries.records(self._cache.connection, start, end, False, limit)
+
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
         """Return whether any of the blobs is condemned."""
         return self._cache.non_empty.condemned and any(
@@ -104,6 +120,11 @@ class SqliteFacts:
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
         return queries.get_link(self._cache.connection, token_hash)
+
+    def links_of(self, inode_id: str) -> Sequence[Link]:
+        """Return all links to an inode."""
+        rows = self._cache.connection.execute(sql.LINKS_OF_INODE, (pack_id(inode_id),)).fetchall()
+        return [link_from_row(with_inode_id(row)) for row in rows]
 
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""

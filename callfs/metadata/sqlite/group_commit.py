@@ -25,9 +25,10 @@ from callfs.metadata.commands import (
     Move,
     PutFile,
 )
+from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.sqlite.disk import DatabaseDisk, has_free_pages
 from callfs.metadata.sqlite.errors import failed_before_commit_frame, is_contended, is_environmental
-from callfs.metadata.sqlite.transaction import RULES, Transaction
+from callfs.metadata.sqlite.transaction import Transaction
 from callfs.runtime.failpoints import Failpoint
 
 _CHECKPOINT_AFTER_CHANGES = 2000
@@ -230,7 +231,7 @@ class GroupCommit:
             return [self._apply_with_savepoint(command) for command in commands]
 
     def _apply_batched(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
-        transaction = Transaction(self._connection, RULES)
+        transaction = Transaction(self._connection, LATEST_RULES)
         transaction.prefetch(commands)
         outcomes: list[Outcome] = []
         for command in commands:
@@ -244,7 +245,7 @@ class GroupCommit:
     def _apply_with_savepoint(self, command: Command[Any]) -> Outcome:
         """Apply one command under its own savepoint."""
         self._connection.execute("SAVEPOINT command")
-        transaction = Transaction(self._connection, RULES)
+        transaction = Transaction(self._connection, LATEST_RULES)
         try:
             result = transaction.apply(command)
             transaction.flush()

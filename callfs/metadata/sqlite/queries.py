@@ -18,6 +18,7 @@ from typing import Any
 from callfs import paths
 from callfs.metadata.export.format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
+from callfs.metadata.records import Row
 from callfs.metadata.sql import pages as sql_export
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
@@ -221,6 +222,11 @@ def _walk_inodes(
 
 def _entries(cursor: sqlite3.Cursor) -> list[Entry]:
     return [Entry(row[2], row[0], bool(row[3]), row) for row in cursor.fetchall()]
+
+
+def records(connection: sqlite3.Connection, start: str, end: str, reverse: bool, limit: int) -> Sequence[Row]:
+    """Return a page of the record table."""
+    return connection.execute(sql.LAST_RECORDS if reverse else sql.RECORDS, (start, end, limit)).fetchall()
 
 
 def get_link(connection: sqlite3.Connection, token_hash: bytes) -> Link | None:

@@ -111,6 +111,9 @@ ADD_BLOB = "INSERT INTO blobs (inode_id, role, blob_id, place, size, sha256, lay
 REPLACE_ONLY_COPY = """UPDATE blobs SET blob_id = ?, place = ?, size = ?, sha256 = ?
     WHERE inode_id = ? AND role = 0"""
 
+SET_RECORD = "INSERT OR REPLACE INTO records (key, value) VALUES (?, ?)"
+DELETE_RECORD = "DELETE FROM records WHERE key = ?"
+
 CONTENT = "SELECT data FROM contents WHERE blob_id = ?"
 ADD_CONTENT = "INSERT INTO contents (blob_id, data) VALUES (?, ?)"
 DROP_CONTENT = "DELETE FROM contents WHERE blob_id = ?"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -21,6 +22,7 @@ from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoredFile, StoreUnusable, UnfinishedImport
 from callfs.metadata.reads import StoreReads
 from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite.activation import activate, is_activated
 from callfs.metadata.sqlite.activity import WriterActivity
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, has_free_pages
@@ -59,19 +61,10 @@ class SqliteStore(StoreReads):
     :param observer: receives metrics on commits and errors.
     :param activity: the writer's shared activity counter, if other processes of the node also read the database.
     :param failpoint: called on the writer thread with the name of each commit step: ``metadata.before_commit`` and
-        ``metadata.after_commit``.
+        ``metadata.after_commit``. An upgrade also calls it with ``metadata.activating``.
     """
 
     queries = queries
-    rules = 2
-    enforces_mode = True
-    supports_headers = True
-    supports_inline_content = True
-    supports_shards = True
-    supports_repair_queue = True
-    supports_link_terms = True
-    supports_copy_tracking = True
-    supports_draining = True
 
     def __init__(
         self,
@@ -192,11 +185,24 @@ class SqliteStore(StoreReads):
         try:
             self.store_id = connection.execute("SELECT id FROM store").fetchall()[0][0]
             self.was_empty = queries.is_empty(connection)
+            is_current = is_activated(connection)
             if not importing and queries.unfinished_import(connection) is not None:
                 raise UnfinishedImport
         finally:
             connection.close()
-        return None if self._file.read_only else self._file.writer(_WRITER_BUSY_SECONDS)
+        if self._file.read_only:
+            return None
+        if not is_current:
+            self._activate()
+        return self._file.writer(_WRITER_BUSY_SECONDS)
+
+    def _activate(self) -> None:
+        with closing(self._file.writer(self._op_timeout_seconds)) as connection:
+            connection.execute("BEGIN IMMEDIATE")
+            activate(connection)
+            connection.execute("UPDATE store SET settled = settled + 1")
+            self._failpoint("metadata.activating")
+            connection.execute("COMMIT")
 
     @returns_deferred
     async def close(self) -> None:

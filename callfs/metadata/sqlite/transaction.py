@@ -16,21 +16,15 @@ from callfs.metadata.commands import (
     Command,
     Condemn,
     Condemned,
-    CreateDirectory,
-    CreateFile,
     DropGarbage,
     ForgetCondemned,
-    IssueLink,
-    Move,
     PostponeReplication,
     Purged,
     PurgeLinks,
-    PutFile,
-    Remove,
     TakeApart,
 )
 from callfs.metadata.decisions.effects import Retention
-from callfs.metadata.decisions.table import DECISIONS
+from callfs.metadata.decisions.table import DECISIONS, LEGACY_DECISIONS
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import LOCAL_KIND, unpack_id
 from callfs.metadata.sqlite import queries, statements
@@ -54,10 +48,6 @@ _CLEAR_INODE = (
 )
 
 
-RULES = 2
-"""The latest rules version; see :class:`callfs.metadata.decisions.facts.Facts`."""
-
-
 class Transaction:
     """
     The executor for commands in one transaction or savepoint.
@@ -73,12 +63,12 @@ class Transaction:
     def __init__(self, connection: sqlite3.Connection, rules: int) -> None:
         self._cache = TransactionCache(connection)
         self._facts = SqliteFacts(self._cache, rules)
+        self._decisions = DECISIONS if rules >= 3 else LEGACY_DECISIONS
+        self._handlers = _MAINTENANCE_HANDLERS if rules >= 3 else _LEGACY_HANDLERS
 
     def prefetch(self, commands: Iterable[Command[Any]]) -> None:
         """Load the paths that upcoming commands will need, in batches. The commands do not have to be applied."""
-        needed_paths = [
-            getattr(command, name) for command in commands for name in _PATH_FIELDS.get(type(command), ())
-        ]
+        needed_paths = [lock for command in commands for lock in command.locks() if lock.startswith(paths.ROOT)]
         # The limit counts path segments, because each path also loads its ancestors.
         self._cache.look_up(
             needed_paths[: bisect_right([*accumulate(map(paths.depth, needed_paths))], _MAX_PREFETCH_SEGMENTS)]
@@ -95,10 +85,10 @@ class Transaction:
         if len(self._cache.inodes) > MAX_CACHED_PATHS:
             self._cache.invalidate()
         kind = type(command)
-        handler = _MAINTENANCE_HANDLERS.get(kind)
+        handler = self._handlers.get(kind)
         if handler is not None:
             return handler(self._cache, command)
-        decision = DECISIONS[kind](command, self._facts)
+        decision = self._decisions[kind](command, self._facts)
         for effect in decision.effects:
             EFFECTS[type(effect)](self._cache, effect)
         return decision.result
@@ -215,22 +205,9 @@ def _clear_import(cache: TransactionCache, command: ClearImport) -> Purged:
     return Purged(count)
 
 
-_PATH_FIELDS: Mapping[type[Command[Any]], tuple[str, ...]] = MappingProxyType(
-    {
-        CreateFile: ("path",),
-        PutFile: ("path",),
-        CreateDirectory: ("path",),
-        Remove: ("path",),
-        IssueLink: ("path",),
-        Move: ("source", "destination"),
-    }
-)
-"""The fields of each command that hold the paths it looks up."""
-
 _MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[TransactionCache, Any], Any]] = MappingProxyType(
     {
         PurgeLinks: _purge_links,
-        TakeApart: _purge_removed_trees,
         DropGarbage: _drop_garbage,
         Condemn: _condemn,
         ForgetCondemned: _forget_condemned,
@@ -238,3 +215,5 @@ _MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[TransactionCache, A
         ClearImport: _clear_import,
     }
 )
+_LEGACY_HANDLERS = MappingProxyType({**_MAINTENANCE_HANDLERS, TakeApart: _purge_removed_trees})
+"""Before rules version 3, a purge had no decision. Raft nodes still replay such entries."""

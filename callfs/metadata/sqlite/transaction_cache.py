@@ -16,7 +16,10 @@ from typing import Any
 import msgspec
 
 from callfs import paths
+from callfs.metadata.feed import CHANGES, name_of
+from callfs.metadata.records import prefix_range
 from callfs.metadata.sql.rows import inode_from_row, placement_columns
+from callfs.metadata.sql.statements import LAST_RECORDS
 from callfs.metadata.sqlite.rows import pack_id
 from callfs.metadata.sqlite.statements import (
     ADD_PLACE,
@@ -25,6 +28,7 @@ from callfs.metadata.sqlite.statements import (
     GET_FOREIGN_COUNT,
     PLACES,
     SET_FOREIGN_COUNT,
+    SET_RECORD,
     batch_lookup,
 )
 from callfs.model import ROOT_INODE_ID, ErasurePlacement, Inode, Placement
@@ -126,6 +130,8 @@ UPDATE_TOUCHED = "UPDATE inodes SET mtime = ?, ctime = ?, generation = ? WHERE i
 NON_EMPTY_TABLES = """SELECT EXISTS (SELECT 1 FROM links), EXISTS (SELECT 1 FROM replications),
     EXISTS (SELECT 1 FROM condemned)"""
 
+_NEWEST_CHANGE = (*prefix_range(CHANGES.prefix), 1)
+
 _LOOKUP_BATCH_SIZES = (1, 2, 4, 8, 16, 32, 64, 128, 256)
 """The batch sizes for path lookups. There are few of them, so that all their statements stay prepared."""
 
@@ -170,6 +176,7 @@ class TransactionCache:
         self._places: dict[tuple[str, str | None], int] | None = None
         self._numbers: dict[Placement, int] = {}
         self._foreign: dict[str, int] = {}
+        self._changes: list[bytes] = []
 
     @property
     def connection(self) -> sqlite3.Connection:
@@ -243,6 +250,17 @@ class TransactionCache:
         """Set a directory's foreign entry count."""
         self._foreign[directory_id] = count
 
+    def append_change(self, value: bytes) -> None:
+        """Append an entry to the change feed. The write is deferred until :meth:`flush`."""
+        self._changes.append(value)
+
+    def _write_changes(self) -> None:
+        changes, self._changes = self._changes, []
+        newest = self._connection.execute(LAST_RECORDS, _NEWEST_CHANGE).fetchall()
+        first = int(newest[0][0].removeprefix(CHANGES.prefix)) + 1 if newest else 1
+        rows = [(CHANGES.prefix + name_of(position), value) for position, value in enumerate(changes, first)]
+        self._connection.executemany(SET_RECORD, rows)
+
     def look_up(self, wanted: Iterable[str]) -> None:
         """Load these paths and their ancestors into the cache."""
         # Never reload a cached path, because the database does not have the deferred changes yet.
@@ -293,6 +311,8 @@ class TransactionCache:
                 UPDATE_TOUCHED,
                 [(inode.mtime, inode.ctime, inode.generation, pack_id(inode.id)) for inode in touched],
             )
+        if self._changes:
+            self._write_changes()
         if self._foreign:
             counts, self._foreign = self._foreign, {}
             connection.executemany(SET_FOREIGN_COUNT, [(count, pack_id(id_)) for id_, count in counts.items()])

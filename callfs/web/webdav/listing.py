@@ -9,7 +9,6 @@ from twisted.internet.defer import Deferred
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem, Page
-from callfs.metadata.decisions.tree.write_locks import covers
 from callfs.model import ROOT_INODE, Inode
 from callfs.permissions import may_read
 from callfs.web.messages import Request, Response
@@ -72,11 +71,7 @@ async def propfind(
     :param disk_space: the free and used bytes on this node's disk, if known.
     """
     depth = headers.depth(request, headers.INFINITY, "0", "1")
-    locks = [
-        lock
-        for lock in await filesystem.locks()
-        if covers(lock, inode.path) or (depth != "0" and paths.is_within(lock.path, inode.path))
-    ]
+    locks = await filesystem.locks(inode.path, below=depth != "0")
     free, used = (None, None) if disk_space is None else map(str, disk_space)
     # Quota properties (RFC 4331) apply only to directories.
     extra: dict[str, PropertyGetter] = {

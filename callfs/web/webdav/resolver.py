@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, PermissionDenied, PreconditionFailed
 from callfs.fs.filesystem import Filesystem
-from callfs.metadata.commands import WriteLock
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
@@ -130,11 +129,10 @@ class RequestResolver:
         if header is None:
             return Conditions(target)
         lists = if_header.parse(header)
-        locks = await self._filesystem.locks()
         urls = {each.resource for each in lists if each.resource}
         resources = {url: await self._resource_at(request, url) for url in urls}
         resources[""] = (request.path, inode)
-        states = {url: await self._state(request, *resource, locks) for url, resource in resources.items()}
+        states = {url: await self._state(request, *resource) for url, resource in resources.items()}
         if not if_header.holds(lists, states):
             raise PreconditionFailed("the precondition in the If header failed")
         destination, others = Preconditions(lock_tokens=given.lock_tokens), {}
@@ -173,9 +171,8 @@ class RequestResolver:
         except PermissionDenied:
             return None
 
-    async def _state(
-        self, request: Request, path: str, inode: Inode | None, locks: Sequence[WriteLock]
-    ) -> if_header.ResourceState:
+    async def _state(self, request: Request, path: str, inode: Inode | None) -> if_header.ResourceState:
+        locks = await self._filesystem.locks(path if inode is None else inode.path) if path else ()
         if inode is not None:
             return if_header.ResourceState(inode.etag, frozenset(lock.token for lock in locks_on(inode, locks)))
         # A deep lock also covers the members that don't exist yet (RFC 4918, section 7.4).

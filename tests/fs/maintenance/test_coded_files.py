@@ -112,7 +112,7 @@ class TestCodedFiles(NodesCase):
         self.addCleanup(lambda: other.close())
         expected.add(records)
         steps = Import(other, now=self.now, token_bytes=secrets.token_bytes)
-        await steps.begin(again=False, has_contents=True, has_shards=True)
+        await steps.begin(again=False)
         await steps.add(records)
         await steps.check(expected, lambda _: None)
         await steps.finish(self.store.store_id)

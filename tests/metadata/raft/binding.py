@@ -7,8 +7,8 @@ from typing import Any
 
 from twisted.internet import reactor
 
+from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.raft.codec import COMMAND_VERSION
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.raft.store import ReplicatedStore
 from callfs.telemetry.metrics import Metrics

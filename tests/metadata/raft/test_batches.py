@@ -22,7 +22,7 @@ from callfs.metadata.commands import (
     PurgeLinks,
     TakeApart,
 )
-from callfs.metadata.raft.codec import decode_outcome, version_of
+from callfs.metadata.raft.codec import decode_outcome
 from callfs.model import BlobRef, Inode, InodeType, Preconditions, Principal, S3Placement
 from tests.metadata.raft.test_state_machine import StateCase, beginning, bytes_of, step
 from tests.support.commands import ADMIN, HOUR, NODE, TO_S3, Commands
@@ -179,7 +179,7 @@ def mixed_log(commands: Sequence[Command[Any]], seed: int) -> list[Step]:
     """Commands of either version, each kind of rules for a while."""
     version = random.Random(seed).choices((1, 2), k=len(commands) // 10 + 1)
     return [
-        step(3 + n, 1 + n, command, version=max(version[n // 10], version_of(command)))
+        step(3 + n, 1 + n, command, version=max(version[n // 10], command.required_feature()))
         for n, command in enumerate(commands)
     ]
 

@@ -12,6 +12,7 @@ import pytest
 from callfs import errors
 from callfs.errors import CallFSError, Conflict, InternalError, MetadataUnavailable
 from callfs.metadata.commands import (
+    Activate,
     Command,
     ImportRecords,
     MarkDraining,
@@ -19,28 +20,35 @@ from callfs.metadata.commands import (
     QueueRepair,
     SettleClaim,
     TakeApart,
+    WriteRecords,
 )
 from callfs.metadata.decisions.instances import DRAINING
-from callfs.metadata.export.format import InodeRecord, LinkRecord, ReplicationRecord
+from callfs.metadata.export.format import InodeRecord, LinkRecord, ReplicationRecord, TableRecord
 from callfs.metadata.raft.codec import (
     COMMAND_TYPES,
-    COMMAND_VERSION,
-    VERSIONS,
     UnknownCommand,
     decode_command,
     decode_outcome,
     encode_command,
     encode_error,
-    version_of,
 )
-from callfs.model import ROOT_INODE, Claim, DamagedShards, Link, LinkTerms, Replication, ReplicationTask
+from callfs.model import (
+    ROOT_INODE,
+    Claim,
+    DamagedShards,
+    Link,
+    LinkTerms,
+    Preconditions,
+    Replication,
+    ReplicationTask,
+)
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "100f33976cc8f9626d92a775ddd27ba31b7ab5ea8f6fd55df57c2b6bbdabcc16"
+WIRE_FORMAT = "fec0aafc45641f71fc47ebb5b1cab1b9e2bbcf43b95981e4baa49be523ad8ce5"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
-read: a new kind gets the next number in ``VERSIONS``, and a new field is left out while it isn't used, and is in
-``NEWER_FIELDS`` otherwise; then this is brought up to date.
+read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
+``required_feature``. Then update this digest.
 """
 
 REFUSALS = [
@@ -84,17 +92,11 @@ def test_wire_format() -> None:
     assert wire_format() == WIRE_FORMAT
 
 
-def test_versions() -> None:
-    """Every kind has a version that this program knows."""
-    assert set(VERSIONS) <= set(COMMAND_TYPES)
-    assert all(1 <= version <= COMMAND_VERSION for version in VERSIONS.values())
-
-
 def test_command() -> None:
     """A command is the same after its way through the log."""
     command = Commands().create("/f")
     assert decode_command(encode_command(command)) == command
-    assert version_of(command) == 1
+    assert command.required_feature() == 1
 
 
 def fields_of(command: Command[Any]) -> dict[str, Any]:
@@ -119,9 +121,9 @@ def test_what_is_of_version_2() -> None:
         make.change("/f", headers={"a": ""}),
         *(ImportRecords(at=1, import_id="1", records=(InodeRecord(inode=each),)) for each in (inode, small)),
     ]
-    assert [version_of(command) for command in newer] == [2] * len(newer)
+    assert [command.required_feature() for command in newer] == [2] * len(newer)
     older = [make.create("/f"), make.put("/f"), make.change("/f", mode=1), make.remove("/f", recursive=True)]
-    assert [version_of(command) for command in older] == [1] * len(older)
+    assert [command.required_feature() for command in older] == [1] * len(older)
 
 
 def test_what_is_of_version_3() -> None:
@@ -132,8 +134,8 @@ def test_what_is_of_version_3() -> None:
     claimed = link.with_terms(LinkTerms(claims=(Claim("1", "node-1", 1),)))
     records = [ImportRecords(at=1, import_id="1", records=(LinkRecord(link=each),)) for each in (link, claimed)]
     settled = SettleClaim(at=1, token_hash=b"", claim_id="1", used=True)
-    assert [version_of(command) for command in (plain, records[0])] == [1, 1]
-    assert [version_of(command) for command in (more, records[1], settled)] == [3, 3, 3]
+    assert [command.required_feature() for command in (plain, records[0])] == [1, 1]
+    assert [command.required_feature() for command in (more, records[1], settled)] == [3, 3, 3]
     assert "more" not in fields_of(plain)
 
 
@@ -141,7 +143,7 @@ def test_what_is_of_version_4() -> None:
     """Notes on copies under way, and new files with a mode."""
     make = Commands()
     newer = [NoteCopy(at=1, inode_id="1", ends_at=1), make.create("/f", mode=0o600), make.put("/f", mode=0)]
-    assert [version_of(command) for command in newer] == [4, 4, 4]
+    assert [command.required_feature() for command in newer] == [4, 4, 4]
 
 
 def test_what_is_of_version_5() -> None:
@@ -149,7 +151,29 @@ def test_what_is_of_version_5() -> None:
     root = msgspec.structs.replace(ROOT_INODE, headers={DRAINING: '["node-1"]'})
     imported = ImportRecords(at=1, import_id="1", records=(InodeRecord(inode=root),))
     marked = MarkDraining(at=1, instance_id="node-1", draining=True)
-    assert [version_of(command) for command in (marked, imported)] == [5, 5]
+    assert [command.required_feature() for command in (marked, imported)] == [5, 5]
+
+
+def test_what_is_of_version_6():
+    make = Commands()
+    tagged = InodeRecord(inode=msgspec.structs.replace(ROOT_INODE, headers={":tags": "{}"}))
+    newer = [
+        Activate(at=0),
+        WriteRecords(at=1, lock="a", writes=()),
+        make.put("/f", mtime=0),
+        make.create("/f", succeeds="1"),
+        make.put("/f", preconditions=Preconditions(inside="1")),
+        make.put("/f", headers={":tags": "{}"}),
+        make.move("/f", "/g", succeeds="1"),
+        make.change("/f", headers={":tags": ""}),
+        *(
+            ImportRecords(at=1, import_id="1", records=(each,))
+            for each in (tagged, TableRecord(key="a/", value=b""))
+        ),
+    ]
+    assert [command.required_feature() for command in newer] == [6] * len(newer)
+    assert fields_of(make.put("/f")).keys().isdisjoint({"mtime", "succeeds"})
+    assert "succeeds" not in fields_of(make.move("/f", "/g"))
 
 
 def test_empty_fields_are_left_out() -> None:

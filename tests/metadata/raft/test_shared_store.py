@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.shared_store import SharedMembership, SharedReplicatedStore, SharedState
 from callfs.metadata.raft.state_files import STATE_DIRECTORY
@@ -194,6 +195,6 @@ class TestUpgradedCluster(SharedBinding, StoreTests, TestCase):
     async def test_learned_without_a_request(self) -> None:
         """They learn it soon: the first file that comes then has its headers, and is kept as all others are."""
         log: Any = self._log
-        assert not self.store.supports_headers
+        assert not self.store.supports(Feature.HEADERS)
         log.upgrade()
-        await settled(lambda: self.store.supports_headers)
+        await settled(lambda: self.store.supports(Feature.HEADERS))

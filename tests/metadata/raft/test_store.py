@@ -5,10 +5,13 @@ from __future__ import annotations
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.raft.store import ReplicatedStore
-from tests.contract.metadata import MetadataContract
+from tests.contract.metadata import AnyVersionContract, MetadataContract
 from tests.contract.metadata_contents import ContentContract
+from tests.contract.metadata_copying import CopyContract
 from tests.contract.metadata_links import LinkTermsContract
+from tests.contract.metadata_locks import WriteLockContract
 from tests.contract.metadata_shards import ShardRepairContract
+from tests.contract.metadata_trees import TreeRemovalContract
 from tests.metadata.raft.binding import SingleLogBinding
 
 
@@ -21,9 +24,16 @@ class ReplicatedTests(
     machine_examples = 5
 
 
-class OlderClusterTests(SingleLogBinding, MetadataContract, TestCase):
+class OlderClusterTests(SingleLogBinding, AnyVersionContract, TestCase):
     """A node in a cluster that has members of version 1: it follows the older rules."""
 
     provider = ReplicatedStore
     machine_examples = 5
     version = 1
+
+
+class Format2ClusterTests(SingleLogBinding, WriteLockContract, CopyContract, TreeRemovalContract, TestCase):
+    """A node in a cluster with members of version 5, which keeps locks and copy markers in the root inode."""
+
+    provider = ReplicatedStore
+    version = 5

@@ -13,7 +13,8 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.sqlite.database_file import APPLICATION_ID, SCHEMA_VERSION, DatabaseFile
+from callfs.metadata.sqlite.activation import FORMAT_3
+from callfs.metadata.sqlite.database_file import APPLICATION_ID, DatabaseFile
 from tests.contract.metadata_base import failure
 from tests.metadata.processes import DatabaseUser, run_store
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
@@ -130,7 +131,7 @@ class OpenTests(SqliteBinding, TestCase):
         connection = sqlite3.connect(self.path)
         self.addCleanup(connection.close)
         assert connection.execute("PRAGMA application_id").fetchone()[0] == APPLICATION_ID
-        assert connection.execute("PRAGMA user_version").fetchone()[0] == SCHEMA_VERSION
+        assert connection.execute("PRAGMA user_version").fetchone()[0] == FORMAT_3
 
     async def test_a_second_store_on_the_same_file(self) -> None:
         """A second daemon, in this process or another, is refused and told why; after the first ended it isn't."""

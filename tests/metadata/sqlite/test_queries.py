@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from callfs.metadata.commands import Command
+from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sqlite import facts as sqlite_facts
 from callfs.metadata.sqlite import queries, statements, transaction
@@ -92,7 +93,7 @@ def test_a_deep_path_is_looked_up_in_one_view(tmp_path: Path) -> None:
 
     def apply(*commands: Command[Any]) -> None:
         writing.execute("BEGIN")
-        changes = transaction.Transaction(writing, transaction.RULES)
+        changes = transaction.Transaction(writing, LATEST_RULES)
         for command in commands:
             changes.apply(command)
         changes.flush()

@@ -97,9 +97,9 @@ class TestLocks(WebdavCase):
         token = await self.lock("/d/f")
         parent = (await self.dav("LOCK", "/d", LOCK, depth="0")).headers["Lock-Token"]
         assert await self.status("DELETE", "/d/f", If=f"({token})") == 423
-        assert len(await self.filesystem.locks()) == 2
+        assert len(await self.filesystem.locks("/", below=True)) == 2
         assert await self.status("DELETE", "/d/f", If=f"({token}) ({parent})") == 204
-        assert [lock.path for lock in await self.filesystem.locks()] == ["/d"]
+        assert [lock.path for lock in await self.filesystem.locks("/", below=True)] == ["/d"]
 
     async def test_moved_files(self) -> None:
         """The locks of earlier files at a path do not use up the user's limit."""

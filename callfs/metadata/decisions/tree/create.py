@@ -12,10 +12,12 @@ import msgspec
 
 from callfs import permissions as access
 from callfs.errors import Conflict, ContentMoved, NotAFile, PermissionDenied
+from callfs.metadata import system_attributes
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.relocate import replication_effects
+from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
@@ -27,14 +29,15 @@ from callfs.metadata.decisions.tree.lookup import (
 )
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import with_new_headers
+from callfs.metadata.decisions.tree.succession import pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks
+from callfs.metadata.feed import ChangeKind
 from callfs.model import FILE_MODE, INLINE, BlobRef, Inode, InodeType
 
 
 def create_file(command: CreateFile, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.CreateFile`."""
-    lookup = resolve_path(facts, command.path, command.principal)
-    check_parents(lookup)
+    lookup = _resolve_file(command, facts)
     if lookup.inode is not None:
         raise already_exists_error(lookup.inode)
     return _new_file(command, lookup, facts)
@@ -42,8 +45,7 @@ def create_file(command: CreateFile, facts: Facts) -> Decision:
 
 def put_file(command: PutFile, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.PutFile`."""
-    lookup = resolve_path(facts, command.path, command.principal)
-    check_parents(lookup)
+    lookup = _resolve_file(command, facts)
     if lookup.inode is None:
         return _new_file(command, lookup, facts)
     if lookup.inode.is_directory or lookup.inode.blob is None:
@@ -51,11 +53,22 @@ def put_file(command: PutFile, facts: Facts) -> Decision:
     if not access.may_write(command.principal, lookup.inode):
         raise PermissionDenied(f"{command.path} belongs to another user")
     check_preconditions(lookup.inode, command.preconditions)
-    check_locks(facts, lookup.ancestors, command.path, command.at, command.principal, command.preconditions)
+    check_locks(facts, lookup.chain, command.path, command.at, command.principal, command.preconditions)
     if lookup.inode.blob.placement not in (INLINE, command.blob.placement):
         raise ContentMoved(f"the content of {command.path} was relocated during the write; try again")
     _check_not_condemned(command.blob, facts)
-    return _replace_content(command, lookup.inode, lookup.inode.blob)
+    return _replace_content(command, lookup.inode, lookup.inode.blob, lookup, facts)
+
+
+def _resolve_file(command: CreateFile | PutFile, facts: Facts) -> PathLookup:
+    lookup = resolve_path(facts, command.path, command.principal)
+    inside = command.preconditions.inside
+    if inside is not None and all(ancestor.id != inside for ancestor in lookup.ancestors):
+        raise Conflict(
+            f"a directory above {command.path} was moved or removed during the upload; nothing was stored"
+        )
+    check_parents(lookup)
+    return lookup
 
 
 def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
@@ -71,10 +84,20 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     check_preconditions(None, command.preconditions)
     effects, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
-    return Decision(
-        Written(inode, created=True),
-        (*effects, AddInode(inode), *_foreign_count_effects(facts, lookup, inode.owner)),
-    )
+    return _creation(command, inode, (*effects, AddInode(inode)), lookup, facts)
+
+
+def _creation(
+    command: CreateFile | PutFile | CreateDirectory,
+    inode: Inode,
+    effects: tuple[Effect, ...],
+    lookup: PathLookup,
+    facts: Facts,
+) -> Decision:
+    """Complete the effects that add an inode and its missing parents."""
+    appends = changes.record_created(facts, command.at, command.principal.user, effects, lookup.ancestors)
+    counts = _foreign_count_effects(facts, lookup, inode.owner)
+    return Decision(Written(inode, created=True), (*effects, *counts, *appends))
 
 
 def _foreign_count_effects(facts: Facts, lookup: PathLookup, owner: str) -> tuple[Effect, ...]:
@@ -100,26 +123,26 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
         type=InodeType.FILE,
         mode=FILE_MODE if command.mode is None else command.mode,
         owner=command.principal.user,
-        mtime=command.at,
+        mtime=command.at if command.mtime is None else command.mtime,
         ctime=command.at,
         created_at=command.at,
         content_type=command.content_type,
-        headers=command.headers,
+        headers=system_attributes.of_content(command.headers),
         content_id=command.content_id,
         blob=command.blob,
     )
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
-    count_effects = _foreign_count_effects(facts, lookup, inode.owner)
-    return Decision(
-        Written(inode, created=True), (*effects, AddInode(inode, command.content), *replication, *count_effects)
+    links = pass_links(facts, command.principal, command.succeeds, inode)
+    return _creation(
+        command, inode, (*effects, AddInode(inode, command.content), *replication, *links), lookup, facts
     )
 
 
-def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef) -> Decision:
+def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: PathLookup, facts: Facts) -> Decision:
     """Replace a file's content. Its ID, owner, mode and creation time stay, and its parent is not touched."""
     inode = msgspec.structs.replace(
         old,
-        mtime=command.at,
+        mtime=command.at if command.mtime is None else command.mtime,
         ctime=command.at,
         generation=old.generation + 1,
         content_type=command.content_type,
@@ -130,7 +153,10 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef) -> Decisio
     retention = Retention(command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content)
-    return Decision(Written(inode, created=False), (ChangeInode(inode), replaced, *replication))
+    links = pass_links(facts, command.principal, command.succeeds, inode)
+    before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
+    appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
+    return Decision(Written(inode, created=False), (ChangeInode(inode), replaced, *replication, *links, *appends))
 
 
 def _check_may_create(command: CreateFile | PutFile | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:

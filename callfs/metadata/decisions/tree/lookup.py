@@ -41,6 +41,11 @@ class PathLookup(msgspec.Struct, frozen=True):
     missing: tuple[str, ...] = ()
     ancestors: Sequence[Inode] = ()
 
+    @property
+    def chain(self) -> Sequence[Inode]:
+        """The existing inodes along the path, root first."""
+        return self.ancestors if self.inode is None else (*self.ancestors, self.inode)
+
 
 def resolve_path(facts: Facts, path: str, principal: Principal) -> PathLookup:
     """Resolve ``path`` as the principal sees it."""

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import msgspec
-
-from callfs.metadata.decisions.effects import ChangeInode
+from callfs.metadata import system_attributes
 from callfs.model import Inode
 
 
@@ -21,16 +19,13 @@ def property_names(headers: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def with_new_headers(old: Inode, headers: dict[str, str] | None) -> dict[str, str] | None:
-    """Return a file's headers after an overwrite: the new content's headers plus the file's existing properties."""
-    if not old.headers or not (names := property_names(old.headers)):
+    """Return a file's headers after an overwrite: those of the new content, and those that the inode keeps."""
+    headers = system_attributes.of_content(headers)
+    if not old.headers:
         return headers
-    return {name: old.headers[name] for name in names} | (headers or {})
-
-
-def set_root_value(root: Inode, name: str, text: str, at: int) -> ChangeInode:
-    """Return the effect that stores a store-wide value in the root's headers. An empty ``text`` deletes it."""
-    others = {other: value for other, value in (root.headers or {}).items() if other != name}
-    headers = others | ({name: text} if text else {})
-    return ChangeInode(
-        msgspec.structs.replace(root, headers=headers or None, ctime=at, generation=root.generation + 1)
-    )
+    kept = {
+        name: value
+        for name, value in old.headers.items()
+        if name.startswith("{") or system_attributes.belongs_to_inode(name)
+    }
+    return kept | (headers or {}) if kept else headers

@@ -18,10 +18,12 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import existing_inode
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.metadata.decisions.tree.write_locks import check_locks
+from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
+from callfs.metadata.feed import ChangeKind
 from callfs.model import Inode
 
 
@@ -39,13 +41,16 @@ def remove(command: Remove, facts: Facts) -> Decision:
         raise PermissionDenied(f"{command.path} belongs to another user")
     descendants = _check_descendants(command, inode, facts)
     check_preconditions(inode, command.preconditions)
-    check_locks(facts, ancestors, command.path, command.at, command.principal, command.preconditions, renames=True)
+    chain = (*ancestors, inode)
+    check_locks(facts, chain, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
     effects = (
         *_removal_effects(command, inode, descendants, facts),
         TouchDirectory(ancestors[-1].id, command.at),
         *entries.effects(),
+        *end_locks(facts, inode),
+        *changes.record(facts, ChangeKind.DELETE, command.at, command.principal.user, (inode, ancestors), None),
     )
     return Decision(Removed(descendants + 1), effects)
 

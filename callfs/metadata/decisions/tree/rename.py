@@ -20,6 +20,7 @@ import msgspec
 from callfs import paths
 from callfs import permissions as access
 from callfs.errors import BadRequest, DirectoryNotEmpty, InvalidPath, PermissionDenied
+from callfs.metadata import system_attributes
 from callfs.metadata.commands import Move, Moved
 from callfs.metadata.decisions.effects import (
     ChangeInode,
@@ -32,6 +33,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.tree import changes, lock_records
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
@@ -43,7 +45,9 @@ from callfs.metadata.decisions.tree.lookup import (
 )
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
-from callfs.metadata.decisions.tree.write_locks import check_locks
+from callfs.metadata.decisions.tree.succession import pass_links
+from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
+from callfs.metadata.feed import ChangeKind
 from callfs.model import Inode
 
 _MAX_PATH_BYTES_BY_RULES_1 = 2048
@@ -59,25 +63,32 @@ def move(command: Move, facts: Facts) -> Decision:
     _check_attributes(command, inode)
     if command.destination == command.source:
         check_preconditions(inode, command.preconditions)
-        _check_locks(command, ancestors, facts, command.source, renames=False)
+        _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
         changed = _updated_inode(command, inode, inode.parent_id)
         entries = ForeignEntries(facts)
         was_foreign = changed.owner != inode.owner and entries.is_foreign(inode, ancestors[-1])
         if changed.owner != inode.owner:
             entries.recount(changed)
             entries.change(ancestors, was_foreign, entries.is_foreign(changed, ancestors[-1]))
-        return Decision(Moved(changed), (ChangeInode(changed), *entries.effects()))
+        appends = _record(command, facts, ChangeKind.ATTRIBUTES, (inode, ancestors), (changed, ancestors))
+        return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends))
     lookup = _resolve_destination(command, inode, facts)
     check_preconditions(inode, command.preconditions)
-    _check_locks(command, ancestors, facts, command.source, renames=True)
+    _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)
     _check_locks(
-        command, ancestors, facts, lookup.missing[0] if lookup.missing else command.destination, renames=True
+        command, lookup.chain, facts, lookup.missing[0] if lookup.missing else command.destination, renames=True
     )
     return _move_decision(command, inode, ancestors, lookup, facts)
 
 
-def _check_locks(command: Move, ancestors: Sequence[Inode], facts: Facts, path: str, *, renames: bool) -> None:
-    check_locks(facts, ancestors, path, command.at, command.principal, command.preconditions, renames=renames)
+def _check_locks(command: Move, chain: Sequence[Inode], facts: Facts, path: str, *, renames: bool) -> None:
+    check_locks(facts, chain, path, command.at, command.principal, command.preconditions, renames=renames)
+
+
+def _record(
+    command: Move, facts: Facts, kind: ChangeKind, before: changes.Located, after: changes.Located | None
+) -> tuple[Effect, ...]:
+    return changes.record(facts, kind, command.at, command.principal.user, before, after)
 
 
 def _check_request(command: Move) -> None:
@@ -143,21 +154,42 @@ def _move_decision(
     command: Move, inode: Inode, ancestors: Sequence[Inode], lookup: PathLookup, facts: Facts
 ) -> Decision:
     retention = Retention(command.at, command.garbage_not_before_at)
-    effects: list[Effect] = []
+    parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
+    moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup.inode, facts)
+    effects += pass_links(facts, command.principal, command.succeeds, moved)
     if lookup.inode is not None:
         tree = lookup.inode.is_directory and facts.has_children(lookup.inode.id)
         effects.append(DetachTree(lookup.inode) if tree else RemoveInode(lookup.inode, retention))
-    parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
+        effects += _record(command, facts, ChangeKind.DELETE, (lookup.inode, lookup.ancestors), None)
     effects += parents
+    effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
     if inode.is_directory:
         effects.append(MoveTree(inode.path, command.destination))
-    moved = _updated_inode(command, inode, parent_id)
     effects.append(ChangeInode(moved))
+    effects += _record(command, facts, ChangeKind.MOVE, (inode, ancestors), (moved, lookup.ancestors))
     if ancestors[-1].id != lookup.nearest_ancestor.id:
         effects.append(TouchDirectory(ancestors[-1].id, command.at))
     return Decision(
         Moved(moved), (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
     )
+
+
+def _move_locks(
+    command: Move, inode: Inode, moved: Inode, replaced: Inode | None, facts: Facts
+) -> tuple[Inode, list[Effect]]:
+    """
+    End the locks of the source and of the replaced entry. Those of a succeeded file pass to the moved file instead.
+
+    :return: the moved inode, flagged for the locks that it gets, and the effects.
+    """
+    effects, passed = [*end_locks(facts, inode)], []
+    if replaced is not None and replaced.id == command.succeeds:
+        for stored in lock_records.locks_within(facts, replaced):
+            passed.append(msgspec.structs.replace(stored.value, inode_id=moved.id))
+            effects += lock_records.replace(stored, passed[-1])
+    elif replaced is not None:
+        effects += end_locks(facts, replaced)
+    return lock_records.flagged(moved, passed), effects
 
 
 def _foreign_count_effects(
@@ -202,6 +234,6 @@ def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
     )
 
 
-def _with_headers(inode: Inode, changes: dict[str, str]) -> dict[str, str] | None:
-    headers = {name: value for name, value in ((inode.headers or {}) | changes).items() if value}
-    return headers or None
+def _with_headers(inode: Inode, updates: dict[str, str]) -> dict[str, str] | None:
+    merged = (inode.headers or {}) | (system_attributes.of_content(updates) or {})
+    return {name: value for name, value in merged.items() if value} or None

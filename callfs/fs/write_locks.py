@@ -1,0 +1,80 @@
+"""WebDAV write locks: taking, refreshing, releasing and finding them, and deleting expired ones."""
+
+from __future__ import annotations
+
+import uuid
+from contextlib import suppress
+
+from callfs.errors import Conflict
+from callfs.fs.context import FileContext, microseconds
+from callfs.metadata.commands import Locked, LockPath, RefreshLock, UnlockPath, WriteLock, WriteRecords
+from callfs.metadata.decisions import root_values
+from callfs.metadata.decisions.tree import lock_records
+from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
+from callfs.metadata.decisions.tree.write_locks import covers
+from callfs.metadata.features import Feature, require
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import Principal
+from callfs.paths import is_within
+
+_EXPIRY_BATCH_SIZE = 100
+
+
+async def lock_path(
+    context: FileContext, principal: Principal, path: str, seconds: float, exclusive: bool, deep: bool, owner: str
+) -> Locked:
+    require(context.metadata, Feature.WRITE_LOCKS, "locking")
+    at = context.now()
+    command = LockPath(
+        at=at,
+        principal=principal,
+        path=path,
+        token=uuid.UUID(bytes=context.token_bytes(16), version=4).urn,
+        ends_at=at + microseconds(seconds),
+        exclusive=exclusive,
+        deep=deep,
+        owner=owner,
+    )
+    return await context.metadata.apply(command)
+
+
+async def refresh_lock(
+    context: FileContext, principal: Principal, path: str, tokens: tuple[str, ...], seconds: float
+) -> Locked:
+    at = context.now()
+    command = RefreshLock(at=at, principal=principal, path=path, tokens=tokens, ends_at=at + microseconds(seconds))
+    return await context.metadata.apply(command)
+
+
+async def unlock_path(context: FileContext, principal: Principal, path: str, token: str) -> None:
+    await context.metadata.apply(UnlockPath(at=context.now(), principal=principal, path=path, token=token))
+
+
+async def locks_at(context: FileContext, path: str, below: bool = False) -> list[WriteLock]:
+    """See :meth:`callfs.fs.filesystem.Filesystem.locks`."""
+    metadata, at = context.metadata, context.now()
+    chain = await metadata.get_chain(path)
+    # The root holds locks only while a Raft cluster has older nodes. These locks outlive their files.
+    ids = {inode.path: inode.id for inode in chain}
+    found = {
+        lock.token: lock
+        for lock in root_values.locks_in(chain[0], at)
+        if ids.get(lock.path) == lock.inode_id or not is_within(path, lock.path)
+    }
+    for prefix in lock_records.name_prefixes(chain, at, below and chain[-1].path == path):
+        found |= {stored.value.token: stored.value async for stored in LOCKS_BY_PATH.read_all(metadata, prefix)}
+    return [
+        lock
+        for lock in found.values()
+        if lock.ends_at > at and (covers(lock, path) or (below and is_within(lock.path, path)))
+    ]
+
+
+async def delete_expired(metadata: IMetadataStore, at: int) -> None:
+    """Delete the records of the locks that had expired by ``at``."""
+    after = None
+    while page := await LOCKS_BY_PATH.read_page(metadata, after=after, limit=_EXPIRY_BATCH_SIZE):
+        after = page[-1].name
+        if writes := tuple(lock_records.delete(lock for lock in page if lock.value.ends_at <= at)):
+            with suppress(Conflict):  # another node or the lock's user was faster; the next run does the rest
+                await metadata.apply(WriteRecords(at=at, lock="expired locks", writes=writes))

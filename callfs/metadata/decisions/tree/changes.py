@@ -1,0 +1,50 @@
+"""The effects that append a decision's changes to the feed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from callfs.metadata.decisions.effects import AddInode, Append, Effect
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.feed import Change, ChangeKind, EntryState
+from callfs.model import Inode
+from callfs.permissions import OTHERS_MAY_READ
+
+Located = tuple[Inode, Sequence[Inode]]
+"""An inode and its ancestors, root first. New parent directories may be omitted, because anyone can read them."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def record(
+    facts: Facts, kind: ChangeKind, at: int, user: str, before: Located | None, after: Located | None
+) -> tuple[Effect, ...]:
+    """Return the effects that append one change. There is no feed before rules version 3."""
+    located = after or before
+    if facts.rules < 3 or located is None:
+        return ()
+    inode = located[0]
+    old, new = None if before is None else _state(*before), None if after is None else _state(*after)
+    return (Append(_encode(Change(kind, at, user, inode.id, inode.content_id, old, new))),)
+
+
+def record_created(
+    facts: Facts, at: int, user: str, effects: Iterable[Effect], ancestors: Sequence[Inode]
+) -> list[Effect]:
+    """Return the effects that append a creation for each inode that ``effects`` add below ``ancestors``."""
+    return [
+        append
+        for effect in effects
+        if isinstance(effect, AddInode)
+        for append in record(facts, ChangeKind.CREATE, at, user, None, (effect.inode, ancestors))
+    ]
+
+
+def _state(inode: Inode, ancestors: Sequence[Inode]) -> EntryState:
+    anchor_id = None
+    for ancestor in ancestors:
+        if not ancestor.mode & OTHERS_MAY_READ:
+            anchor_id = ancestor.id
+    return EntryState(inode.path, inode.parent_id, anchor_id, inode.size, inode.mode, inode.owner)

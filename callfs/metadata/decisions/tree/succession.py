@@ -1,0 +1,32 @@
+"""Passes a file's links to its successor. Editors save a file by replacing it with a new one."""
+
+from __future__ import annotations
+
+import msgspec
+
+from callfs import permissions as access
+from callfs.errors import BadRequest, PermissionDenied
+from callfs.metadata.decisions.effects import AddLink, Effect, RemoveLink, UseLink
+from callfs.metadata.decisions.facts import Facts
+from callfs.model import Inode, Principal
+
+
+def pass_links(facts: Facts, principal: Principal, predecessor_id: str | None, successor: Inode) -> list[Effect]:
+    """
+    Return the effects that pass the links. Apply them while both files exist.
+
+    :param predecessor_id: the file that has the links. If it is ``None`` or no longer exists, nothing is passed.
+    """
+    predecessor = None if predecessor_id in (None, successor.id) else facts.inode(str(predecessor_id))
+    if predecessor is None:
+        return []
+    if not access.may_write(principal, predecessor):
+        raise PermissionDenied("the replaced file belongs to another user")
+    if predecessor.is_directory or successor.is_directory:
+        raise BadRequest("links can only pass from one file to another")
+    effects: list[Effect] = []
+    for link in facts.links_of(predecessor.id):
+        effects += (RemoveLink(link.token_hash), AddLink(msgspec.structs.replace(link, inode_id=successor.id)))
+        if link.used_at is not None:
+            effects.append(UseLink(link.token_hash, link.used_at))
+    return effects
