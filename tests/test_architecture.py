@@ -153,6 +153,16 @@ def test_pure_modules_do_no_io(module: str) -> None:
         assert not impurities(module)
 
 
+def test_the_http_core_knows_no_front_end() -> None:
+    """The HTTP servers, routing and access control neither import nor name a protocol that they carry."""
+    core = ("web", "web/access", "web/http", "web/http2", "web/http3", "web/streams")
+    for module in MODULES:
+        if folder(module) in core and module != "callfs.web":
+            assert {folder(name) for name in own_imports(module) if package(name) == "web"} <= set(core), module
+            source = MODULES[module].read_text()
+            assert not re.findall(r"(?i:\btus\b|webdav|/dav\b|propfind|/v1/uploads|/ws/)|websocket", source), module
+
+
 def test_rules_name_folders_that_exist() -> None:
     """Every name in the tables above is a folder or a module."""
     named = {name for row in LEVELS for name in row if "." not in name and name != "callfs"} | set(PURE)

@@ -45,8 +45,9 @@ from callfs.telemetry.metrics import Metrics
 from callfs.web.access.auth import PEPPER_BYTES, ApiKeys, Authenticator
 from callfs.web.access.cors import CorsPolicy
 from callfs.web.access.rate_limit import RateLimiter
-from callfs.web.http.context import SiteSettings, UpgradeRoute
+from callfs.web.http.context import SiteSettings
 from callfs.web.http.forwarded import TrustedProxies
+from callfs.web.http.front_end import FrontEnd
 from callfs.web.http.site import CallFSSite
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.placement_options import PlacementValidator
@@ -68,9 +69,12 @@ from callfs.web.resources.users import UserResource
 from callfs.web.routing import route_table
 from callfs.web.ui import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
+from callfs.web.uploads.front_end import TusFrontEnd
+from callfs.web.webdav.front_end import WebdavFrontEnd
 from callfs.web.webdav.locks import LockResource
 from callfs.web.webdav.resource import WebdavResource
 from callfs.web.websocket.connection import ConnectionLimits
+from callfs.web.websocket.front_end import WebSocketFrontEnd
 from callfs.web.websocket.transfers import WebSocketTransfers
 
 if TYPE_CHECKING:
@@ -303,13 +307,12 @@ def build(
     authenticator = Authenticator(
         keys,
         wall_clock,
-        basic_over_http=config.server.basic_over_http,
         limit=limits.auth_failures,
         seconds=reactor.seconds,
         metrics=metrics,
     )
 
-    def site(served: list[object], upgrade: UpgradeRoute | None, tls: ServerTLS | None = None) -> CallFSSite:
+    def site(served: list[object], front_ends: list[FrontEnd], tls: ServerTLS | None = None) -> CallFSSite:
         return CallFSSite(
             served,
             settings=site_settings(config),
@@ -319,11 +322,16 @@ def build(
             now=wall_clock,
             pool=pools.sendfile,
             token_bytes=random_source(),
-            upgrade=upgrade,
+            front_ends=front_ends,
             tls=tls,
         )
 
-    api = site(resources, transfers, certificates.server)
+    front_ends: list[FrontEnd] = [
+        WebSocketFrontEnd(transfers.upgrade),
+        TusFrontEnd(config.server.max_upload_bytes),
+        WebdavFrontEnd(authenticator, config.server.basic_over_http),
+    ]
+    api = site(resources, front_ends, certificates.server)
     return Node(
         instance_id=instance_id,
         metrics=metrics,
@@ -346,7 +354,7 @@ def build(
         limits=limits,
         transfers=transfers,
         site=api,
-        metrics_site=site([PublicMetricsResource(render)], None),
+        metrics_site=site([PublicMetricsResource(render)], []),
     )
 
 

@@ -23,6 +23,6 @@ def upload_resources(
     local = LocalUploads(filesystem.uploads, placements, max_bytes, secrets.token_bytes, base_path)
     forwarder = PeerRequestForwarder(peer_clients.peers, config.server.file_op_timeout)
     return (
-        UploadResource(local, RemoteUploads(filesystem, forwarder), max_bytes),
+        UploadResource(local, RemoteUploads(filesystem, forwarder)),
         InternalUploadResource(local, placements.instance_id),
     )

@@ -33,7 +33,6 @@ class _MountedResource:
         self.klein: Klein = resource.router
         self.adapter: MapAdapter = self.klein.url_map.bind("callfs")
         self.entries = entries_of(resource)
-        self.options: Mapping[str, str] = getattr(resource, "options", {})
         self.functions = {name: getattr(resource, name) for name in self.entries}
 
 
@@ -96,8 +95,7 @@ class Application:
     """
     The set of all resources, which matches requests to their routes.
 
-    :param resources: objects with a Klein app in ``router`` and routes declared with :func:`route`. An optional
-        ``options`` attribute holds headers for OPTIONS responses.
+    :param resources: objects with a Klein app in ``router`` and routes declared with :func:`route`.
     :param extra_routes: routes that are served by something other than these resources.
     """
 
@@ -184,16 +182,6 @@ class Application:
             message = f"this URL does not support {_display_method(method)}"
             raise MethodNotAllowed(f"{message}: {hint}" if hint else message, tuple(sorted(allowed)))
         raise NotFound(self._not_found_message)
-
-    def options(self, raw_path: str) -> Mapping[str, str]:
-        """
-        Return the OPTIONS headers of the resource that owns a URL, without revealing whether the target exists.
-        """
-        return {
-            name: value
-            for mounted in self._by_prefix.get(_prefix_of(raw_path), ())
-            for name, value in mounted.options.items()
-        }
 
     def check_parameters(self, entry: RouteEntry, method: str, given: Iterable[str], mutates: bool = False) -> None:
         """

@@ -13,12 +13,10 @@ from callfs.errors import (
     CallFSError,
     InternalError,
     MethodNotAllowed,
-    OutcomeUnknown,
     RangeNotSatisfiable,
-    ResourceLocked,
     RetryableError,
 )
-from callfs.web.semantics import tus
+from callfs.web.messages import Response
 
 STATUS: Mapping[str, int] = MappingProxyType(
     {
@@ -42,6 +40,7 @@ STATUS: Mapping[str, int] = MappingProxyType(
         "PARENT_NOT_A_DIRECTORY": 409,
         "LINK_EXPIRED": 410,
         "LINK_USED": 410,
+        "CURSOR_EXPIRED": 410,
         "PRECONDITION_FAILED": 412,
         "PAYLOAD_TOO_LARGE": 413,
         "URI_TOO_LONG": 414,
@@ -69,20 +68,7 @@ def status_of(error: CallFSError) -> int:
     return STATUS[error.code]
 
 
-class ErrorResponse(msgspec.Struct, frozen=True):
-    """
-    The response to an error.
-
-    :param headers: the headers specific to the error.
-    :param body: the JSON body.
-    """
-
-    status: int
-    headers: dict[str, str]
-    body: bytes
-
-
-def error_response(error: CallFSError) -> ErrorResponse:
+def error_response(error: CallFSError) -> Response:
     """
     Build the JSON response for an error, with its code, message, details and error-specific headers.
 
@@ -100,34 +86,7 @@ def error_response(error: CallFSError) -> ErrorResponse:
     if isinstance(error, RetryableError):
         headers["Retry-After"] = str(max(1, math.ceil(error.retry_after_seconds)))
     body = {"code": error.code, "message": error.message, **error.details}
-    return ErrorResponse(status, headers, msgspec.json.encode(body))
-
-
-_UPLOADS_PREFIX = "/v1/uploads/"
-
-
-def to_client_error(path: str, method: str, error: CallFSError) -> CallFSError:
-    """
-    Return the error to report for a request, translating it if the request targets a resumable upload.
-
-    After any error status other than 423, tus clients discard their progress and restart from the first byte. They
-    therefore receive 423 in place of 429 and 503, and for any possibly transient failure of a HEAD request.
-    """
-    return error if not path.startswith(_UPLOADS_PREFIX) or path == _UPLOADS_PREFIX else to_tus_error(method, error)
-
-
-def protocol_headers(path: str) -> dict[str, str]:
-    """Return the headers that every response for a URL needs, even if the request never reaches its route."""
-    return {"Tus-Resumable": tus.VERSION} if f"{path}/".startswith(_UPLOADS_PREFIX) else {}
-
-
-def to_tus_error(method: str, error: CallFSError) -> CallFSError:
-    """Translate an error for a request that is known to target a resumable upload; see :func:`to_client_error`."""
-    if isinstance(error, RetryableError):
-        return ResourceLocked(error.message, error.retry_after_seconds)
-    if method == "HEAD" and isinstance(error, InternalError | OutcomeUnknown):
-        return ResourceLocked(error.message, 5)
-    return error
+    return Response(status=status, headers=headers, body=msgspec.json.encode(body))
 
 
 def internal_error() -> InternalError:

@@ -39,10 +39,7 @@ class Access(enum.Enum):
     """The credentials that a route requires."""
 
     USER = "user"
-    """An API key or the internal secret, sent as a bearer token."""
-
-    MOUNT = "mount"
-    """Like USER, but also accepts Basic authentication with user ID and API key, which file managers support."""
+    """An API key or the internal secret. The front end determines how it is sent."""
 
     PUBLIC = "public"
     """No credentials."""
@@ -60,6 +57,8 @@ class RouteEntry:
     :param name: the name of the route's function, unique within its resource.
     :param parameters: the query parameters that the route accepts.
     :param hint: advice added to the error message when a client uses an unsupported method.
+    :param long_poll: whether the route may wait for an event. Such a request is never logged as slow, and is
+        canceled as soon as the client closes its side of the connection.
     """
 
     pattern: str
@@ -68,6 +67,7 @@ class RouteEntry:
     name: str
     parameters: tuple[Parameter, ...] = ()
     hint: str = ""
+    long_poll: bool = False
 
     @cached_property
     def captures(self) -> tuple[str, ...]:
@@ -101,6 +101,7 @@ def route(
     access: Access = Access.USER,
     parameters: tuple[Parameter, ...] = (),
     hint: str = "",
+    long_poll: bool = False,
 ) -> Callable[[F], F]:
     """
     Declare a coroutine method as a route of ``router``.
@@ -111,12 +112,13 @@ def route(
     :param access: the :class:`Access` level that the caller needs. It is checked before the route is called.
     :param parameters: the query parameters that the route accepts.
     :param hint: see :class:`RouteEntry`.
+    :param long_poll: see :class:`RouteEntry`.
     """
     if pattern.endswith("/") and pattern != "/":
         raise ValueError(f"a pattern must not have a trailing slash: {pattern}")
 
     def declare(function: F) -> F:
-        entry = RouteEntry(pattern, tuple(methods), access, function.__name__, parameters, hint)
+        entry = RouteEntry(pattern, tuple(methods), access, function.__name__, parameters, hint, long_poll)
         if entry.name in router.endpoints:
             raise ValueError(f"two routes of one resource have the name {entry.name}")
         for rule in _rules(pattern):

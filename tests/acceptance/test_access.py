@@ -49,7 +49,6 @@ def callers(daemon: Daemon) -> Iterator[dict[str, Client]]:
 LET_IN = {
     Access.PUBLIC: {"nobody", "stranger", "user", "administrator", "node"},
     Access.USER: {"user", "administrator", "node"},
-    Access.MOUNT: {"user", "administrator", "node"},
     Access.INTERNAL: {"node"},
 }
 

@@ -325,6 +325,6 @@ def test_every_route_with_a_path_is_covered(table):  # noqa: F811
         (method, entry.pattern.partition("{path}")[0])
         for entry in table
         for method in entry.methods
-        if "{path}" in entry.pattern and entry.access in (Access.USER, Access.MOUNT)
+        if "{path}" in entry.pattern and entry.access is Access.USER
     }
     assert routes <= sent

@@ -25,6 +25,7 @@ from callfs.web.http.site import CallFSSite
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
+from callfs.web.websocket.front_end import WebSocketFrontEnd
 from callfs.web.websocket.transfers import WebSocketTransfers
 from tests.support.engine import NODE, EngineCase, settled
 from tests.support.websocket import BINARY, CLOSE, PING, TEXT, Frame, frame, websocket_target
@@ -158,7 +159,7 @@ class WebSocketCase(EngineCase):
             now=lambda: time.time_ns() // 1000,
             pool=None,
             token_bytes=secrets.token_bytes,
-            upgrade=self.transfers,
+            front_ends=[WebSocketFrontEnd(self.transfers.upgrade)],
             log=Logger(namespace="access", observer=self.events.append),
         )
         self.site.ready = True

@@ -15,7 +15,7 @@ from callfs.model import Principal
 from callfs.telemetry.metrics import Metrics
 from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.application import Application
-from callfs.web.http.exchange import error_as_response
+from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Request, Response
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.placement_options import PlacementValidator
@@ -195,7 +195,7 @@ class RouteCase(EngineCase):
             )
             response = await match.call(request)
         except CallFSError as error:
-            response = error_as_response(error)
+            response = error_response(error)
         if response.on_start is not None:
             response.on_start(_Taken())
         answer = Answer(response.status, response.headers, await _read(response), response)

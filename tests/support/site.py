@@ -26,7 +26,8 @@ from callfs.cli.tls import self_signed_pair
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import AuthenticationFailed
 from callfs.model import ByteRange, Principal
-from callfs.web.http.context import SiteSettings, UpgradeRoute
+from callfs.web.http.context import SiteSettings
+from callfs.web.http.front_end import FrontEnd
 from callfs.web.http.request_head import RequestHead
 from callfs.web.http.site import CallFSSite
 from callfs.web.http.tls_negotiator import HTTP_1, HTTP_2
@@ -207,7 +208,7 @@ class SiteCase(TestCase):
         settings: SiteSettings | None = None,
         *,
         ready: bool = True,
-        upgrade: UpgradeRoute | None = None,
+        front_ends: Sequence[FrontEnd] = (),
         sendfile: bool = True,
         resources: Sequence[object] = (),
         secure: bool = False,
@@ -224,7 +225,7 @@ class SiteCase(TestCase):
             now=lambda: time.time_ns() // 1000,
             pool=self.pool if sendfile else None,
             token_bytes=secrets.token_bytes,
-            upgrade=upgrade,
+            front_ends=front_ends,
             log=log,
             tls=self._certificate() if secure else None,
         )

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-
 import pytest
 
 from callfs.errors import AuthenticationFailed, CallFSError
@@ -169,42 +167,9 @@ class TestWrongKeys:
     def test_what_does_not_count(self) -> None:
         """Missing keys don't count, and other nodes are always told that the secrets differ."""
         for empty in (None, "", "Bearer", "bearer ", "Basic Og=="):
-            for access in (Access.USER, Access.MOUNT):
-                assert "RATE_LIMITED" not in {self.attempt(empty, access) for _ in range(3)}
+            assert "RATE_LIMITED" not in {self.attempt(empty) for _ in range(3)}
         assert {self.attempt("Bearer wrong", Access.INTERNAL) for _ in range(9)} == {"AUTHENTICATION_FAILED"}
         assert self.attempt("Bearer wrong") == "AUTHENTICATION_FAILED"
-
-
-class TestPasswords:
-    """User and key as name and password, for WebDAV."""
-
-    @pytest.mark.parametrize(
-        ("address", "secure", "allowed", "expected"),
-        [
-            ("192.0.2.1", False, False, "PERMISSION_DENIED"),
-            ("192.0.2.1", True, False, "alice"),
-            ("127.0.0.1", False, False, "alice"),
-            ("::1", False, False, "alice"),
-            ("192.0.2.1", False, True, "alice"),
-        ],
-    )
-    def test_over_plain_http(self, address: str, secure: bool, allowed: bool, expected: str) -> None:
-        """From another machine they are taken over TLS alone, unless ``server.basic_over_http`` is set."""
-        both = base64.b64encode(b"alice:alice-key-number-1").decode()
-        headers = {"authorization": f"Basic {both}"}
-        head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
-        authenticator = Authenticator(keys(), basic_over_http=allowed)
-        try:
-            found = authenticator.authenticate_request(head, address, secure, Access.MOUNT).user
-        except CallFSError as error:
-            found = error.code
-        assert found == expected
-
-    def test_name_must_match_the_key(self):
-        headers = {"authorization": "Basic " + base64.b64encode(b"carol:alice-key-number-1").decode()}
-        head = RequestHead(method="GET", path="/", query="", host="x", headers=headers, body_length=0)
-        with pytest.raises(AuthenticationFailed):
-            Authenticator(keys()).authenticate_request(head, "192.0.2.1", True, Access.MOUNT)
 
 
 class TestCookies:

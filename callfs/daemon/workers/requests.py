@@ -24,8 +24,7 @@ from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry import tracing
-from callfs.web.errors import internal_error
-from callfs.web.http.exchange import error_as_response
+from callfs.web.errors import error_response, internal_error
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.response_body import CHUNK_BYTES, release
 from callfs.web.messages import AuditDetails, BlobBody, Policy, Request, Response, ResponseBody
@@ -326,12 +325,12 @@ class ForwardedRequestHandler:
         try:
             return await running
         except CallFSError as error:
-            return error_as_response(error)
+            return error_response(error)
         except CancelledError:
             return Response()
         except Exception:
             _log.failure("request {request_id} failed", request_id=forwarded.request_id)
-            return error_as_response(internal_error())
+            return error_response(internal_error())
         finally:
             del self._running[forwarded.number]
 

@@ -13,10 +13,9 @@ import base64
 import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from ipaddress import ip_address
 from typing import Protocol
 
-from callfs.errors import AuthenticationFailed, NotSignedIn, PermissionDenied, RateLimited
+from callfs.errors import AuthenticationFailed, RateLimited
 from callfs.model import INTERNAL_USER, ROOT_USER, Principal
 from callfs.web.access.browser_session import BrowserSessions, cookie_name, may_read_by_cookie
 from callfs.web.access.rate_limit import RateLimiter
@@ -110,7 +109,6 @@ class Authenticator:
 
     :param keys: the accepted keys, updated in place when the configuration is reloaded.
     :param now: returns the current wall-clock timestamp.
-    :param basic_over_http: whether to accept Basic authentication from remote hosts without TLS.
     :param limit: the rate limit on invalid keys, per client address.
     :param seconds: a monotonic clock for the rate limit.
     """
@@ -120,14 +118,12 @@ class Authenticator:
         keys: ApiKeys,
         now: Callable[[], int] = lambda: 0,
         *,
-        basic_over_http: bool = False,
         limit: RateLimiter | None = None,
         seconds: Callable[[], float] = lambda: 0.0,
         metrics: FailureMetrics | None = None,
     ) -> None:
         self._keys = keys
         self._now = now
-        self._basic_over_http = basic_over_http
         self._limit = limit
         self._seconds = seconds
         self._metrics = metrics
@@ -154,39 +150,25 @@ class Authenticator:
                 return reader
         authorization = head.headers.get("authorization")
         try:
-            if access is Access.MOUNT:
-                return self._authenticate_basic_or_bearer(authorization, secure or is_loopback(client_address))
             return self.authenticate(authorization, access)
         except AuthenticationFailed:
-            if authorization is not None and _has_key(authorization):
+            if authorization is not None and has_key(authorization):
                 self._count_failure(client_address, access)
             raise
 
-    def _authenticate_basic_or_bearer(self, authorization: str | None, is_safe: bool) -> Principal:
+    def verify_key(self, user: str, key: str, client_address: str) -> Principal | None:
         """
-        Authenticate with a bearer token, or with Basic credentials that hold the user ID and API key.
+        Return the owner of a key that was sent with a user ID, or ``None`` if either is wrong.
 
-        :param is_safe: whether the connection is protected from eavesdropping.
-        :raises PermissionDenied: the client would send its password in cleartext. This is raised before the client
-            is challenged for one.
+        :param user: the user ID, or empty to accept any.
+        :raises RateLimited: see :meth:`authenticate_request`.
         """
-        credentials = None if authorization is None else basic_credentials(authorization)
-        if authorization is not None and credentials is None and _has_key(authorization):
-            try:
-                return self.authenticate(authorization, Access.USER)
-            except AuthenticationFailed as error:
-                raise NotSignedIn(error.message) from None
-        if not (is_safe or self._basic_over_http):
-            raise PermissionDenied(
-                "Basic authentication from another machine is not accepted over plain HTTP, which exposes the "
-                "key: use https://, or set server.basic_over_http"
-            )
-        if credentials is None:
-            raise NotSignedIn("sign in with your user ID as the name and your API key as the password")
-        principal = self._keys.principal(credentials[1])
-        if principal is None or credentials[0] not in ("", principal.user):
-            raise NotSignedIn("incorrect user ID or API key")
-        return principal
+        principal = self._keys.principal(key)
+        if principal is not None and user in ("", principal.user):
+            return principal
+        if key:
+            self._count_failure(client_address, Access.USER)
+        return None
 
     def _count_failure(self, client_address: str, access: Access) -> None:
         if self._metrics is not None:
@@ -223,7 +205,7 @@ class Authenticator:
         return principal
 
 
-def _has_key(authorization: str) -> bool:
+def has_key(authorization: str) -> bool:
     """Return whether a header holds an attempt at a key. Microsoft Office starts with an empty ``Bearer``."""
     credentials = basic_credentials(authorization)
     if credentials is not None:
@@ -256,14 +238,6 @@ def basic_credentials(authorization: str) -> tuple[str, str] | None:
         decoded = raw.decode("latin-1")
     user, _, key = decoded.partition(":")
     return user.rpartition("\\")[2], key
-
-
-def is_loopback(address: str) -> bool:
-    """Return whether an address is local. A non-IP address, as on a UNIX socket, counts as local."""
-    try:
-        return ip_address(address).is_loopback
-    except ValueError:
-        return True
 
 
 def bearer_token(authorization: str) -> str | None:

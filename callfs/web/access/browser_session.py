@@ -39,7 +39,7 @@ def may_read_by_cookie(head: RequestHead) -> bool:
         head.method in ("GET", "HEAD")
         and (head.path == _FILES_PATH or head.path.startswith(f"{_FILES_PATH}/"))
         and "authorization" not in head.headers
-        # A WebSocket handshake is a GET, but the WebSocket can write.
+        # An upgrade is a GET, but the protocol that follows can write.
         and "upgrade" not in head.headers
         and head.headers.get("sec-fetch-site") in _ALLOWED_FETCH_SITES
         and "cors" not in tokens(head.headers.get("sec-fetch-mode"))

@@ -8,112 +8,39 @@ cookies, are never accepted, so ``Access-Control-Allow-Credentials`` is never se
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from functools import cached_property
 
 from callfs.web.messages import Policy
 
-METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
-"""The methods of the API. The list is the same for every URL, so it does not reveal which URLs exist."""
-
-_WEBDAV_METHODS = "PROPFIND, PROPPATCH, MKCOL, COPY, MOVE, LOCK, UNLOCK"
-
 ANY_ORIGIN = "*"
 
-_WEBDAV_REQUEST_HEADERS = (
-    "Brief",
-    "Depth",
-    "Destination",
-    "Lock-Token",
-    "OC-Checksum",
-    "Overwrite",
-    "Prefer",
-    "Timeout",
-    "X-Expected-Entity-Length",
-    "X-OC-Mtime",
-)
-_LIBRARY_REQUEST_HEADERS = ("baggage", "traceparent", "tracestate", "X-Request-ID", "X-Requested-With")
-"""Headers that tracing, upload and Ajax libraries add to every request."""
-
-_TUS_REQUEST_HEADERS = (
-    "Tus-Resumable",
-    "Upload-Checksum",
-    "Upload-Concat",
-    "Upload-Defer-Length",
-    "Upload-Length",
-    "Upload-Metadata",
-    "Upload-Offset",
-    "X-HTTP-Method-Override",
-)
-ALLOWED_HEADERS = (
-    "Accept",
-    "Authorization",
-    "Cache-Control",
-    "Content-Digest",
-    "Content-Disposition",
-    "Content-Encoding",
-    "Content-Language",
-    "Content-MD5",
-    "Content-Type",
-    "If",
-    "If-Match",
-    "If-Modified-Since",
-    "If-None-Match",
-    "If-Range",
-    "If-Unmodified-Since",
-    "Range",
-    "Repr-Digest",
-    "X-CallFS-Backend",
-    "X-CallFS-Erasure",
-    "X-CallFS-Erasure-Data-Shards",
-    "X-CallFS-Erasure-Instances",
-    "X-CallFS-Erasure-Parity-Shards",
-    *_TUS_REQUEST_HEADERS,
-    *_WEBDAV_REQUEST_HEADERS,
-    *_LIBRARY_REQUEST_HEADERS,
-)
-"""The request headers that a page may send."""
-
-EXPOSED_HEADERS = (
-    "Accept-Ranges",
-    "Allow",
-    "Content-Disposition",
-    "Content-Encoding",
-    "Content-Range",
-    "DAV",
-    "ETag",
-    "Location",
-    "Lock-Token",
-    "Repr-Digest",
-    "Retry-After",
-    "Tus-Checksum-Algorithm",
-    "Tus-Extension",
-    "Tus-Max-Size",
-    "Tus-Resumable",
-    "Tus-Version",
-    "Upload-Concat",
-    "Upload-Defer-Length",
-    "Upload-Expires",
-    "Upload-Length",
-    "Upload-Metadata",
-    "Upload-Offset",
-    "WWW-Authenticate",
-    "X-CallFS-Backend",
-    "X-CallFS-Count",
-    "X-CallFS-Erasure-Tolerance",
-    "X-CallFS-Instance-ID",
-    "X-CallFS-MTime",
-    "X-CallFS-Mode",
-    "X-CallFS-Owner",
-    "X-CallFS-Path",
-    "X-CallFS-Recursive",
-    "X-CallFS-Size",
-    "X-CallFS-Type",
-    "X-OC-Mtime",
-    "X-Request-ID",
-)
-"""The response headers that a page may read. Each is listed by name, because browsers do not support patterns."""
-
 _PREFLIGHT_MAX_AGE_SECONDS = 7200
+
+
+@dataclass(frozen=True, kw_only=True)
+class Vocabulary:
+    """
+    The methods and headers of a protocol. Each is listed by name, because browsers do not support patterns.
+
+    :param methods: the methods that a page may use, and that the access log and the metrics show by name.
+    :param request_headers: the headers that a page may send.
+    :param response_headers: the headers that a page may read.
+    """
+
+    methods: tuple[str, ...] = ()
+    request_headers: tuple[str, ...] = ()
+    response_headers: tuple[str, ...] = ()
+
+    @classmethod
+    def union(cls, vocabularies: Iterable[Vocabulary]) -> Vocabulary:
+        """Return the vocabulary of several protocols together."""
+        parts = tuple(vocabularies)
+        return cls(
+            methods=tuple({name: None for each in parts for name in each.methods}),
+            request_headers=tuple({name: None for each in parts for name in each.request_headers}),
+            response_headers=tuple({name: None for each in parts for name in each.response_headers}),
+        )
 
 
 class CorsPolicy:
@@ -124,12 +51,11 @@ class CorsPolicy:
     """
 
     def __init__(self, origins: Iterable[str] = ()) -> None:
-        self._origins = frozenset(origins)
+        self.origins = frozenset(origins)
 
-    def __bool__(self) -> bool:
-        return bool(self._origins)
-
-    def response_headers(self, headers: Mapping[str, str], policy: Policy) -> Mapping[str, str]:
+    def response_headers(
+        self, headers: Mapping[str, str], policy: Policy, vocabulary: Vocabulary
+    ) -> Mapping[str, str]:
         """
         Return the CORS headers to add to a response.
 
@@ -139,18 +65,18 @@ class CorsPolicy:
         allowed = self._allowed_origin(headers.get("origin"))
         if allowed is None:
             return self._vary_header
-        exposed = {"Access-Control-Expose-Headers": ", ".join(EXPOSED_HEADERS)}
+        exposed = {"Access-Control-Expose-Headers": ", ".join(vocabulary.response_headers)}
         # Let the page embed the file, which its own embedder policy would otherwise block.
         embeddable = {"Cross-Origin-Resource-Policy": "cross-origin"} if policy is Policy.STORED else {}
         return {"Access-Control-Allow-Origin": allowed, **exposed, **embeddable, **self._vary_header}
 
-    def preflight_headers(self, headers: Mapping[str, str]) -> Mapping[str, str]:
+    def preflight_headers(self, headers: Mapping[str, str], vocabulary: Vocabulary) -> Mapping[str, str]:
         """Return the headers that a preflight response carries in addition to :meth:`response_headers`."""
         if "access-control-request-method" not in headers or self._allowed_origin(headers.get("origin")) is None:
             return {}
         return {
-            "Access-Control-Allow-Methods": f"{METHODS}, {_WEBDAV_METHODS}",
-            "Access-Control-Allow-Headers": ", ".join(ALLOWED_HEADERS),
+            "Access-Control-Allow-Methods": ", ".join(vocabulary.methods),
+            "Access-Control-Allow-Headers": ", ".join(vocabulary.request_headers),
             "Access-Control-Max-Age": str(_PREFLIGHT_MAX_AGE_SECONDS),
         }
 
@@ -159,11 +85,11 @@ class CorsPolicy:
         return self._allowed_origin(origin) is not None
 
     def _allowed_origin(self, origin: str | None) -> str | None:
-        if origin is not None and ANY_ORIGIN in self._origins:
+        if origin is not None and ANY_ORIGIN in self.origins:
             return ANY_ORIGIN
-        return origin if origin in self._origins else None
+        return origin if origin in self.origins else None
 
     @cached_property
     def _vary_header(self) -> Mapping[str, str]:
         """The ``Vary`` header that stops caches from serving one origin's response to another."""
-        return {"Vary": "Origin"} if self._origins - {ANY_ORIGIN} else {}
+        return {"Vary": "Origin"} if self.origins - {ANY_ORIGIN} else {}

@@ -11,6 +11,7 @@ The HTTP server: connection handling, HTTP/1, and the request lifecycle shared w
 ``parser.py``          Parsing of the HTTP/1 request head
 ``framing.py``         Decoders for fixed-length and chunked request bodies
 ``exchange.py``        The lifecycle of one request, from its head to its access event
+``front_end.py``       The interface of the protocols that a site serves
 ``request_body.py``    Streaming a request body to the route, with back-pressure
 ``response_body.py``   Sending a response body, with back-pressure
 ``writer.py``          The output side of an HTTP/1 connection, and its write timeout

@@ -15,10 +15,6 @@ from callfs.web.messages import AuditDetails
 NO_ROUTE = "(none)"
 NO_INTERNAL_ROUTE = "/v1/internal/(none)"
 _INTERNAL = "/v1/internal"
-_KNOWN_METHODS = frozenset(
-    {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
-    | {"PROPFIND", "PROPPATCH", "MKCOL", "COPY", "MOVE", "LOCK", "UNLOCK"}
-)
 _OTHER_METHOD = "OTHER"
 _NO_DETAILS = AuditDetails()
 
@@ -55,7 +51,7 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
 
 def report(context: Context, summary: RequestSummary, more_follow: bool = False) -> None:
     """Log the access event and update the metrics. ``more_follow`` means another report follows immediately."""
-    method = summary.method if summary.method in _KNOWN_METHODS else _OTHER_METHOD
+    method = summary.method if summary.method in context.vocabulary.methods else _OTHER_METHOD
     log = context.log
     # Build the event by hand, because Logger.info would cost more than all the rest of this function. The format
     # string has no fields for the same reason.

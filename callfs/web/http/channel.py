@@ -29,9 +29,10 @@ from zope.interface import implementer
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.runtime.tcp import underlying_transport
 from callfs.web.http.access_log import report_rejection
-from callfs.web.http.context import Context, Upgraded
-from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange, error_as_response
+from callfs.web.http.context import Context
+from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange
 from callfs.web.http.framing import BodyDecoder
+from callfs.web.http.front_end import Upgraded
 from callfs.web.http.idle_timer import IdleTimer
 from callfs.web.http.parser import HTTP1Head, find_head, make_decoder, parse_head
 from callfs.web.http.request_body import BodyStream
@@ -121,6 +122,8 @@ class Channel(ResponseWriter):
             self._upgraded_read_lost()
         elif self._state is not _BUSY:
             self._close()
+        elif self._exchange is not None:
+            self._exchange.half_closed()
 
     def _upgraded_read_lost(self) -> None:
         """Forward a half-close to the upgraded protocol, or close the connection if it does not support that."""
@@ -204,6 +207,8 @@ class Channel(ResponseWriter):
         if body.complete:
             self._state = _BUSY
             self._input = rest
+            if self._read_closed:
+                exchange.half_closed()
         elif head.body_length == len(rest):
             # A small body arrives together with its head.
             self._state = _BUSY
@@ -326,9 +331,6 @@ class Channel(ResponseWriter):
         """Start any pipelined request that was waiting for the send buffer to drain."""
         self._advance()
 
-    def upgrades_to(self, protocol: str) -> bool:
-        return self._head is not None and self._head.upgrades_to(protocol)
-
     def hand_over(self, upgraded: Upgraded) -> None:
         assert self._head is not None
         self._state = _UPGRADED
@@ -359,7 +361,7 @@ class Channel(ResponseWriter):
         self._read_timer.stop()
         self.reset_response(http_1_1=True)
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
-        response = error_as_response(error)
+        response = self._context.front_ends.refusal(error, request_id)
         self.begin(head_of(response, request_id, ""), response.body if isinstance(response.body, bytes) else b"")
         self.end()
         report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host)

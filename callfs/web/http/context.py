@@ -2,34 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from email.utils import formatdate
-from typing import Protocol
 
-from twisted.internet.interfaces import IProtocol, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
 from callfs.errors import ServiceUnavailable
 from callfs.ids import TokenBytes
-from callfs.model import Principal
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.telemetry.metrics import Metrics
-from callfs.web.access.cors import CorsPolicy
+from callfs.web.access.cors import CorsPolicy, Vocabulary
 from callfs.web.application import Application
 from callfs.web.http.batching import RequestBatcher
 from callfs.web.http.forwarded import TrustedProxies
+from callfs.web.http.front_end import Authenticate, FrontEnds
 from callfs.web.http.idle_timer import MIN_READ_RATE
-from callfs.web.http.request_head import RequestHead
-from callfs.web.messages import Request
-from callfs.web.routing import Access, RouteEntry
-
-Authenticate = Callable[[RequestHead, str, bool, Access], Principal]
-"""
-A function that returns the principal for a request head, client address, TLS flag and required access level. It
-raises :class:`callfs.errors.CallFSError` on failure.
-"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,43 +54,6 @@ class SiteSettings:
     slow_request_seconds: float = 0.0
 
 
-@dataclass(frozen=True, kw_only=True)
-class Upgraded:
-    """
-    The protocol that takes over a connection after an upgrade.
-
-    :param protocol: receives the transport, then the raw request head and all later data. It sends the 101
-        response.
-    :param traffic: returns the bytes received and sent so far, for the access event.
-    :param mutates: whether the protocol modifies the file.
-    """
-
-    protocol: IProtocol
-    traffic: Callable[[], tuple[int, int]] = lambda: (0, 0)
-    mutates: bool = False
-
-
-class UpgradeRoute(Protocol):
-    """The handler of WebSocket upgrade requests for ``/v1/files/ws/{path}``."""
-
-    entry: RouteEntry
-    """The route that this handler serves."""
-
-    def authorization(self, headers: Mapping[str, str]) -> str | None:
-        """Return the handshake's credentials, formatted as an ``Authorization`` header value."""
-
-    def mutates(self, parameters: Mapping[str, str]) -> bool:
-        """Return whether a handshake with these query parameters requests, or might be meant as, a write."""
-
-    async def upgrade(self, request: Request) -> Upgraded:
-        """
-        Accept or reject the handshake.
-
-        :raises callfs.errors.CallFSError: the handshake is rejected. The client receives an ordinary error
-            response, and the connection remains HTTP.
-        """
-
-
 @dataclass(kw_only=True)
 class Context:
     """
@@ -109,11 +62,12 @@ class Context:
     :param clock: the monotonic clock used for timeouts.
     :param now: returns the current wall-clock timestamp, for the ``Date`` header.
     :param ready: whether startup is complete. Until then, requests wait and receive 503 if the wait times out,
-        except those exempted by :func:`callfs.web.application.is_served_before_ready`.
+        except those that their front end exempts.
     :param starting: fired when ``ready`` becomes true or the site stops.
     :param closing: whether the site is stopping. If so, a connection accepts no request after its current one.
     """
 
+    front_ends: FrontEnds
     application: Application
     settings: SiteSettings
     authenticate: Authenticate
@@ -122,7 +76,6 @@ class Context:
     now: Callable[[], int]
     pool: ThreadPool | None
     token_bytes: TokenBytes
-    upgrade: UpgradeRoute | None
     log: Logger
     ready: bool = False
     starting: Signal = field(default_factory=Signal)
@@ -133,6 +86,12 @@ class Context:
 
     def __post_init__(self) -> None:
         self.batcher = RequestBatcher(self.clock)
+        self.vocabulary: Vocabulary = self.front_ends.vocabulary
+
+    @property
+    def cross_origin(self) -> CorsPolicy:
+        """The current CORS policy."""
+        return self.settings.cross_origin
 
     async def wait_until_ready(self) -> None:
         """

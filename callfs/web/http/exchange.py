@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
-from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
 from typing import Protocol, TypeVar
 
-import msgspec
-from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from callfs.errors import AuthenticationFailed, BadRequest, CallFSError, MethodNotAllowed, NotFound
+from callfs.errors import BadRequest, CallFSError
 from callfs.model import INTERNAL_USER, Principal
-from callfs.paths import from_url
 from callfs.runtime.deferreds import Task
 from callfs.telemetry import tracing
-from callfs.web.access.cors import METHODS
-from callfs.web.application import Target, is_served_before_ready
-from callfs.web.errors import error_response, internal_error, protocol_headers, to_client_error
-from callfs.web.http.access_log import NO_INTERNAL_ROUTE, NO_ROUTE, RequestSummary, report, report_if_slow
-from callfs.web.http.context import Context, Upgraded, UpgradeRoute
+from callfs.web.application import Target
+from callfs.web.errors import internal_error
+from callfs.web.http.access_log import NO_ROUTE, RequestSummary, report, report_if_slow
+from callfs.web.http.context import Context
+from callfs.web.http.front_end import Upgraded
 from callfs.web.http.request_body import BodyStream
 from callfs.web.http.request_head import RequestHead
 from callfs.web.http.response_body import (
@@ -34,19 +30,14 @@ from callfs.web.http.response_body import (
     try_send_immediately,
 )
 from callfs.web.messages import AuditDetails, Request, Response
-from callfs.web.query import MUTATING_METHODS, query_parameters
-from callfs.web.routing import PATH, Access
+from callfs.web.query import query_parameters
 
 CLIENT_CLOSED_REQUEST = 499
 """The status logged when the client disconnects before there is a response, following nginx."""
 
-_MAX_DISCARDED_BODY_BYTES = 64 * 1024
-
 T = TypeVar("T")
 
-_UPGRADE_PREFIX = "/v1/files/ws/"
 REQUEST_ID_BYTES = 8
-_ANONYMOUS = Principal("")
 _NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
 
 
@@ -64,9 +55,6 @@ class ExchangeTransport(ResponseStream, Protocol):
     was_aborted: bool
     """Whether the response was aborted, by :meth:`abort` or by a timeout."""
 
-    def upgrades_to(self, protocol: str) -> bool:
-        """Return whether the client requested an upgrade to ``protocol`` and this transport supports it."""
-
     def hand_over(self, upgraded: Upgraded) -> None:
         """Hand the connection over to another protocol. :meth:`Exchange.upgrade_ended` is called when it closes."""
 
@@ -82,7 +70,7 @@ class ExchangeTransport(ResponseStream, Protocol):
 
 class Exchange:
     """
-    One request and its response.
+    One request and its response. The front end sees it as a :class:`callfs.web.http.front_end.Incoming`.
 
     :param transport: the connection or stream that carries the request.
     :param body: the request body, which the transport fills.
@@ -91,26 +79,30 @@ class Exchange:
     def __init__(self, context: Context, transport: ExchangeTransport, head: RequestHead, body: BodyStream) -> None:
         self.request_id = context.token_bytes(REQUEST_ID_BYTES).hex()
         self.body = body
-        self._context = context
+        self.site = context
         self._transport = transport
-        self._head = head
+        self.head = head
+        self.secure = transport.secure
+        self._front_end = context.front_ends.select(head)
         self._started_at = context.clock.seconds()
-        self._client_address = context.settings.trusted_proxies.client_address(transport.peer_host, head.headers)
-        self._route = NO_ROUTE
-        self._audit = AuditDetails()
-        self._user = ""
+        self.client_address = context.settings.trusted_proxies.client_address(transport.peer_host, head.headers)
+        self.route = NO_ROUTE
+        self.audit = AuditDetails()
+        self.user = ""
         self._origin: tracing.Origin | None = None
         self._trace_id = ""
         self._status = 0
         self._disconnected = False
         self._truncated = False
+        self._half_closed = False
+        self._is_long_poll = False
         self._task: Task[None] | None = None
         self._cancellable = False
         self._upgraded: Upgraded | None = None
 
     def start(self) -> None:
         """Start handling the request. The headers are complete, but the body may still be arriving."""
-        self._context.metrics.request_started()
+        self.site.metrics.request_started()
         if self._disconnected:
             self._finish()  # the client disconnected while the request was queued
         else:
@@ -132,20 +124,35 @@ class Exchange:
         self._truncated = True
         self.body.fail(BadRequest("the request ended before its body was complete"))
 
+    def half_closed(self) -> None:
+        """Handle a client that closed its side after a complete request. An ordinary close looks the same."""
+        self._half_closed = True
+        if self._is_long_poll and not self._status:
+            self._transport.abort()
+
+    def begin_long_poll(self) -> None:
+        """See :class:`callfs.web.http.front_end.Incoming`."""
+        self._is_long_poll = True
+        if self._half_closed:
+            self._transport.abort()
+
     async def _run(self) -> None:
         body_was_complete = self.body.complete
+        response: Response | Upgraded | None
         try:
-            response = await self._dispatch()
+            if not self.site.ready and not self._front_end.is_served_before_ready(self.head):
+                await self._await_cancellable(self.site.wait_until_ready())
+            response = await self._await_cancellable(self._front_end.respond(self))
+            if isinstance(response, Upgraded):
+                self._hand_over(response)
+                return
         except Exception as error:
             response = self._response_for_exception(error)
-        if self._upgraded is not None:
-            return
-        if body_was_complete:
-            seconds = self._context.clock.seconds() - self._started_at
-            report_if_slow(self._context, self._head.method, self._route, seconds, self.request_id, self._user)
+        if body_was_complete and not self._is_long_poll:
+            seconds = self.site.clock.seconds() - self._started_at
+            report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
         if response is not None:
-            if self._context.settings.cross_origin:
-                response = self._add_cors_headers(response)
+            response = self._front_end.finish(self, response)
             self._status = response.status
             if response.on_start is not None:
                 response.on_start(self._transport)
@@ -154,10 +161,12 @@ class Exchange:
                 response.on_finish(delivered and await self._wait_until_acked())
         self._finish()
 
-    def _add_cors_headers(self, response: Response) -> Response:
-        cors_headers = self._context.settings.cross_origin.response_headers(self._head.headers, response.policy)
-        vary = ", ".join(found for headers in (response.headers, cors_headers) if (found := headers.get("Vary")))
-        return replace(response, headers={**response.headers, **cors_headers, **({"Vary": vary} if vary else {})})
+    def _hand_over(self, upgraded: Upgraded) -> None:
+        if self._disconnected:
+            raise CancelledError
+        self._upgraded = upgraded
+        self._status = 101
+        self._transport.hand_over(upgraded)
 
     async def _wait_until_acked(self) -> bool:
         """Wait for the client to acknowledge the last byte, and return whether it did."""
@@ -169,110 +178,20 @@ class Exchange:
     def _response_for_exception(self, error: Exception) -> Response | None:
         """Return the response for the exception being handled, or ``None`` if the client has disconnected."""
         if isinstance(error, CallFSError):
-            return None if self._disconnected else client_error_response(self._head.path, self._head.method, error)
+            return None if self._disconnected else self._error_response(error)
         return None if self._disconnected and isinstance(error, CancelledError) else self._internal_error_response()
 
-    async def _dispatch(self) -> Response | None:
-        """Dispatch the request and return the route's response, or ``None`` after an upgrade."""
-        context, head = self._context, self._head
-        if head.method == "OPTIONS":
-            return self._options()
-        if not context.ready and not is_served_before_ready(head.path):
-            await self._await_cancellable(context.wait_until_ready())
-        if "upgrade" in head.headers and self._is_upgrade_request():
-            await self._upgrade()
-            return None
-        try:
-            route = context.application.match(head.method, head.path)
-        except (NotFound, MethodNotAllowed):
-            # Do not reveal to unauthenticated clients which URLs exist.
-            access = context.application.required_access(head.path)
-            if access is Access.INTERNAL:
-                self._route = NO_INTERNAL_ROUTE
-            self._authenticate(head, access)
-            raise
-        self._route, access = route.entry.pattern, route.entry.access
-        # In a request made through a link, the path is relative to the link's directory.
-        if head.method in MUTATING_METHODS and PATH in route.entry.captures and access is not Access.PUBLIC:
-            try:  # noqa: SIM105 (suppress would slow down every write)
-                self._audit.path = route.target().path
-            except BadRequest:
-                pass  # raised again after authentication
-        try:
-            principal = self._authenticate(head, route.entry.access)
-        except AuthenticationFailed:
-            if route.entry.access is Access.MOUNT:
-                await self._discard_body()
-            raise
-        request = self._request(principal, route.target())
-        if request.parameters:
-            context.application.check_parameters(route.entry, head.method, request.parameters)
-        return await self._await_cancellable(route.call(request))
+    def _error_response(self, error: CallFSError) -> Response:
+        return self._front_end.error_response(error, self.head, self.request_id)
 
-    async def _discard_body(self) -> None:
-        """Discard a small body so that a file manager can retry with credentials on the same connection."""
-        length = self._head.body_length
-        if length is not None and length <= _MAX_DISCARDED_BODY_BYTES and not self._head.expects_continue:
-            with suppress(CallFSError):
-                await self._await_cancellable(self.body.read(length))
+    def client_uses_tls(self) -> bool:
+        """See :class:`callfs.web.http.front_end.Incoming`."""
+        proxies = self.site.settings.trusted_proxies
+        return self.secure or proxies.client_uses_tls(self._transport.peer_host, self.head.headers)
 
-    def _options(self) -> Response:
-        """Respond to OPTIONS identically for all clients, revealing neither existence nor permissions."""
-        preflight = self._context.settings.cross_origin.preflight_headers(self._head.headers)
-        resource_headers = self._context.application.options(self._head.path)
-        return Response(status=204, headers={"Allow": METHODS, **resource_headers, **preflight})
-
-    def _authenticate(self, head: RequestHead, access: Access) -> Principal:
-        if access is Access.PUBLIC:
-            return _ANONYMOUS
-        proxies, peer = self._context.settings.trusted_proxies, self._transport.peer_host
-        secure = self._transport.secure or (access is Access.MOUNT and proxies.client_uses_tls(peer, head.headers))
-        principal = self._context.authenticate(head, self._client_address, secure, access)
-        self._user = principal.user
-        return principal
-
-    def _is_upgrade_request(self) -> bool:
-        head = self._head
-        return (
-            self._context.upgrade is not None
-            and head.method == "GET"
-            and head.body_length == 0
-            and head.path.startswith(_UPGRADE_PREFIX)
-            and self._transport.upgrades_to("websocket")
-        )
-
-    async def _upgrade(self) -> None:
-        upgrade = self._context.upgrade
-        assert upgrade is not None
-        self._route = upgrade.entry.pattern
-        raw_path = self._head.path[len(_UPGRADE_PREFIX) :].encode("latin-1")
-        with suppress(BadRequest):  # raised again after authentication
-            if upgrade.mutates(query_parameters(self._head.query)):
-                self._audit.path = from_url(raw_path)[0]
-        principal = self._authenticate(self._with_credentials(upgrade), Access.USER)
-        path, directory_expected = from_url(raw_path)
-        request = self._request(principal, Target(path, directory_expected, {}))
-        self._context.application.check_parameters(
-            upgrade.entry, request.method, request.parameters, upgrade.mutates(request.parameters)
-        )
-        upgraded = await self._await_cancellable(upgrade.upgrade(request))
-        if self._disconnected:
-            raise CancelledError
-        self._upgraded = upgraded
-        if not upgraded.mutates:
-            self._audit.path = None
-        self._status = 101
-        self._transport.hand_over(upgraded)
-
-    def _with_credentials(self, upgrade: UpgradeRoute) -> RequestHead:
-        """Return the request head with the handshake's credentials in the ``Authorization`` header."""
-        authorization = upgrade.authorization(self._head.headers)
-        if authorization is None or "authorization" in self._head.headers:
-            return self._head
-        return msgspec.structs.replace(self._head, headers={**self._head.headers, "authorization": authorization})
-
-    def _request(self, principal: Principal, target: Target) -> Request:
-        head, transport = self._head, self._transport
+    def request(self, principal: Principal, target: Target) -> Request:
+        """See :class:`callfs.web.http.front_end.Incoming`."""
+        head = self.head
         self._trace(principal)
         return Request(
             method=head.method,
@@ -281,20 +200,20 @@ class Exchange:
             captured=target.captured,
             principal=principal,
             request_id=self.request_id,
-            client_address=self._client_address,
-            secure=transport.secure,
+            client_address=self.client_address,
+            secure=self.secure,
             host=head.host,
             headers=head.headers,
             parameters=query_parameters(head.query) if head.query else _NO_PARAMETERS,
             body=self.body,
-            audit=self._audit,
+            audit=self.audit,
         )
 
     def _trace(self, principal: Principal) -> None:
         """Attribute this request's work to its user or, for a peer request, to the originating user."""
         if principal.user == INTERNAL_USER:
-            self._origin = tracing.from_headers(self._head.headers)
-        own = tracing.Origin(self.request_id, principal.user, tracing.parse_trace(self._head.headers))
+            self._origin = tracing.from_headers(self.head.headers)
+        own = tracing.Origin(self.request_id, principal.user, tracing.parse_trace(self.head.headers))
         self._trace_id = (self._origin or own).trace_id
         tracing.enter(self._origin or own)
 
@@ -311,7 +230,7 @@ class Exchange:
         try:
             if self._disconnected:
                 return False
-            head = head_of(response, self.request_id, self._head.method)
+            head = head_of(response, self.request_id, self.head.method)
             if not try_send_immediately(self._transport, head):
                 await self._await_cancellable(send(self._transport, head))
             return not self._disconnected
@@ -334,9 +253,9 @@ class Exchange:
         if self._transport.headers_sent:
             self._transport.abort()
             return
-        response = error_as_response(error if isinstance(error, CallFSError) else internal_error())
+        response = self._error_response(error if isinstance(error, CallFSError) else internal_error())
         self._status = response.status
-        try_send_immediately(self._transport, head_of(response, self.request_id, self._head.method))
+        try_send_immediately(self._transport, head_of(response, self.request_id, self.head.method))
 
     async def _release(self, response: Response) -> None:
         try:
@@ -346,15 +265,15 @@ class Exchange:
 
     def _internal_error_response(self) -> Response:
         self._log_failure()
-        return client_error_response(self._head.path, self._head.method, internal_error())
+        return self._error_response(internal_error())
 
     def _log_failure(self) -> None:
-        self._context.log.failure("request {request_id} failed", request_id=self.request_id)
+        self.site.log.failure("request {request_id} failed", request_id=self.request_id)
 
     def _task_done(self, failure: Failure | None) -> None:
         """Abort the connection if the exchange itself failed, so that a bug in this module cannot leak it."""
         if failure is not None:
-            self._context.log.failure("request {request_id} failed", failure, request_id=self.request_id)
+            self.site.log.failure("request {request_id} failed", failure, request_id=self.request_id)
             self._transport.abort()
 
     def upgrade_ended(self) -> None:
@@ -369,31 +288,19 @@ class Exchange:
         if self._upgraded is not None:
             received, sent = self._upgraded.traffic()
         summary = RequestSummary(
-            method=self._head.method,
-            route=self._route,
+            method=self.head.method,
+            route=self.route,
             status=self._status,
             bytes_in=received,
             bytes_out=sent,
-            duration_seconds=self._context.clock.seconds() - self._started_at,
+            duration_seconds=self.site.clock.seconds() - self._started_at,
             request_id=self.request_id,
-            user=self._user,
-            client_address=self._client_address,
+            user=self.user,
+            client_address=self.client_address,
             aborted=self._disconnected or self._truncated or self._transport.was_aborted,
             origin=self._origin,
             trace_id=self._trace_id,
-            audit=self._audit,
+            audit=self.audit,
         )
-        self._context.batcher.report(partial(report, self._context, summary))
+        self.site.batcher.report(partial(report, self.site, summary))
         self._transport.exchange_ended()
-
-
-def error_as_response(error: CallFSError) -> Response:
-    """Convert an error to the response sent to the client."""
-    rendered = error_response(error)
-    return Response(status=rendered.status, headers=rendered.headers, body=rendered.body)
-
-
-def client_error_response(path: str, method: str, error: CallFSError) -> Response:
-    """Convert an error to a response in the protocol that the request's URL belongs to."""
-    response = error_as_response(to_client_error(path, method, error))
-    return replace(response, headers={**response.headers, **protocol_headers(path)})

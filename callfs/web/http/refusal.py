@@ -8,7 +8,7 @@ from twisted.python.failure import Failure
 
 from callfs.errors import BadRequest, CallFSError, ServiceUnavailable
 from callfs.web.http.context import Context
-from callfs.web.http.exchange import REQUEST_ID_BYTES, client_error_response
+from callfs.web.http.exchange import REQUEST_ID_BYTES
 from callfs.web.http.idle_timer import IdleTimer
 from callfs.web.http.response_body import head_of, try_send_immediately
 from callfs.web.http.writer import ResponseWriter
@@ -61,8 +61,8 @@ class RefusedConnection(ResponseWriter):
         self._request_timer.close()
         method, _, rest = first_data.partition(b" ")
         path = rest.partition(b" ")[0].decode("latin-1")
-        response = client_error_response(path, method.decode("latin-1"), self._error)
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
+        response = self._context.front_ends.refusal(self._error, request_id, method.decode("latin-1"), path)
         self._has_responded = True
         try_send_immediately(self, head_of(response, request_id, "GET"))
         self.half_close()

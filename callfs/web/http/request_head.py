@@ -54,6 +54,10 @@ class RequestHead(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the client waits for 100 (Continue) before sending the body (RFC 9110, section 10.1.1)."""
         return "100-continue" in tokens(self.headers.get("expect"))
 
+    def upgrades_to(self, protocol: str) -> bool:
+        """Return whether the client requests an upgrade to ``protocol``. Only HTTP/1.1 has upgrades."""
+        return False
+
 
 def tokens(value: str | None) -> tuple[str, ...]:
     """Split a comma-separated header value into lowercase tokens."""

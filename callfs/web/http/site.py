@@ -18,10 +18,12 @@ from callfs.telemetry.metrics import Metrics
 from callfs.web.access.rate_limit import client_key
 from callfs.web.application import Application
 from callfs.web.http.channel import Channel
-from callfs.web.http.context import Authenticate, Context, SiteSettings, UpgradeRoute
+from callfs.web.http.context import Context, SiteSettings
+from callfs.web.http.front_end import Authenticate, FrontEnd, FrontEnds
 from callfs.web.http.refusal import RefusedConnection, too_many_connections, wrong_scheme
 from callfs.web.http.tls_negotiator import HTTP_2, ApplicationProtocol, SiteConnection, TLSLayer, TLSNegotiator
 from callfs.web.http2.connection import HTTP2Connection
+from callfs.web.rest import RestFrontEnd
 
 if TYPE_CHECKING:
     from callfs.web.http3.endpoint import Admission
@@ -59,7 +61,7 @@ class CallFSSite(Factory):
     :param now: returns the current wall-clock timestamp, for the ``Date`` header.
     :param pool: the thread pool for ``sendfile``, which the caller starts and stops. Without one, files are copied.
     :param token_bytes: the source of randomness for request IDs.
-    :param upgrade: the handler of WebSocket requests. Without one, they are treated as ordinary file requests.
+    :param front_ends: the protocols other than REST, which receives the requests that none of them claims.
     :param log: the logger for access events.
     :param tls: creates the TLS state for each connection. Without it, the site serves plain HTTP.
     :ivar handoff: if set, passes the connections that this site accepts and counts to another process.
@@ -79,12 +81,14 @@ class CallFSSite(Factory):
         now: Callable[[], int],
         pool: ThreadPool | None,
         token_bytes: TokenBytes,
-        upgrade: UpgradeRoute | None = None,
+        front_ends: Iterable[FrontEnd] = (),
         log: Logger | None = None,
         tls: IOpenSSLServerConnectionCreator | None = None,
     ) -> None:
+        served = FrontEnds(front_ends, RestFrontEnd())
         self._context = Context(
-            application=Application(resources, () if upgrade is None else (upgrade.entry,)),
+            front_ends=served,
+            application=Application(resources, served.routes),
             settings=settings,
             authenticate=authenticate,
             metrics=metrics,
@@ -92,7 +96,6 @@ class CallFSSite(Factory):
             now=now,
             pool=pool,
             token_bytes=token_bytes,
-            upgrade=upgrade,
             log=log or Logger(namespace="callfs.access"),
         )
         self._tls = None if tls is None else TLSLayer(tls, reactor)

@@ -7,7 +7,7 @@ from typing import NoReturn
 from twisted.internet.defer import Deferred
 
 from callfs.backends.interfaces import DetachedSocket
-from callfs.web.http.context import Upgraded
+from callfs.web.http.front_end import Upgraded
 
 
 class FramedTransport:
@@ -31,10 +31,6 @@ class FramedTransport:
         """Return ``None``, because framed output cannot use ``splice``."""
         return None
 
-    def upgrades_to(self, protocol: str) -> bool:
-        """Return false. Browsers automatically open an HTTP/1.1 connection for a WebSocket."""
-        return False
-
     def hand_over(self, upgraded: Upgraded) -> NoReturn:
-        """Raise, because upgrades are not supported; see :meth:`upgrades_to`."""
+        """Raise, because only HTTP/1.1 has upgrades."""
         raise NotImplementedError

@@ -24,7 +24,7 @@ from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.runtime.deferreds import returns_deferred
 from callfs.web.http.access_log import report_rejection
 from callfs.web.http.context import Context
-from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange, client_error_response
+from callfs.web.http.exchange import REQUEST_ID_BYTES, Exchange
 from callfs.web.http.headers import header_fields, lower_case, static_fields
 from callfs.web.http.idle_timer import IdleTimer, SlowReaderTimer
 from callfs.web.http.request_body import BodyStream
@@ -147,7 +147,7 @@ class Stream(FramedTransport):
     def reject(self, error: CallFSError, path: str = "", method: str = "") -> None:
         """Send an error response for an unacceptable request. Other streams are unaffected."""
         request_id = self._context.token_bytes(REQUEST_ID_BYTES).hex()
-        response = client_error_response(path, method, error)
+        response = self._context.front_ends.refusal(error, request_id, method, path)
         try_send_immediately(self, head_of(response, request_id, ""))
         report_rejection(self._context, request_id, response.status, self.bytes_sent, self.peer_host)
         self.exchange_ended()

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest, CallFSError, ChecksumMismatch, PreconditionFailed
 from callfs.model import Principal
 from callfs.telemetry import tracing
-from callfs.web.errors import error_response, to_tus_error
+from callfs.web.errors import error_response
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean
 from callfs.web.query import Parameter
@@ -20,6 +20,7 @@ from callfs.web.resources.parameters import parse_boolean
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import Access, route
 from callfs.web.semantics import tus
+from callfs.web.uploads.front_end import to_tus_error
 from callfs.web.uploads.local import COLLECTION, LocalUploads
 from callfs.web.uploads.remote import ADMIN_HEADER, RemoteUploads
 
@@ -34,16 +35,13 @@ class UploadResource:
     Routes that create uploads, append to them and report their progress.
 
     An upload's URL ends with the ID of the node that stores it. Other nodes forward requests to that node.
-
-    :param max_upload_bytes: the maximum upload size.
     """
 
     router = Klein()
 
-    def __init__(self, local: LocalUploads, remote: RemoteUploads, max_upload_bytes: int) -> None:
+    def __init__(self, local: LocalUploads, remote: RemoteUploads) -> None:
         self._local = local
         self._remote = remote
-        self.options = tus.capabilities(max_upload_bytes)
 
     @route(router, COLLECTION, methods=("POST",), parameters=PARAMETERS)
     async def create(self, request: Request) -> Response:
@@ -114,7 +112,7 @@ async def tus_response(request: Request, work: Awaitable[Response], method: str 
             raise PreconditionFailed(f"this server only supports tus version {tus.VERSION}")
         response = await work
     except CallFSError as error:
-        rendered = error_response(to_tus_error(method, error) if method else error)
-        status = CHECKSUM_MISMATCH if isinstance(error, ChecksumMismatch) else rendered.status
-        response = Response(status=status, headers=rendered.headers, body=rendered.body)
+        response = error_response(to_tus_error(method, error) if method else error)
+        if isinstance(error, ChecksumMismatch):
+            response = replace(response, status=CHECKSUM_MISMATCH)
     return replace(response, headers={**response.headers, **tus_headers})

@@ -1,6 +1,7 @@
 """
 WebDAV (RFC 4918) at ``/dav/``, which lets file managers mount the same tree with the same permissions.
 
+- ``front_end``: authentication and capabilities
 - ``resource``: the WebDAV methods, and the differences from the REST API
 - ``properties``: the properties that PROPFIND returns
 - ``proppatch``: the changes that a PROPPATCH makes

@@ -16,7 +16,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.write_locks import locks_on
 from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
-from callfs.web.routing import Access, route
+from callfs.web.routing import route
 from callfs.web.semantics import conditional
 from callfs.web.webdav import headers
 from callfs.web.webdav.headers import PATTERN, URL_CHARS, XML_DECLARATION
@@ -51,7 +51,7 @@ class LockResource:
         self._base_path = urlsplit(external_url).path.rstrip("/")
         self._resolver = RequestResolver(filesystem, external_url)
 
-    @route(router, PATTERN, methods=("LOCK",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("LOCK",))
     async def lock(self, request: Request) -> Response:
         """Lock a resource, creating an empty file if it does not exist. Without a body, refresh a lock."""
         body = await request.body.read(MAX_XML_BYTES)
@@ -96,7 +96,7 @@ class LockResource:
         with suppress(CallFSError):
             await self._filesystem.remove(request.principal, created.path, preconditions=unchanged)
 
-    @route(router, PATTERN, methods=("UNLOCK",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("UNLOCK",))
     async def unlock(self, request: Request) -> Response:
         """Release a lock."""
         match = _TOKEN.fullmatch(request.header("lock-token") or "")

@@ -30,7 +30,7 @@ from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import has_empty_body
 from callfs.web.resources.files.resource import FileResource
-from callfs.web.routing import Access, route
+from callfs.web.routing import route
 from callfs.web.semantics import conditional
 from callfs.web.semantics.representation import tolerance_header, validators
 from callfs.web.webdav import headers, listing, proppatch
@@ -70,12 +70,12 @@ class WebdavResource:
         self._external_url = external_url
         self._base_path = urlsplit(external_url).path.rstrip("/")
 
-    @route(router, "/", methods=("PROPFIND",), access=Access.MOUNT)
+    @route(router, "/", methods=("PROPFIND",))
     async def propfind_server_root(self, request: Request) -> Response:
         """List the server root, which contains only ``dav``. Windows and Linux file managers query it first."""
         return await listing.propfind_server_root(request, self._base_path)
 
-    @route(router, PATTERN, methods=("PROPFIND",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("PROPFIND",))
     async def propfind(self, request: Request) -> Response:
         """Return the properties of a file or directory and, depending on ``Depth``, of its contents."""
         inode = await self._resolver.require(request)
@@ -83,7 +83,7 @@ class WebdavResource:
             self._filesystem, request, inode, self._now(), self._base_path, self._disk_space()
         )
 
-    @route(router, PATTERN, methods=("GET", "HEAD"), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("GET", "HEAD"))
     async def read(self, request: Request) -> Response:
         """Return a file's content."""
         request = replace(request, headers=conditional.with_quoted_tags(request.headers), directory_expected=False)
@@ -95,7 +95,7 @@ class WebdavResource:
         inode = await self._resolver.require(request)
         return await self._files.read(replace(request, path=inode.path))
 
-    @route(router, PATTERN, methods=("PUT",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("PUT",))
     async def put(self, request: Request) -> Response:
         """Create a file in an existing directory, or replace its content."""
         path, conditions = await self._resolver.put_target(request)
@@ -122,7 +122,7 @@ class WebdavResource:
             yield chunk
         await self._resolver.recheck(request, conditions)
 
-    @route(router, PATTERN, methods=("DELETE",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("DELETE",))
     async def delete(self, request: Request) -> Response:
         """Delete a file, or a directory and all its contents."""
         inode = await self._resolver.require(request)
@@ -133,7 +133,7 @@ class WebdavResource:
         )
         return Response(status=204)
 
-    @route(router, PATTERN, methods=("MKCOL",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("MKCOL",))
     async def mkcol(self, request: Request) -> Response:
         """Create a directory inside an existing one."""
         if not await has_empty_body(request):
@@ -146,12 +146,12 @@ class WebdavResource:
                 return Response(status=201)
         raise MethodNotAllowed("the path already exists", ("PROPFIND", "DELETE", "MOVE", "COPY"))
 
-    @route(router, PATTERN, methods=("MOVE",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("MOVE",))
     async def move(self, request: Request) -> Response:
         """Rename or move a file or directory, replacing any existing destination."""
         return await self._transfer(request)
 
-    @route(router, PATTERN, methods=("COPY",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("COPY",))
     async def copy(self, request: Request) -> Response:
         """Copy a file or directory on the server."""
         return await self._transfer(request)
@@ -177,7 +177,7 @@ class WebdavResource:
             )
         return Response(status=201 if replaced is None else 204)
 
-    @route(router, PATTERN, methods=("PROPPATCH",), access=Access.MOUNT)
+    @route(router, PATTERN, methods=("PROPPATCH",))
     async def proppatch(self, request: Request) -> Response:
         """Set and remove properties atomically."""
         body = await request.body.read(MAX_XML_BYTES)

@@ -2,6 +2,7 @@
 File transfers over WebSockets.
 
 ===================  ============================================
+``front_end.py``     Routing and authentication of handshakes
 ``transfers.py``     Accepting, tracking and stopping transfers
 ``handshake.py``     Validation of the opening handshake
 ``connection.py``    The WebSocket protocol on one connection

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,12 +15,12 @@ from callfs.errors import ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.telemetry.metrics import Metrics
 from callfs.web.access.cors import CorsPolicy
-from callfs.web.http.context import Upgraded
+from callfs.web.http.front_end import Upgraded
 from callfs.web.http.headers import static_fields
 from callfs.web.messages import Policy, Request
 from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.download import DownloadSource, DownloadTransfer
-from callfs.web.websocket.handshake import ENTRY, Handshake, Mode, authorization, parse_handshake
+from callfs.web.websocket.handshake import Handshake, Mode, parse_handshake
 from callfs.web.websocket.upload import UploadTarget, UploadTransfer
 
 _log = Logger()
@@ -46,8 +46,6 @@ class WebSocketTransfers:
     """
     The handler that accepts WebSocket handshakes and tracks the resulting transfers.
 
-    It implements :class:`callfs.web.http.context.UpgradeRoute`.
-
     :param filesystem: the file system to read from and write to.
     :param max_upload_bytes: the maximum upload size. A larger upload is closed with code 1009.
     :param limits: the connection timeouts.
@@ -56,8 +54,6 @@ class WebSocketTransfers:
     :param transport_security: the ``Strict-Transport-Security`` value sent over TLS, or empty to omit it.
     :param cross_origin: the CORS policy, which lists the other origins that may connect.
     """
-
-    entry = ENTRY
 
     def __init__(
         self,
@@ -84,14 +80,6 @@ class WebSocketTransfers:
         self._stopped: Deferred[None] | None = None
         self._check: IDelayedCall | None = None
 
-    def authorization(self, headers: Mapping[str, str]) -> str | None:
-        """Return the credentials of a handshake; see :func:`callfs.web.websocket.handshake.authorization`."""
-        return authorization(headers)
-
-    def mutates(self, parameters: Mapping[str, str]) -> bool:
-        """Return true unless a download is explicit, since a typo such as ``mod=upload`` would lose the upload."""
-        return parameters.get("mode") != Mode.DOWNLOAD.value
-
     async def upgrade(self, request: Request) -> Upgraded:
         """
         Accept or reject a handshake.
@@ -114,7 +102,7 @@ class WebSocketTransfers:
         connection.opened.addCallback(
             lambda _: self._transfer_started(_ActiveTransfer(transfer, connection, request.request_id))
         )
-        return Upgraded(protocol=connection, traffic=connection.traffic, mutates=handshake.mode is Mode.UPLOAD)
+        return Upgraded(protocol=connection, traffic=connection.traffic)
 
     def _build_transfer(self, request: Request, handshake: Handshake) -> UploadTransfer | DownloadTransfer:
         principal, path, request_id = request.principal, request.path, request.request_id

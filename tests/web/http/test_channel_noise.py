@@ -19,7 +19,9 @@ from twisted.python.failure import Failure
 from callfs.web.application import Application
 from callfs.web.http.channel import Channel
 from callfs.web.http.context import Context, SiteSettings
+from callfs.web.http.front_end import FrontEnds
 from callfs.web.messages import Request, Response
+from callfs.web.rest import RestFrontEnd
 from tests.support.examples import examples
 from tests.support.site import Counted, Routes, authenticate
 from tests.web.http.test_parser_against_h11 import mutated, mutations, requests
@@ -69,7 +71,7 @@ class Connection:
             now=lambda: 0,
             pool=None,
             token_bytes=lambda size: next(numbers).to_bytes(size, "big"),
-            upgrade=None,
+            front_ends=FrontEnds((), RestFrontEnd()),
             log=Logger(namespace="test", observer=self.events.append),
             ready=True,
         )

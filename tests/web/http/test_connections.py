@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tempfile
 import textwrap
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 from twisted.internet.defer import Deferred
@@ -15,10 +15,12 @@ from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 
 from callfs.errors import FileNotFound
-from callfs.web.http.context import SiteSettings, Upgraded
+from callfs.web.http.context import SiteSettings
+from callfs.web.http.front_end import Upgraded
 from callfs.web.http.request_head import MAX_HEADER_LINE_BYTES, MAX_TARGET_BYTES
 from callfs.web.messages import Request, Response
-from callfs.web.websocket.handshake import ENTRY
+from callfs.web.uploads.front_end import TusFrontEnd
+from callfs.web.websocket.front_end import WebSocketFrontEnd
 from tests.support.http import Answer, Wire
 from tests.support.site import KEY, SWIFT, FileReader, SiteCase, echo, hello, open_connections
 
@@ -133,7 +135,7 @@ class LimitTests(SiteCase):
 
     async def test_max_connections(self) -> None:
         """Over the limit a connection gets 503 with Retry-After and ends; with room again it is served."""
-        await self.serve(hello, SiteSettings(max_connections=2))
+        await self.serve(hello, SiteSettings(max_connections=2), front_ends=[TusFrontEnd(1)])
         first = [Wire(self.address) for _ in range(2)]
         while open_connections(self.site) < 2:
             await self.moment()
@@ -249,19 +251,9 @@ class Echo(Protocol):
 class Upgrader:
     """Hands connections to :class:`Echo`."""
 
-    entry = ENTRY
-
     def __init__(self) -> None:
         self.protocol = Echo()
         self.requests: list[Request] = []
-
-    def authorization(self, headers: Mapping[str, str]) -> str | None:
-        """A key in a header of its own."""
-        return f"Bearer {headers.get('x-key', '')}"
-
-    def mutates(self, parameters: Mapping[str, str]) -> bool:
-        """Unless it says that it doesn't."""
-        return parameters.get("mode") != "download"
 
     async def upgrade(self, request: Request) -> Upgraded:
         """Everything but ``/missing``."""
@@ -274,12 +266,12 @@ class Upgrader:
 class UpgradeTests(SiteCase):
     """WebSocket requests leave HTTP."""
 
-    HANDSHAKE = {"X-Key": "user", "Connection": "keep-alive, Upgrade", "Upgrade": "WebSocket"}
+    HANDSHAKE = {**KEY, "Connection": "keep-alive, Upgrade", "Upgrade": "WebSocket"}
 
     async def test_handed_over(self) -> None:
         """The other protocol gets the head as it came and all that follows; one event is written at the end."""
         upgrader = Upgrader()
-        await self.serve(hello, upgrade=upgrader)
+        await self.serve(hello, front_ends=[WebSocketFrontEnd(upgrader.upgrade)])
 
         def client(wire: Wire) -> bytes:
             wire.send_request("GET", "/v1/files/ws/a%20b?mode=upload", self.HANDSHAKE)
@@ -300,10 +292,10 @@ class UpgradeTests(SiteCase):
 
     async def test_refused(self) -> None:
         """A refusal is an ordinary error, and the connection stays HTTP."""
-        await self.serve(hello, upgrade=Upgrader())
+        await self.serve(hello, front_ends=[WebSocketFrontEnd(Upgrader().upgrade)])
 
         def client(wire: Wire) -> list[Answer]:
-            wire.send_request("GET", "/v1/files/ws/x", {**self.HANDSHAKE, "X-Key": "wrong"})
+            wire.send_request("GET", "/v1/files/ws/x", {**self.HANDSHAKE, "Authorization": "Bearer wrong"})
             wire.send_request("GET", "/v1/files/ws/missing", self.HANDSHAKE)
             wire.send_request("GET", "/health")
             return [wire.read_answer() for _ in range(3)]
@@ -321,7 +313,7 @@ class UpgradeTests(SiteCase):
         async def path(request: Request) -> Response:
             return Response(body=request.path.encode())
 
-        await self.serve(path, upgrade=upgrader)
+        await self.serve(path, front_ends=[WebSocketFrontEnd(upgrader.upgrade)])
         assert (await self.get("/v1/files/ws/x")).body == b"/ws/x"
         assert (await self.get("/v1/files/ws/x", {"Upgrade": "websocket"})).body == b"/ws/x"
         assert (await self.get("/v1/files/x", {**self.HANDSHAKE})).body == b"/x"

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 
 from twisted.internet.protocol import Protocol
 
 from callfs.telemetry import tracing
 from callfs.telemetry.tracing import Origin
-from callfs.web.http.context import Upgraded
+from callfs.web.http.front_end import Upgraded
 from callfs.web.messages import Request, Response
-from callfs.web.websocket.handshake import ENTRY
+from callfs.web.websocket.front_end import WebSocketFrontEnd
 from tests.support.http import Wire
 from tests.support.site import KEY, SiteCase
 
@@ -80,23 +80,11 @@ class TracingTests(SiteCase):
                 seen.append(tracing.current())
                 self.transport.loseConnection()  # type: ignore[union-attr]
 
-        class Upgrader:
-            entry = ENTRY
+        async def upgrade(request: Request) -> Upgraded:
+            seen.append(Origin(request.request_id, request.principal.user))
+            return Upgraded(protocol=Taker())
 
-            def mutates(self, parameters: Mapping[str, str]) -> bool:
-                """Nothing."""
-                return False
-
-            def authorization(self, headers: Mapping[str, str]) -> str | None:
-                """As any other request."""
-                return headers.get("authorization")
-
-            async def upgrade(self, request: Request) -> Upgraded:
-                """Everything."""
-                seen.append(Origin(request.request_id, request.principal.user))
-                return Upgraded(protocol=Taker())
-
-        await self.serve(self.behaviour, upgrade=Upgrader())
+        await self.serve(self.behaviour, front_ends=[WebSocketFrontEnd(upgrade)])
 
         def client(wire: Wire) -> None:
             handshake = {**KEY, "Connection": "Upgrade", "Upgrade": "websocket"}

@@ -28,8 +28,10 @@ from twisted.python.failure import Failure
 
 from callfs.web.application import Application
 from callfs.web.http.context import Context, SiteSettings
+from callfs.web.http.front_end import FrontEnds
 from callfs.web.http2.connection import HTTP2Connection
 from callfs.web.messages import Request, Response
+from callfs.web.rest import RestFrontEnd
 from tests.support.examples import examples
 from tests.support.site import Counted, Routes, authenticate
 
@@ -116,7 +118,7 @@ def test_noise(sent: list[Any], pauses: list[int], blocks: bool) -> None:
         now=lambda: 0,
         pool=None,
         token_bytes=lambda size: next(numbers).to_bytes(size, "big"),
-        upgrade=None,
+        front_ends=FrontEnds((), RestFrontEnd()),
         log=Logger(namespace="test", observer=events.append),
         ready=True,
     )

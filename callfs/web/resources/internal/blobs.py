@@ -83,12 +83,12 @@ class InternalBlobResource:
         try:
             response = await handler(self._local_backend(request), _blob_id(request), request)
         except BlobMissing:
-            response = _error_response(FileNotFound("blob not found on this node"))
+            response = error_response(FileNotFound("blob not found on this node"))
         except BlobTaken as error:
             # The peer chose the ID, so a collision is reported as a conflict.
-            response = _error_response(Conflict(error.message))
+            response = error_response(Conflict(error.message))
         except CallFSError as error:
-            response = _error_response(error)
+            response = error_response(error)
         return replace(response, headers={**response.headers, INSTANCE_HEADER: self._instance_id})
 
     def _local_backend(self, request: Request) -> IBlobBackend:
@@ -98,11 +98,6 @@ class InternalBlobResource:
         if self._backend is None:
             raise ServiceUnavailable(f"node {self._instance_id} does not store blobs on a local disk")
         return self._backend
-
-
-def _error_response(error: CallFSError) -> Response:
-    rendered = error_response(error)
-    return Response(status=rendered.status, headers=rendered.headers, body=rendered.body)
 
 
 def _blob_id(request: Request) -> str:

@@ -1,0 +1,106 @@
+"""The front end for WebDAV, which also accepts the Basic authentication that file managers use."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from ipaddress import ip_address
+
+from callfs.errors import AuthenticationFailed, CallFSError, NotSignedIn, PermissionDenied
+from callfs.model import Principal
+from callfs.web.access.auth import Authenticator, basic_credentials, has_key
+from callfs.web.access.cors import Vocabulary
+from callfs.web.http.front_end import Incoming, Upgraded
+from callfs.web.http.request_head import RequestHead
+from callfs.web.messages import Response
+from callfs.web.rest import RestFrontEnd
+from callfs.web.routing import Access
+from callfs.web.webdav.headers import OPTIONS, PREFIX
+
+_MAX_DISCARDED_BODY_BYTES = 64 * 1024
+_MEMBERS = f"{PREFIX}/"
+
+
+class WebdavFrontEnd(RestFrontEnd):
+    """
+    The front end for the routes of the resources in this package.
+
+    :param basic_over_http: whether to accept Basic authentication from remote hosts without TLS.
+    """
+
+    options = OPTIONS
+    vocabulary = Vocabulary(
+        methods=("PROPFIND", "PROPPATCH", "MKCOL", "COPY", "MOVE", "LOCK", "UNLOCK"),
+        request_headers=(
+            "Brief",
+            "Depth",
+            "Destination",
+            "Lock-Token",
+            "OC-Checksum",
+            "Overwrite",
+            "Prefer",
+            "Timeout",
+            "X-Expected-Entity-Length",
+            "X-OC-Mtime",
+        ),
+        response_headers=(
+            "DAV",
+            "Lock-Token",
+            "X-OC-Mtime",
+        ),
+    )
+
+    def __init__(self, authenticator: Authenticator, basic_over_http: bool = False) -> None:
+        self._authenticator = authenticator
+        self._basic_over_http = basic_over_http
+
+    def claims(self, head: RequestHead) -> bool:
+        """Claim the WebDAV tree, and the requests with which file managers probe the server root."""
+        path = head.path
+        if path in ("/", "*"):
+            return head.method in ("OPTIONS", "PROPFIND")
+        return path.startswith(_MEMBERS) or path == PREFIX
+
+    async def respond(self, incoming: Incoming) -> Response | Upgraded:
+        """Handle a request. Before a challenge, discard a small body so that the connection can be reused."""
+        try:
+            return await super().respond(incoming)
+        except AuthenticationFailed:
+            length = incoming.head.body_length
+            if length is not None and length <= _MAX_DISCARDED_BODY_BYTES and not incoming.head.expects_continue:
+                with suppress(CallFSError):
+                    await incoming.body.read(length)
+            raise
+
+    def authenticate(self, incoming: Incoming, access: Access) -> Principal:
+        """
+        Authenticate with a bearer token, or with Basic credentials that hold the user ID and API key.
+
+        :raises PermissionDenied: the client would send its password in cleartext. This is raised before the client
+            is challenged for one.
+        """
+        authorization, address = incoming.head.headers.get("authorization", ""), incoming.client_address
+        credentials = basic_credentials(authorization)
+        if credentials is None and has_key(authorization):
+            try:
+                return super().authenticate(incoming, access)
+            except AuthenticationFailed as error:
+                raise NotSignedIn(error.message) from None
+        if not (self._basic_over_http or incoming.client_uses_tls() or _is_loopback(address)):
+            raise PermissionDenied(
+                "Basic authentication from another machine is not accepted over plain HTTP, which exposes the "
+                "key: use https://, or set server.basic_over_http"
+            )
+        if credentials is None:
+            raise NotSignedIn("sign in with your user ID as the name and your API key as the password")
+        principal = self._authenticator.verify_key(*credentials, address)
+        if principal is None:
+            raise NotSignedIn("incorrect user ID or API key")
+        return principal
+
+
+def _is_loopback(address: str) -> bool:
+    """Return whether an address is local. A non-IP address, as on a UNIX socket, counts as local."""
+    try:
+        return ip_address(address).is_loopback
+    except ValueError:
+        return True
