@@ -31,12 +31,12 @@ IN_FLIGHT = 64
 LOOKUPS = 10_000
 CREATES = 2_000
 
-INSERT_INODE = """INSERT INTO callfs_inodes (parent_id, name, is_directory, mode, owner, mtime, ctime, created_at,
+INSERT_INODE = """INSERT INTO callfs_tree (parent_id, name, is_directory, mode, owner, mtime, ctime, created_at,
     generation, content_type, content_id, id)
     VALUES (%s, %s, false, 420, 'alice', 1, 1, 1, 1, 'text/plain', %s, %s)"""
 INSERT_BLOB = """INSERT INTO callfs_blobs (inode_id, role, blob_id, kind, instance_id, size, sha256)
     VALUES (%s, 0, %s, 'localfs', 'node-1', 1024, %s)"""
-TOUCH = "UPDATE callfs_inodes SET mtime = 1, ctime = 1, generation = generation + 1 WHERE id = %s"
+TOUCH = "UPDATE callfs_tree SET mtime = 1, ctime = 1, generation = generation + 1 WHERE id = %s"
 
 Connection = psycopg.Connection[Any]
 
@@ -116,10 +116,10 @@ def bulk_fill(dsn: str, directory: str, count: int) -> None:
     """Bulk-insert many files into a directory."""
     with psycopg.connect(dsn) as connection:
         (parent_id,) = connection.execute(
-            "SELECT id FROM callfs_inodes WHERE name = %s", (directory.strip("/"),)
+            "SELECT id FROM callfs_tree WHERE name = %s", (directory.strip("/"),)
         ).fetchall()[0]
         connection.execute(
-            """INSERT INTO callfs_inodes (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
+            """INSERT INTO callfs_tree (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
                     name, owner, content_id)
                 SELECT %s, md5(name)::uuid, 0, 0, 0, 1, 420, false, name, 'alice', md5('c')::uuid
                 FROM (SELECT lpad(n::text, 6, '0') AS name FROM generate_series(1, %s) n) AS names""",
@@ -127,7 +127,7 @@ def bulk_fill(dsn: str, directory: str, count: int) -> None:
         )
         connection.execute(
             """INSERT INTO callfs_blobs (inode_id, size, role, blob_id, kind, sha256)
-                SELECT id, 1, 0, 'b' || id, 's3', '' FROM callfs_inodes
+                SELECT id, 1, 0, 'b' || id, 's3', '' FROM callfs_tree
                 WHERE parent_id = %s AND id NOT IN (SELECT inode_id FROM callfs_blobs)""",
             (parent_id,),
         )

@@ -7,7 +7,9 @@ The PostgreSQL metadata store (``metadata_store.type: postgres``).
 - ``commit``: a single attempt to apply a command, and the lookup of its outcome
 - ``transaction``, ``statements``: decide a command within a transaction, and send its changes
 - ``facts``, ``effects``, ``directories``: the SQL for a decision's inputs and effects
-- ``purge``: deletes removed trees and unfinished imports
+- ``locks``: the advisory locks that order commands across nodes
+- ``feed``: assigns feed positions, and reads the record table
+- ``clear_import``: deletes an unfinished import
 - ``queries``, ``lookup``, ``tree``, ``export``: reads
 - ``retry``: timeouts and retries
 - ``pool``, ``dsn``: the connection pool and the connection string

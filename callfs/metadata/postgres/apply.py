@@ -138,7 +138,7 @@ class CommandExecutor:
                     pending.deadline,
                     apply_command,
                     attempt,
-                    self._new_attempt(pending, command_id, conflicts > 0),
+                    self._new_attempt(pending, command_id),
                 )
             except CallFSError:
                 raise
@@ -168,14 +168,13 @@ class CommandExecutor:
                 raise self._attempts.report_failure(attempt_error)
         raise CancelledError
 
-    def _new_attempt(self, pending: _PendingCommand, command_id: bytes, after_conflict: bool) -> CommandAttempt:
+    def _new_attempt(self, pending: _PendingCommand, command_id: bytes) -> CommandAttempt:
         return CommandAttempt(
             command=pending.command,
             command_id=command_id,
             lock_key=self._lock_key,
             seconds_left=self._attempts.seconds_left(pending.deadline),
             failpoint=self._failpoint,
-            after_conflict=after_conflict,
             after_doubt=self._last_commit_was_in_doubt,
         )
 

@@ -27,22 +27,21 @@ import psycopg
 from callfs.errors import CallFSError
 from callfs.metadata.commands import Command
 from callfs.metadata.postgres.connection import Connection
+from callfs.metadata.postgres.locks import lock_calls
 from callfs.metadata.postgres.pool import Attempt
 from callfs.metadata.postgres.standby import check_standby, commit
 from callfs.metadata.postgres.statements import Statement, execute_statements
-from callfs.metadata.postgres.transaction import Lock, NeedsTreeLock, decide, initial_lock
+from callfs.metadata.postgres.transaction import NeedsLock, decide, initial_locks
 from callfs.runtime.failpoints import Failpoint
 
 COMMAND_ID_BYTES = 16
 
-_RECORD_RESULT = "INSERT INTO callfs_applied_commands (id, result) VALUES (%s, %s)"
+_RECORD_RESULT = "INSERT INTO callfs_outcomes (id, result) VALUES (%s, %s)"
 _SERVER_SECONDS = "extract(epoch FROM now())::float8"
-_FENCE_ATTEMPT = """INSERT INTO callfs_applied_commands AS applied (id) VALUES (%s)
+_FENCE_ATTEMPT = """INSERT INTO callfs_outcomes AS applied (id) VALUES (%s)
     ON CONFLICT (id) DO UPDATE SET result = applied.result RETURNING result, extract(epoch FROM now())::float8"""
-_DELETE_EXPIRED = """DELETE FROM callfs_applied_commands WHERE id IN (
-    SELECT id FROM callfs_applied_commands WHERE at < now() - interval '1 hour' ORDER BY at LIMIT %s)"""
-_NAMESPACE_LOCK_CLASS = 0x43414C46
-_TREES_LOCK_CLASS = 0x43414C54
+_DELETE_EXPIRED = """DELETE FROM callfs_outcomes WHERE id IN (
+    SELECT id FROM callfs_outcomes WHERE at < now() - interval '1 hour' ORDER BY at LIMIT %s)"""
 _MAX_OUTCOME_AGE_SECONDS = 1800.0
 """The maximum age of an attempt whose missing row is trusted: half the retention time of the rows."""
 
@@ -59,7 +58,6 @@ class CommandAttempt(msgspec.Struct, frozen=True):
     :param lock_key: the key of this store's advisory locks.
     :param seconds_left: the timeout for each statement.
     :param failpoint: called at the named steps of the commit.
-    :param after_conflict: whether an earlier attempt hit a write conflict.
     :param after_doubt: whether the latest commit was in doubt. If it is still waiting for a standby, this attempt
         is rejected, because it would leave another session waiting.
     """
@@ -69,7 +67,6 @@ class CommandAttempt(msgspec.Struct, frozen=True):
     lock_key: int
     seconds_left: float
     failpoint: Failpoint
-    after_conflict: bool = False
     after_doubt: bool = False
 
 
@@ -83,17 +80,19 @@ def apply_command(connection: Connection, attempt: Attempt, params: CommandAttem
     """
     if params.after_doubt:
         check_standby(connection)
-    try:
-        return _apply(connection, attempt, params, initial_lock(params.command))
-    except NeedsTreeLock:
-        connection.execute("ROLLBACK")
-        return _apply(connection, attempt, params, Lock.TREES)
+    locks = initial_locks(params.command)
+    while True:
+        try:
+            return _apply(connection, attempt, params, locks)
+        except NeedsLock as needed:
+            connection.execute("ROLLBACK")
+            locks = (*locks, needed.path)
 
 
-def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, lock: Lock) -> Any:
-    attempt.server_began = _last_number(connection.execute(_begin(params, lock)))
+def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, locks: tuple[str, ...]) -> Any:
+    attempt.server_began = _last_number(connection.execute(_begin(params, locks), prepare=False))
     try:
-        change = decide(connection, params.command, lock, params.after_conflict)
+        change = decide(connection, params.command, locks)
     except CallFSError:
         connection.execute("ROLLBACK")
         raise
@@ -109,7 +108,7 @@ def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, loc
     return change.result
 
 
-def _begin(params: CommandAttempt, lock: Lock) -> str:
+def _begin(params: CommandAttempt, locks: tuple[str, ...]) -> str:
     """
     Return the SQL that begins the transaction, sets its timeouts and takes its locks.
 
@@ -118,8 +117,7 @@ def _begin(params: CommandAttempt, lock: Lock) -> str:
     """
     milliseconds = max(1, math.ceil(params.seconds_left * 1000))
     begin = f"BEGIN; SET LOCAL statement_timeout = {milliseconds}; SET LOCAL lock_timeout = {milliseconds}"
-    locks = lock.value.format(names=_NAMESPACE_LOCK_CLASS, trees=_TREES_LOCK_CLASS, key=params.lock_key)
-    return f"{begin}; SELECT {_SERVER_SECONDS}{locks}"
+    return f"{begin}; SELECT {_SERVER_SECONDS}, {lock_calls(params.lock_key, locks)}"
 
 
 def _last_number(cursor: psycopg.Cursor[tuple[Any, ...]]) -> float:

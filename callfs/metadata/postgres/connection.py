@@ -11,10 +11,10 @@ import psycopg
 Connection = psycopg.Connection[tuple[Any, ...]]
 Row = Sequence[Any]
 _TABLES = re.compile(
-    r"\b(store|inodes|blobs|contents|links|garbage|condemned|instances|replications|applied_commands)\b(?!\.)"
+    r"\b(store|inodes|blobs|contents|links|garbage|condemned|instances|replications|records)\b(?!\.)"
 )
 
 
 def adapt_sql(text: str) -> str:
     """Adapt a statement shared by the SQL stores to psycopg's placeholders and this store's table names."""
-    return _TABLES.sub(r"callfs_\1", text).replace("?", "%s")
+    return _TABLES.sub(r"callfs_\1", text).replace("callfs_inodes", "callfs_tree").replace("?", "%s")

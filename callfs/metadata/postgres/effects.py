@@ -1,25 +1,29 @@
 """
-Translates a decision's effects into SQL statements, except for changes to directories.
+Translates a decision's effects into SQL statements.
 
 A statement that guards against write conflicts specifies how many rows it must match.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import groupby
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple, cast
 
 from callfs.metadata.decisions.effects import (
     AddCondemned,
     AddGarbage,
     AddInode,
     AddLink,
+    Append,
     ChangeInode,
     ChangeLink,
+    DetachTree,
     DropContent,
     Effect,
     MarkImport,
+    MoveTree,
     PutInstance,
     QueueReplication,
     RemoveInode,
@@ -30,12 +34,16 @@ from callfs.metadata.decisions.effects import (
     ReplaceReplication,
     ReplaceRoot,
     Retention,
+    SetForeignCount,
     SetStoreId,
+    TouchDirectory,
     UseLink,
 )
+from callfs.metadata.postgres import feed
 from callfs.metadata.postgres.connection import adapt_sql
-from callfs.metadata.postgres.directories import CHANGE_INODE
+from callfs.metadata.postgres.directories import directory_statements
 from callfs.metadata.postgres.statements import Statement
+from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
     INLINE_DATA_KINDS,
@@ -50,7 +58,7 @@ from callfs.metadata.sql.rows import (
     terms_column,
     with_roles,
 )
-from callfs.model import INLINE, BlobRef
+from callfs.model import INLINE, REMOVED_INODE_ID, BlobRef, Link
 
 # ruff: noqa: S608 -- statements are built only from constants
 
@@ -65,7 +73,16 @@ DETACH_BLOBS = tuple(
     adapt_sql(detach_blobs(OF_INODES)) for detach_blobs in (sql.delete_replications, sql.delete_blobs)
 )
 UNLINK = adapt_sql(sql.delete_links(OF_INODES))
+REMOVE_INODES = "DELETE FROM callfs_tree WHERE id = ANY(%s::uuid[])"
+LOCK_INODES = """SELECT 1 FROM unnest(%s::uuid[], %s::bigint[]) seen (id, generation) CROSS JOIN LATERAL (
+    SELECT FROM callfs_tree i WHERE i.id = seen.id AND i.generation = seen.generation FOR UPDATE) locked"""
 
+_CHANGE_INODE = adapt_sql(f"{sql.CHANGE_INODE} AND generation = ?")
+_DETACH = "UPDATE callfs_tree SET parent_id = %s, name = %s, generation = generation + 1 WHERE id = %s"
+_MOVE_LINK = "UPDATE callfs_links SET inode_id = %s, used_at = %s, terms = %s WHERE token_hash = %s"
+_ADD_RECORD = "INSERT INTO callfs_records (key, value) VALUES (%s, %s)"
+_REPLACE_RECORD = "UPDATE callfs_records SET value = %s WHERE key = %s AND value = %s"
+_DELETE_RECORD = "DELETE FROM callfs_records WHERE key = %s AND value = %s"
 _ADD_INODE = adapt_sql(sql.ADD_INODE)
 _ADD_BLOB = """INSERT INTO callfs_blobs (inode_id, role, blob_id, kind, instance_id, size, sha256, layout)
     VALUES (%s, %s, %s, %s, %s, %s, %s, %s)"""
@@ -74,8 +91,7 @@ _REPLACE_ONLY_COPY = """UPDATE callfs_blobs SET blob_id = %s, size = %s, sha256 
 _ADD_CONTENT = "INSERT INTO callfs_contents (blob_id, data) VALUES (%s, %s)"
 _REPLACE_CONTENT = "UPDATE callfs_contents SET blob_id = %s, data = %s WHERE blob_id = %s"
 _DROP_CONTENT = "DELETE FROM callfs_contents WHERE blob_id = %s"
-_LOCK_INODE = "SELECT 1 FROM callfs_inodes WHERE id = %s AND generation = %s FOR UPDATE"
-_REMOVE_INODE = adapt_sql(sql.REMOVE_INODE)
+_LOCK_INODE = "SELECT 1 FROM callfs_tree WHERE id = %s AND generation = %s FOR UPDATE"
 _PUT_INSTANCE = """INSERT INTO callfs_instances (id, root_id, api_endpoint, last_seen_at) VALUES (%s, %s, %s, %s)
     ON CONFLICT (id) DO UPDATE SET root_id = excluded.root_id, api_endpoint = excluded.api_endpoint,
     last_seen_at = excluded.last_seen_at"""
@@ -84,13 +100,53 @@ _ENABLE_FULL_SCANS = """SELECT set_config(name, 'on', true) FROM unnest(
     ARRAY['enable_seqscan', 'enable_bitmapscan', 'enable_hashjoin', 'enable_mergejoin']) name"""
 # A directory has foreign content if and only if some entry below it has a different owner than that entry's parent.
 _COUNT_FOREIGN = """WITH RECURSIVE marked (id) AS (
-    SELECT c.parent_id FROM callfs_inodes c JOIN callfs_inodes p ON p.id = c.parent_id WHERE c.owner <> p.owner
-    UNION SELECT i.parent_id FROM marked JOIN callfs_inodes i ON i.id = marked.id
+    SELECT c.parent_id FROM callfs_tree c JOIN callfs_tree p ON p.id = c.parent_id WHERE c.owner <> p.owner
+    UNION SELECT i.parent_id FROM marked JOIN callfs_tree i ON i.id = marked.id
     ), counted (id, others) AS (
-    SELECT c.parent_id, count(*) FROM callfs_inodes c JOIN callfs_inodes p ON p.id = c.parent_id
+    SELECT c.parent_id, count(*) FROM callfs_tree c JOIN callfs_tree p ON p.id = c.parent_id
     LEFT JOIN marked m ON m.id = c.id
     WHERE c.name > '' AND (c.owner <> p.owner OR m.id IS NOT NULL) GROUP BY c.parent_id)
-    UPDATE callfs_inodes d SET others = counted.others FROM counted WHERE d.id = counted.id"""
+    UPDATE callfs_tree d SET others = counted.others FROM counted WHERE d.id = counted.id"""
+
+
+_WRITTEN_ELSEWHERE = (TouchDirectory, SetForeignCount, MoveTree)
+"""Effects without statements of their own. A tree moves with its top inode."""
+
+
+class _PassLink(NamedTuple):
+    link: Link
+
+
+def statements_for(effects: Sequence[Effect], seen_counts: Mapping[str, int]) -> Iterator[Statement]:
+    """
+    Yield the statements for a decision's effects.
+
+    :param seen_counts: the foreign entry counts that the decision read, by directory ID.
+    """
+    changes: list[bytes] = []
+    for kind, run in groupby(_with_passed_links(effects), type):
+        if kind is RemoveInode:
+            yield from _remove_inodes(cast("Iterator[RemoveInode]", run))
+        elif kind is Append:
+            changes += [effect.value for effect in cast("Iterator[Append]", run)]
+        elif kind not in _WRITTEN_ELSEWHERE:
+            for effect in run:
+                yield from _EFFECTS[kind](effect)
+    if changes:
+        yield feed.append(changes)
+    # Update directories last, so that commands in the same directory hold its row lock only during their COMMIT.
+    yield from directory_statements(effects, seen_counts)
+
+
+def _with_passed_links(effects: Sequence[Effect]) -> list[Effect | _PassLink]:
+    """Merge the removal of a link with its immediate addition to another file."""
+    merged: list[Effect | _PassLink] = []
+    for effect in effects:
+        if type(effect) is AddLink and merged[-1:] == [RemoveLink(effect.link.token_hash)]:
+            merged[-1] = _PassLink(effect.link)
+        else:
+            merged.append(effect)
+    return merged
 
 
 def _add_inode(effect: AddInode) -> Iterator[Statement]:
@@ -112,10 +168,14 @@ def _add_content(blob: BlobRef, content: bytes) -> Iterator[Statement]:
         yield Statement(_ADD_CONTENT, (blob.id, content), independent=True)
 
 
-def _change_file(effect: ChangeInode) -> Iterator[Statement]:
-    if not effect.inode.is_directory:
-        values = (*inode_values(effect.inode), effect.inode.generation - 1)
-        yield Statement(CHANGE_INODE, values, rows=1, independent=True)
+def _change_inode(effect: ChangeInode) -> Iterator[Statement]:
+    """Update an inode. A directory's count may change too, and one statement cannot update a row twice."""
+    values = (*inode_values(effect.inode), effect.inode.generation - 1)
+    yield Statement(_CHANGE_INODE, values, rows=1, independent=not effect.inode.is_directory)
+
+
+def _detach_tree(effect: DetachTree) -> Iterator[Statement]:
+    yield Statement(_DETACH, (REMOVED_INODE_ID, effect.inode.id, effect.inode.id), rows=1)
 
 
 def _replace_blob(effect: ReplaceBlob) -> Iterator[Statement]:
@@ -127,7 +187,7 @@ def _replace_blob(effect: ReplaceBlob) -> Iterator[Statement]:
             _REPLACE_ONLY_COPY, (new.id, new.size, new.sha256, effect.inode_id), rows=1, independent=True
         )
         return
-    yield from _discard_blob(effect.inode_id, old, effect.retention)
+    yield from _discard_blobs([effect.inode_id], [old], effect.retention)
     yield from _add_blob(effect.inode_id, new)
     yield from _add_content(new, effect.content)
 
@@ -153,25 +213,24 @@ def _replace_replication(effect: ReplaceReplication) -> Iterator[Statement]:
     yield Statement(adapt_sql(sql.CHANGE_REPLICATION), (after, effect.old.blob_id, before), rows=1)
 
 
-def _remove_inode(effect: RemoveInode) -> Iterator[Statement]:
-    inode = effect.inode
-    yield Statement(_LOCK_INODE, (inode.id, inode.generation), rows=1)
-    if inode.blob is not None:
-        yield from _discard_blob(inode.id, inode.blob, effect.retention)
-    yield Statement(UNLINK, ([inode.id],))
-    yield Statement(_REMOVE_INODE, (inode.id,), rows=1)
+def _remove_inodes(effects: Iterator[RemoveInode]) -> Iterator[Statement]:
+    """Remove inodes together, so that a purge needs only a few statements."""
+    for retention, batch in groupby(effects, lambda effect: effect.retention):
+        inodes = sorted((effect.inode for effect in batch), key=lambda inode: inode.id)
+        ids = [inode.id for inode in inodes]
+        yield Statement(LOCK_INODES, (ids, [inode.generation for inode in inodes]), rows=len(ids))
+        if blobs := [inode.blob for inode in inodes if inode.blob is not None]:
+            yield from _discard_blobs(ids, blobs, retention)
+        yield Statement(UNLINK, (ids,))
+        yield Statement(REMOVE_INODES, (ids,), rows=len(ids))
 
 
-def _discard_blob(inode_id: str, blob: BlobRef, retention: Retention) -> Iterator[Statement]:
-    """Detach an inode's blob. Content in the metadata store is deleted, and the rest is queued for deletion."""
-    if blob.metadata_bytes is not None:
-        yield Statement(_DROP_CONTENT, (blob.id,))
-    yield from queue_for_deletion([inode_id], retention) if blob.stored_blobs() else detach_blobs([inode_id])
-
-
-def queue_for_deletion(inode_ids: list[str], retention: Retention) -> Iterator[Statement]:
-    """Move the blobs of the given inodes to the garbage queue."""
-    yield Statement(QUEUE_GARBAGE, (LOCAL_KIND, retention.local_at, retention.remote_at, inode_ids))
+def _discard_blobs(inode_ids: list[str], blobs: Sequence[BlobRef], retention: Retention) -> Iterator[Statement]:
+    """Detach the blobs of inodes. Content in the metadata store is deleted, and the rest is queued for deletion."""
+    if any(blob.metadata_bytes is not None for blob in blobs):
+        yield Statement(DROP_CONTENTS, (inode_ids,))
+    if any(blob.stored_blobs() for blob in blobs):
+        yield Statement(QUEUE_GARBAGE, (LOCAL_KIND, retention.local_at, retention.remote_at, inode_ids))
     yield from detach_blobs(inode_ids)
 
 
@@ -183,6 +242,12 @@ def detach_blobs(inode_ids: list[str]) -> Iterator[Statement]:
 
 def _add_link(effect: AddLink) -> Iterator[Statement]:
     yield Statement(adapt_sql(sql.ADD_LINK), link_values(effect.link))
+
+
+def _pass_link(effect: _PassLink) -> Iterator[Statement]:
+    """Update a link in place. If its row were replaced, a command that waits for the row would find no link."""
+    link = effect.link
+    yield Statement(_MOVE_LINK, (link.inode_id, link.used_at, terms_column(link), link.token_hash), rows=1)
 
 
 def _use_link(effect: UseLink) -> Iterator[Statement]:
@@ -227,16 +292,31 @@ def _add_condemned(effect: AddCondemned) -> Iterator[Statement]:
     yield Statement(adapt_sql(sql.ADD_CONDEMNED), (effect.blob_id, effect.condemned_at))
 
 
-EFFECTS: Mapping[type[Effect], Callable[[Any], Iterator[Statement]]] = MappingProxyType(
+def _set_record(effect: SetRecord) -> Iterator[Statement]:
+    if effect.old is None:
+        # An assertion that the record is absent inserts it too, because that makes a concurrent insert wait.
+        yield Statement(_ADD_RECORD, (effect.key, effect.new or b""))
+    if effect.new is None:
+        yield Statement(_DELETE_RECORD, (effect.key, effect.old or b""), rows=1)
+    elif effect.old is not None:
+        yield Statement(_REPLACE_RECORD, (effect.new, effect.key, effect.old), rows=1)
+
+
+def _drop_records(effect: DropRecords) -> Iterator[Statement]:
+    yield Statement(adapt_sql(sql.DROP_RECORDS), (effect.start, effect.end))
+
+
+_EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = MappingProxyType(
     {
         AddInode: _add_inode,
-        ChangeInode: _change_file,
+        ChangeInode: _change_inode,
+        DetachTree: _detach_tree,
         ReplaceBlob: _replace_blob,
         ReplaceCopies: _replace_copies,
         QueueReplication: _queue_replication,
         ReplaceReplication: _replace_replication,
-        RemoveInode: _remove_inode,
         AddLink: _add_link,
+        _PassLink: _pass_link,
         UseLink: _use_link,
         ChangeLink: _change_link,
         RemoveLink: _remove_link,
@@ -248,6 +328,8 @@ EFFECTS: Mapping[type[Effect], Callable[[Any], Iterator[Statement]]] = MappingPr
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: iter([Statement(adapt_sql(sql.MARK_IMPORT), (effect.import_id,))]),
         SetStoreId: _take_identity,
+        SetRecord: _set_record,
+        DropRecords: _drop_records,
     }
 )
 """The function that yields each effect type's statements, in execution order."""

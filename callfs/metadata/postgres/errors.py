@@ -7,7 +7,7 @@ import psycopg
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, MetadataUnavailable
 
 _CONFLICT_CONSTRAINTS = frozenset(
-    {"callfs_inodes_name", "callfs_links_hash", "callfs_replications_blob", "instances_id"}
+    {"callfs_inodes_name", "callfs_links_hash", "callfs_replications_blob", "callfs_records_key", "instances_id"}
 )
 """Unique constraints that concurrent commands can violate. The losing command is decided again."""
 
@@ -100,6 +100,8 @@ def translate_error(error: BaseException) -> CallFSError:
     """
     if isinstance(error, CallFSError):
         return error
+    if isinstance(error, UnconfirmedCommit):
+        return MetadataUnavailable("the metadata store is waiting for its synchronous standby")
     if isinstance(error, NotPrimary):
         return MetadataUnavailable("the metadata store is currently a standby; nothing was changed")
     if is_write_conflict(error):

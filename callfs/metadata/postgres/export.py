@@ -35,7 +35,8 @@ _QUEUES = f"""{adapt_sql(sql.removed_trees(f"'{REMOVED_INODE_ID}'"))},
     garbage AS (SELECT id, blob_id, kind, instance_id, size, sha256, not_before_at FROM callfs_garbage
     UNION ALL SELECT {_MAX_BIGINT}, b.blob_id, b.kind, b.instance_id, b.size, b.sha256, 0
     FROM removed r JOIN callfs_blobs b ON b.inode_id = r.id WHERE b.kind NOT IN {INLINE_DATA_KINDS}),
-    condemned AS (SELECT * FROM callfs_condemned), instances AS (SELECT * FROM callfs_instances)"""
+    condemned AS (SELECT * FROM callfs_condemned), instances AS (SELECT * FROM callfs_instances),
+    records AS (SELECT * FROM callfs_records)"""
 
 
 class Export:

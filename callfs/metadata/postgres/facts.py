@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from callfs import paths
 from callfs.metadata.decisions.facts import InstanceUsage
-from callfs.metadata.postgres import lookup, queries
+from callfs.metadata.features import LATEST_RULES
+from callfs.metadata.postgres import feed, lookup, queries, tree
 from callfs.metadata.postgres.connection import Connection, Row, adapt_sql
-from callfs.metadata.postgres.directories import ObservedInode
-from callfs.metadata.postgres.errors import ConcurrentUpdate
 from callfs.metadata.postgres.export import LOCKED_IMPORT
 from callfs.metadata.sql import statements as sql
-from callfs.metadata.sql.rows import LOCAL_KIND, instance_from_row, link_from_row, replication_from_row
+from callfs.metadata.sql.rows import (
+    LOCAL_KIND,
+    inode_from_row,
+    instance_from_row,
+    link_from_row,
+    replication_from_row,
+)
 from callfs.model import Inode, Instance, Link, Replication
 
 ANY_CHILD = adapt_sql(sql.ANY_CHILD)
@@ -20,7 +26,7 @@ ANY_CONDEMNED = "SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s) LIMIT 1"
 CHAIN_AND_CONDEMNED = lookup.CHAIN.replace(
     ", i.number FROM way", ", EXISTS (SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s)) FROM way", 1
 )
-LOCKED_DIRECTORY = "SELECT 1 FROM callfs_inodes WHERE id = %s AND owner = %s FOR NO KEY UPDATE"
+LOCKED_LINKS_OF = adapt_sql(f"{sql.LINKS_OF_INODE} FOR UPDATE")
 LOCKED_LINK = f"{queries.LINK} FOR UPDATE"
 COPIES_ON = "SELECT 1 FROM callfs_blobs WHERE instance_id = %s LIMIT 1"
 REPLICATION = adapt_sql(sql.REPLICATION)
@@ -36,17 +42,17 @@ class PostgresFacts:
     :param path_pair: two paths that the decision will look up. One statement fetches both, so they are consistent.
     :param blob_ids: blobs that the decision will check for condemnation after a path lookup. One statement does the
         lookup and the check.
-    :ivar seen: the inodes that were looked up by path, keyed by ID.
+    :ivar counts: the foreign entry counts of the inodes that were looked up by path, by ID.
     """
 
-    rules = 2
+    rules = LATEST_RULES
     enforces_mode = True
     counts_foreign = True
 
     def __init__(
         self, connection: Connection, path_pair: tuple[str, str] | None = None, blob_ids: Sequence[str] = ()
     ) -> None:
-        self.seen: dict[str, ObservedInode] = {}
+        self.counts: dict[str, int] = {}
         self._connection = connection
         self._path_pair = path_pair
         self._blob_ids = list(blob_ids)
@@ -81,7 +87,7 @@ class PostgresFacts:
             self._cache_chain(path, [row for row in rows if row[-1] == number])
 
     def _cache_chain(self, path: str, rows: Sequence[Row]) -> None:
-        self.seen |= {row[0]: ObservedInode(row[1], row[5], row[-2]) for row in rows}
+        self.counts |= {row[0]: row[-2] for row in rows}
         self._chains[path] = lookup.chain_from_rows(rows)
 
     def has_children(self, directory_id: str) -> bool:
@@ -90,21 +96,23 @@ class PostgresFacts:
 
     def foreign_entries(self, directory_id: str) -> int:
         """Return the number of foreign entries in the directory."""
-        return self.seen[directory_id].others
+        return self.counts[directory_id]
 
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
-        """
-        Return the number of entries that would be foreign if ``owner`` owned the directory.
-
-        This locks the directory's row. Any command that changes an entry needs that row too, so the entries cannot
-        change until this transaction ends.
-        """
-        if self._connection.execute(LOCKED_DIRECTORY, (directory_id, self.seen[directory_id].owner)).rowcount != 1:
-            raise ConcurrentUpdate
+        """Return the number of entries that would be foreign if ``owner`` owned the directory."""
         return int(self._connection.execute(FOREIGN_ENTRIES, (directory_id, owner)).fetchall()[0][0])
 
+    def removed_entries(self, directory_id: str, limit: int) -> Sequence[Inode]:
+        """Return the first entries of a directory in a removed tree."""
+        rows = self._connection.execute(tree.CHILDREN, (directory_id, "", limit)).fetchall()
+        return [inode_from_row(row, paths.join(paths.ELLIPSIS, row[2])) for row in rows]
+
+    def records(self, start: str, end: str, limit: int) -> Sequence[tuple[str, bytes]]:
+        """Return the first records of a range. Only the command's own locks keep the range from changing."""
+        return self._connection.execute(feed.RECORDS, (start, end, limit), binary=True).fetchall()
+
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
-        """Return whether any of the blobs is condemned. The namespace lock prevents new condemnations."""
+        """Return whether any of the blobs is condemned. The lock on the root prevents new condemnations."""
         if self._any_condemned is not None and list(blob_ids) == self._blob_ids:
             return self._any_condemned
         return self._connection.execute(ANY_CONDEMNED, (list(blob_ids),)).fetchone() is not None
@@ -119,9 +127,12 @@ class PostgresFacts:
         row = self._connection.execute(LOCKED_LINK, (token_hash,)).fetchone()
         return None if row is None else link_from_row(row)
 
+    def links_of(self, inode_id: str) -> Sequence[Link]:
+        """Return all links to an inode, and lock them until this transaction ends."""
+        return [link_from_row(row) for row in self._connection.execute(LOCKED_LINKS_OF, (inode_id,)).fetchall()]
+
     def instance(self, instance_id: str) -> Instance | None:
-        """Return the node with this ID. No other node can register until this transaction ends."""
-        self._connection.execute("LOCK TABLE callfs_instances IN SHARE ROW EXCLUSIVE MODE")
+        """Return the node with this ID."""
         row = self._connection.execute(
             "SELECT id, root_id, api_endpoint, last_seen_at FROM callfs_instances WHERE id = %s", (instance_id,)
         ).fetchone()

@@ -19,14 +19,6 @@ from callfs.permissions import OTHERS_MAY_READ
 # ruff: noqa: S608 -- statements are built only from constants
 
 
-IN_DIRECTORY = "parent_id::text = %s::uuid::text"
-"""
-The condition that an inode, looked up by ID, is still in a given directory.
-
-It compares text so that no index applies. With stale statistics, the planner would otherwise scan the directory
-instead of using the ID.
-"""
-
 COLUMNS = """i.id, i.parent_id, i.name, i.is_directory, i.mode, i.owner, i.mtime, i.ctime, i.created_at,
     i.generation, i.content_type, i.content_id, b.blob_id, b.size, b.sha256, b.kind, b.instance_id,
     CASE WHEN b.layout IS NULL
@@ -43,10 +35,10 @@ BLOB = """LEFT JOIN LATERAL (SELECT * FROM callfs_blobs f
 
 # One join per path segment would be planned again on each connection, which takes up to 40 ms for a dozen joins.
 _DOWN = """WITH RECURSIVE way AS (
-    SELECT i.*, 0 AS depth, w.number FROM callfs_inodes i CROSS JOIN (VALUES {numbers}) w (number)
+    SELECT i.*, 0 AS depth, w.number FROM callfs_tree i CROSS JOIN (VALUES {numbers}) w (number)
     WHERE i.id = {top}
     UNION ALL SELECT i.*, way.depth + 1, way.number FROM way
-    JOIN callfs_inodes i ON i.parent_id = way.id AND i.name = ({names})[way.depth + 1])"""
+    JOIN callfs_tree i ON i.parent_id = way.id AND i.name = ({names})[way.depth + 1])"""
 _ROOT = f"'{ROOT_INODE_ID}'"
 DOWN = _DOWN.format(top=_ROOT, numbers="(0)", names="%s::text[]")
 """A query prefix whose CTE ``way`` holds the existing inodes of a path (given as segments) and its ancestors."""
@@ -56,8 +48,8 @@ DOWN_BOTH = _DOWN.format(
     top=_ROOT, numbers="(0), (1)", names="CASE way.number WHEN 0 THEN %s::text[] ELSE %s::text[] END"
 )
 """Like :data:`DOWN`, but for two paths, which the ``number`` column distinguishes."""
-UP = f"""WITH RECURSIVE way AS (SELECT i.*, 0 AS depth FROM callfs_inodes i WHERE i.id = %s
-    UNION ALL SELECT i.*, way.depth + 1 FROM way JOIN callfs_inodes i ON i.id = way.parent_id
+UP = f"""WITH RECURSIVE way AS (SELECT i.*, 0 AS depth FROM callfs_tree i WHERE i.id = %s
+    UNION ALL SELECT i.*, way.depth + 1 FROM way JOIN callfs_tree i ON i.id = way.parent_id
     WHERE way.parent_id <> way.id AND way.depth < {paths.MAX_ANCESTOR_DEPTH})"""
 """A query prefix whose CTE ``way`` holds the inode with a given ID and its ancestors."""
 
@@ -74,8 +66,8 @@ BY_ID = f"{UP} SELECT {COLUMNS}, i.depth FROM way i {BLOB}"
 BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_blobs WHERE blob_id = %s)", 1)
 # The ancestor chains are followed in parallel, and only as far as the limit consumes rows.
 ANCESTORS = f"""WITH RECURSIVE above AS (
-    SELECT id, parent_id, name FROM callfs_inodes WHERE id = ANY(%s::uuid[])
-    UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_inodes i ON i.id = above.parent_id)
+    SELECT id, parent_id, name FROM callfs_tree WHERE id = ANY(%s::uuid[])
+    UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_tree i ON i.id = above.parent_id)
     SELECT id, parent_id, name FROM above LIMIT {32 * paths.MAX_ANCESTOR_DEPTH}"""
 
 

@@ -26,6 +26,7 @@ _MIGRATIONS = (
     "0004_headers.sql",
     "0005_tree.sql",
     "0006_link_terms.sql",
+    "0007_records.sql",
 )
 _LOCK_CLASS = 0x43414C4D
 _PROBED_TABLES = (
@@ -112,7 +113,7 @@ def prepare(
     if version != latest:
         _upgrade(connection, token_bytes, scripts, expected_id)
     store_id, import_id = connection.execute("SELECT id, import_id FROM callfs_store").fetchall()[0]
-    (names_key,) = connection.execute("SELECT 'callfs_inodes'::regclass::oid::integer").fetchall()[0]
+    (names_key,) = connection.execute("SELECT 'callfs_tree'::regclass::oid::integer").fetchall()[0]
     return Opened(store_id, is_empty(connection), names_key, import_id is None)
 
 

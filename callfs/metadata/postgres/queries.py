@@ -14,7 +14,7 @@ from typing import Any
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import ReplicationBacklog, StoreStatistics
-from callfs.metadata.postgres import lookup, tree
+from callfs.metadata.postgres import feed, lookup, tree
 from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.standby import check_standby
 from callfs.metadata.sql import statements as sql
@@ -64,6 +64,7 @@ INVARIANTS = tuple(
 
 get, get_by_id, get_by_blob, get_chain = lookup.get, lookup.get_by_id, lookup.get_by_blob, lookup.get_chain
 get_with_content, get_content = lookup.get_with_content, lookup.get_content
+records = feed.records
 
 
 def probe(connection: Connection) -> None:

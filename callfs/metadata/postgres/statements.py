@@ -16,7 +16,7 @@ from callfs.metadata.postgres.errors import ConcurrentUpdate
 
 
 _NO_RESULT = -1
-_MAX_COMBINED = 6
+_MAX_COMBINED = 10
 
 
 class Statement(msgspec.Struct, frozen=True):

@@ -13,6 +13,7 @@ from zope.interface import implementer
 
 from callfs.errors import MetadataUnavailable
 from callfs.ids import TokenBytes
+from callfs.metadata.activation import activate_or_close
 from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export.format import Record
@@ -153,6 +154,8 @@ class PostgresStore(StoreReads):
         )
         if self._shared is None:
             self._prune_job.start()
+            if not self._read_only:
+                await activate_or_close(self)
 
     async def _connect_and_prepare(
         self, attempts: AttemptRunner, pool: ConnectionPool, dsn: ConnectionString, expected_id: str | None

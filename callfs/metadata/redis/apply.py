@@ -126,10 +126,12 @@ class CommandExecutor:
 
     async def _attempt(self, command: Command[Any], token: str, deadline: float) -> tuple[Any] | None:
         """Decide and apply the command once. Return the result in a 1-tuple, or ``None`` after a conflict."""
+        start: tuple[ScriptArgs, ...] = () if command.needs_space else (("ignore_memory_limit",),)
         maintenance = encode_maintenance(command)
         if maintenance is not None:
             view = await self._view((), token, deadline)
-            results = None if view is None else await self._apply_effects(view, (), (maintenance,), token, deadline)
+            effects = (*start, maintenance)
+            results = None if view is None else await self._apply_effects(view, (), effects, token, deadline)
             return None if results is None else (maintenance_result(command, results),)
         decided = await self._decide(command, token, deadline)
         if decided is None:
@@ -138,7 +140,7 @@ class CommandExecutor:
         if not decision.effects:
             await self._end_turn(token, deadline)
             return (decision.result,)
-        effects = encode_effects(decision.effects)
+        effects = (*start, *encode_effects(decision.effects))
         results = await self._apply_effects(view, used, effects, token, deadline)
         return None if results is None else (decision.result,)
 
@@ -154,8 +156,9 @@ class CommandExecutor:
             facts = PrefetchedFacts(view.facts_by_query)
             try:
                 decision = DECISIONS[type(command)](command, facts)
+                facts.guard(decision.effects)
             except MissingFact as missing:
-                queries = (*queries, missing.query)
+                queries = tuple(dict.fromkeys((*queries, missing.query, *facts.likely_queries(command))))
                 continue
             except CallFSError:
                 await self._end_turn(token, deadline)

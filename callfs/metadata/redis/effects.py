@@ -16,13 +16,13 @@ from callfs.metadata.commands import (
     PostponeReplication,
     Purged,
     PurgeLinks,
-    TakeApart,
 )
 from callfs.metadata.decisions.effects import (
     AddCondemned,
     AddGarbage,
     AddInode,
     AddLink,
+    Append,
     ChangeInode,
     ChangeLink,
     DetachTree,
@@ -44,6 +44,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
     UseLink,
 )
+from callfs.metadata.records import DropRecords, SetRecord, key_range
 from callfs.metadata.redis.records import (
     blob_record,
     decode_reply,
@@ -69,6 +70,12 @@ def encode_effects(effects: Sequence[Effect]) -> tuple[ScriptArgs, ...]:
 
 
 def _encode_effect(effect: Effect) -> Iterator[ScriptArgs]:
+    if isinstance(effect, SetRecord):
+        if effect.old is not None:
+            yield "drop_records", *key_range(effect.key)
+        if effect.new is not None:
+            yield "add_record", effect.key, effect.new
+        return
     yield _ENCODERS[type(effect)](effect)
     if isinstance(effect, AddInode | ReplaceBlob):
         blob = effect.inode.blob if isinstance(effect, AddInode) else effect.blob
@@ -174,6 +181,8 @@ _ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = MappingProxyType
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: ("mark_import", effect.import_id),
         SetStoreId: lambda effect: ("take_identity", effect.store_id),
+        DropRecords: lambda effect: ("drop_records", effect.start, effect.end),
+        Append: lambda effect: ("append", effect.value),
     }
 )
 
@@ -181,8 +190,6 @@ _ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = MappingProxyType
 def encode_maintenance(command: Command[Any]) -> ScriptArgs | None:
     """Encode a command that only maintains a queue as a single effect. Return ``None`` for other commands."""
     match command:
-        case TakeApart():
-            return "take_apart", command.at, command.garbage_not_before_at, command.limit
         case PurgeLinks():
             return "purge_links", command.expired_before_at, command.used_before_at, command.limit
         case DropGarbage():

@@ -13,10 +13,12 @@ from callfs.metadata.export.format import (
     LinkRecord,
     Record,
     ReplicationRecord,
+    TableRecord,
     batch_records,
     inline_data_blob_ids,
     with_contents,
 )
+from callfs.metadata.records import EXPORTED_RANGES
 from callfs.metadata.redis.records import (
     decode_reply,
     garbage_from,
@@ -63,6 +65,12 @@ async def export(run_script: RunScript, consume: Callable[[Sequence[Record]], No
                 _, _, *found = await page("contents", b"", 0, *blob_ids) if blob_ids else (b"", b"")
                 contents = {blob_id.decode(): data for blob_id, data in _pairs(found)}
                 consume(with_contents(records, contents))
+    for start, end in EXPORTED_RANGES:
+        at = start.encode()
+        while at:
+            at, _, *parts = await page("records", at, _PAGE_SIZE, end)
+            for records in batch_records(TableRecord(key=key.decode(), value=data) for key, data in _pairs(parts)):
+                consume(records)
 
 
 def _pairs(parts: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from callfs import paths
 from callfs.metadata.commands import (
+    Activate,
     BeginImport,
     ClaimLink,
     Command,
@@ -14,24 +15,30 @@ from callfs.metadata.commands import (
     FinishImport,
     ForgetInstance,
     ImportRecords,
-    Move,
     PutFile,
     QueueRepair,
     RegisterInstance,
     Relocate,
     RevokeLink,
     SettleClaim,
+    WriteRecords,
 )
+from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
 from callfs.metadata.decisions.placement.relocate import new_blob_ids
+from callfs.metadata.decisions.root_values import locks_in
+from callfs.metadata.features import LATEST_RULES
+from callfs.metadata.records import Row, SetRecord, key_range
 from callfs.metadata.redis.records import (
     decode_reply,
     encode_placement,
     inode_from,
+    inodes_from_members,
     instance_from,
     link_from,
     packed_id,
     replication_from,
+    rows_from,
 )
 from callfs.model import Inode, Instance, Link, LocalPlacement, Replication
 
@@ -54,7 +61,7 @@ class PrefetchedFacts:
     :ivar used: the distinct queries that the decision depends on, in order of first use.
     """
 
-    rules = 2
+    rules = LATEST_RULES
     enforces_mode = True
     # The scripts maintain the counts. A decision that did so would conflict with every write to the same directory.
     counts_foreign = False
@@ -69,6 +76,18 @@ class PrefetchedFacts:
             raise MissingFact(query)
         self.used[query] = None
         return self._results[query]
+
+    def guard(self, effects: Sequence[Effect]) -> None:
+        """Make the decision depend on the whole of each changed directory, even if it read it as an ancestor."""
+        for effect in effects:
+            if type(effect) is ChangeInode and effect.inode.is_directory:
+                self._result("chain", effect.inode.path)
+
+    def likely_queries(self, command: Command[object]) -> Sequence[FactQuery]:
+        """Return further queries that follow from the results. Converting locks reads the path of each."""
+        if not isinstance(command, Activate | FinishImport):
+            return ()
+        return [("chain", lock.path) for lock in locks_in(self.chain(paths.ROOT)[0], command.at)]
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
@@ -105,6 +124,15 @@ class PrefetchedFacts:
         """Never called under this version of the rules."""
         raise NotImplementedError
 
+    def removed_entries(self, directory_id: str, limit: int) -> Sequence[Inode]:
+        """Return the first entries of a directory in a removed tree."""
+        parts = decode_reply(self._result("removed_entries", packed_id(directory_id), str(limit)))
+        return list(inodes_from_members(parts, paths.ELLIPSIS))
+
+    def records(self, start: str, end: str, limit: int) -> Sequence[Row]:
+        """Return the first records of a range."""
+        return rows_from(self._result("records", start, end, str(limit)))
+
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
         """Return whether any of the blobs is condemned."""
         return self._result(*condemned_query(blob_ids)) == b"1"
@@ -118,6 +146,11 @@ class PrefetchedFacts:
         """Return the link with this token hash."""
         record = self._result("link", token_hash)
         return link_from(token_hash, record) if record else None
+
+    def links_of(self, inode_id: str) -> Sequence[Link]:
+        """Return all links to an inode."""
+        parts = decode_reply(self._result("links_of", inode_id))
+        return [link_from(*pair) for pair in sorted(zip(parts[::2], parts[1::2], strict=True))]
 
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""
@@ -139,7 +172,11 @@ class PrefetchedFacts:
 
 
 def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
-    """Return the queries that this command's decision always needs, so that one round trip usually suffices."""
+    """
+    Return the queries that this command's decision needs, so that one round trip usually suffices.
+
+    This is only an optimization. By default, the result is the paths that the command locks.
+    """
     match command:
         case CreateFile() | PutFile():
             return ("chain", command.path), condemned_query([each.id for each in command.blob.stored_blobs()])
@@ -149,20 +186,20 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
             return ("inode", packed_id(command.inode_id)), ("replication", command.blob_id)
         case ForgetInstance():
             return (usage_query(command.instance_id),)
-        case Move() if command.source != command.destination:
-            return ("chain", command.source), ("chain", command.destination)
         case ConsumeLink() | ClaimLink() | SettleClaim() | RevokeLink():
             return (("link", command.token_hash),)
         case RegisterInstance():
             return ("import",), ("instance", command.instance_id)
         case BeginImport():
             return ("import",), ("empty",)
-        case ImportRecords() | FinishImport():
+        case ImportRecords():
             return (("import",),)
-        case Move():
-            return (("chain", command.source),)
-    path: str | None = getattr(command, "path", None)
-    return () if path is None else (("chain", path),)
+        case Activate() | FinishImport():
+            return ("import",), ("chain", paths.ROOT)
+        case WriteRecords():
+            keys = [each.key for each in command.writes if isinstance(each, SetRecord)]
+            return tuple(("records", *key_range(key), "1") for key in keys)
+    return tuple(("chain", path) for path in dict.fromkeys(command.locks()) if path.startswith(paths.ROOT))
 
 
 def condemned_query(blob_ids: Sequence[str]) -> FactQuery:

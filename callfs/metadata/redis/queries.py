@@ -9,6 +9,7 @@ from callfs import paths
 from callfs.errors import CallFSError
 from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
+from callfs.metadata.records import Row
 from callfs.metadata.redis.export import export
 from callfs.metadata.redis.facts import decode_chain
 from callfs.metadata.redis.lua import EXPORT, PAGES, POINT, VERIFY
@@ -27,6 +28,7 @@ from callfs.metadata.redis.records import (
     packed_id,
     packed_ids,
     replication_from,
+    rows_from,
 )
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal, Replication
 from callfs.permissions import visible
@@ -112,6 +114,10 @@ class RedisQueries:
         """Return a page of the descendants of the directory with this ID."""
         reply = await self._run_script(PAGES, "walk_below", packed_id(directory_id), after_path, limit)
         return list(inodes_from_members(decode_reply(reply)))
+
+    async def records(self, start: str, end: str, reverse: bool, limit: int) -> Sequence[Row]:
+        """Return a page of the record table."""
+        return rows_from(await self._run_script(POINT, "records", start, end, limit, "reverse" if reverse else ""))
 
     async def get_link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""

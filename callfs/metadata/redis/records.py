@@ -5,7 +5,7 @@ A record starts with a header that the Lua scripts read and update in place, fol
 them. See ``parse`` and ``copies_of`` in ``lua/common.lua``.
 
 Numbers are big-endian. A string is prefixed with its length in two bytes, or in one byte if it is always short. The
-opaque part can exceed what two bytes can express, because the root holds the locks of all WebDAV clients. IDs of 32
+opaque part can exceed what two bytes can express, because a format 2 root holds all WebDAV locks. IDs of 32
 hex digits are stored as 16 bytes.
 """
 
@@ -296,6 +296,11 @@ def inodes_from_members(parts: Sequence[bytes], directory: str | None = None) ->
         name, _, inode_id = member.partition(b"\0")
         text = name.decode()
         yield inode_from(inode_id, text if directory is None else paths.join(directory, text), record)
+
+
+def rows_from(reply: bytes) -> list[tuple[str, bytes]]:
+    """Decode a reply that lists members of the record table."""
+    return [(key.decode(), value) for key, _, value in (member.partition(b"\0") for member in decode_reply(reply))]
 
 
 def link_record(link: Link) -> bytes:

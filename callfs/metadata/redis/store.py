@@ -17,6 +17,7 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable
 from callfs.ids import TokenBytes
+from callfs.metadata.activation import activate_or_close
 from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export.format import Record
@@ -123,6 +124,8 @@ class RedisStore(StoreReads):
         self._pool = pool
         self._reader = RedisQueries(pool, self._key, self.store_id, self._report_fault)
         self._commands = CommandExecutor(pool, self._key, self.store_id, self._token_bytes, self._report_fault)
+        if not (self._is_shared or self._read_only):
+            await activate_or_close(self)
 
     @property
     def opened(self) -> str:

@@ -1,5 +1,5 @@
 """
-Converts a store of format 1 or 2, which kept a list of all paths, to the current format.
+Upgrades a store to the current format. Formats 1 and 2, which kept a list of all paths, are converted.
 
 ``lua/upgrade.lua`` performs the steps. Each step is atomic, and the state between steps survives a crash.
 """
@@ -19,15 +19,20 @@ from callfs.model import ROOT_INODE_ID, BlobRef, Inode, InodeType
 from callfs.redis.connection import Argument
 from callfs.redis.pool import RedisPool
 
-FORMAT = 3
+FORMAT = 4
 """
 The version of the key and record format. A store with a higher number was written by a newer CallFS.
 
-Format 1 had no per-node list of blobs and no replication queue. Format 2 stored the path of each inode.
+Format 1 had no per-node list of blobs and no replication queue. Format 2 stored the path of each inode. Format 3
+had no record table and no change feed.
 """
 
-UPGRADED_MARKER = "one that a newer version of CallFS has upgraded"
-"""The text that replaces the store ID at its old location. Older versions show it in their error message."""
+UPGRADED_MARKER = "one that a newer CallFS has upgraded"
+"""
+The text that replaces the store ID at its old locations. Older versions show it in their error message.
+
+It must differ from the text of each earlier format, because a version that finds its own text reports damage.
+"""
 
 _BATCH_SIZE = 500
 
@@ -50,7 +55,7 @@ async def upgrade(pool: RedisPool, key: str, store_id: str) -> None:
         reply = await pool.run_idempotent(UPGRADE, (key,), store_id, step, *args, deadline=pool.deadline())
         return decode_reply(reply)
 
-    while await run_step("finish") != [b"finished"]:
+    while await run_step("finish", FORMAT, UPGRADED_MARKER) != [b"finished"]:
         await run_step("begin", FORMAT, UPGRADED_MARKER)
         await _convert(run_step, UpgradeProgress(pool.clock.seconds))
     while await run_step("clean", _BATCH_SIZE) == [b"more"]:

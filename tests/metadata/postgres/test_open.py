@@ -164,11 +164,11 @@ class OpenTests(PostgresBinding, TestCase):
         make = Commands()
         await store.apply(make.create("/old"))
         with self.server().connect(self.dsn) as connection:
-            connection.execute("UPDATE callfs_applied_commands SET at = now() - interval '61 minutes'")
+            connection.execute("UPDATE callfs_outcomes SET at = now() - interval '61 minutes'")
             await store.apply(make.create("/new"))
             clock.advance(300)
             for _ in range(500):
-                if connection.execute("SELECT count(*) FROM callfs_applied_commands").fetchone() == (1,):
+                if connection.execute("SELECT count(*) FROM callfs_outcomes").fetchone() == (1,):
                     break
                 await deferLater(reactor, 0.01)
             else:
@@ -179,8 +179,8 @@ def test_an_older_schema_is_upgraded() -> None:
     """What is there stays; the steps that are missing are done, once, whole or not at all."""
     known = list(migrations())
     latest = known[-1][0]
-    colour = (latest + 1, "ALTER TABLE callfs_inodes ADD COLUMN colour text DEFAULT 'grey'")
-    broken = (latest + 1, "ALTER TABLE callfs_inodes ADD COLUMN colour text; SELECT nonsense")
+    colour = (latest + 1, "ALTER TABLE callfs_tree ADD COLUMN colour text DEFAULT 'grey'")
+    broken = (latest + 1, "ALTER TABLE callfs_tree ADD COLUMN colour text; SELECT nonsense")
     with psycopg.connect(shared_server().new_schema(), autocommit=True) as connection:
         first = prepare(connection, secrets.token_bytes, known)
         with pytest.raises(psycopg.Error):
@@ -189,7 +189,7 @@ def test_an_older_schema_is_upgraded() -> None:
             assert prepare(connection, secrets.token_bytes, [*known, colour]) == first
         numbers = connection.execute("SELECT number FROM callfs_migrations ORDER BY number").fetchall()
         assert numbers == [(number,) for number, _ in [*known, colour]]
-        assert connection.execute("SELECT name, colour FROM callfs_inodes").fetchall() == [("", "grey")] * 2
+        assert connection.execute("SELECT name, colour FROM callfs_tree").fetchall() == [("", "grey")] * 2
 
 
 def test_every_version_there_was_is_upgraded() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from callfs.metadata.postgres import directories, effects, export, facts, lookup, purge, queries, transaction, tree
+from callfs.metadata.postgres import clear_import, effects, export, facts, feed, lookup, queries, transaction, tree
 from callfs.metadata.postgres.migrations import migrations, prepare
 from callfs.metadata.postgres.pool import prepare_session
 from tests.support.postgres import shared_server
@@ -47,13 +47,15 @@ REQUESTS = {
     "anything in a directory": (facts.ANY_CHILD, FOLDER),
     "foreign entries": (facts.FOREIGN_ENTRIES, f"{FOLDER}, 'alice'"),
     "condemned or not": (facts.ANY_CONDEMNED, "ARRAY['a']"),
-    "lock on what is moved": (transaction.LOCK_PATHS, f"{NAMES}, {NAMES}, 2, 2"),
     "purge of links": (transaction.PURGE_LINKS, "1, 1, 1, 100"),
-    "leaves of a tree": (purge.LEAVES, f"{FOLDER}, 50"),
-    "lock on leaves": (purge.LOCK_ENTRIES, f"ARRAY[{FOLDER}]::uuid[], {FOLDER}"),
-    "leaves that come to the top": (purge.MOVE_TO_TOP, f"{FOLDER}, ARRAY[{FOLDER}]::uuid[]"),
-    "removal of leaves": (purge.REMOVE, f"ARRAY[{FOLDER}]::uuid[]"),
-    "foreign key": ("SELECT 1 FROM ONLY callfs_inodes x WHERE %s = parent_id FOR KEY SHARE OF x", FOLDER),
+    "leaves of a tree": (clear_import.LEAVES, f"{FOLDER}, 50"),
+    "lock on leaves": (effects.LOCK_INODES, f"ARRAY[{FOLDER}]::uuid[], ARRAY[1]"),
+    "leaves that come to the top": (clear_import.MOVE_TO_TOP, f"ARRAY[{FOLDER}]::uuid[]"),
+    "removal of leaves": (effects.REMOVE_INODES, f"ARRAY[{FOLDER}]::uuid[]"),
+    "records": (feed.RECORDS, "'a', 'b', 100"),
+    "last records": (feed.LAST_RECORDS, "'a', 'b', 100"),
+    "links of an inode": (facts.LOCKED_LINKS_OF, FOLDER),
+    "foreign key": ("SELECT 1 FROM ONLY callfs_tree x WHERE %s = parent_id FOR KEY SHARE OF x", FOLDER),
     "garbage of some inodes": (effects.QUEUE_GARBAGE, f"'localfs', 1, 1, ARRAY[{FOLDER}]::uuid[]"),
     "links of some inodes": (effects.UNLINK, f"ARRAY[{FOLDER}]::uuid[]"),
     "blobs of some inodes": (effects.DETACH_BLOBS[1], f"ARRAY[{FOLDER}]::uuid[]"),
@@ -68,6 +70,8 @@ PAGES = (
     "all blobs",
     "blobs on a node",
     "replications",
+    "records",
+    "last records",
 )
 ENTRIES = r"Index Cond: \(\(parent_id = \$1\) AND \(name > \$2\)\)"
 RANGES = {
@@ -86,7 +90,7 @@ def make_connection() -> Iterator[psycopg.Connection[Any]]:
         prepare(connection, secrets.token_bytes, migrations())
         connection.execute("ANALYZE")
         connection.execute(
-            """INSERT INTO callfs_inodes (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
+            """INSERT INTO callfs_tree (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
             name, owner, content_id)
             SELECT repeat('0', 32)::uuid, md5(n::text)::uuid, 0, 0, 0, 1, 420, false, n::text, 'x', md5('c')::uuid
             FROM generate_series(1, 5000) n"""
@@ -132,19 +136,6 @@ def test_a_range_of_names_is_a_range_of_an_index(connection: psycopg.Connection[
     assert re.search(RANGES[name], plan(connection, *REQUESTS[name]))
 
 
-@pytest.mark.parametrize("query", [directories.COUNT, directories.TOUCH_AND_COUNT])
-def test_a_directory_is_counted_in_by_its_id(connection: psycopg.Connection[Any], query: str) -> None:
-    """Its parent is a condition, too, but what else is in that isn't looked at."""
-    times = "1, 1, " if query is directories.TOUCH_AND_COUNT else ""
-    steps = plan(connection, query, f"{times}1, {FOLDER}, 'root', {FOLDER}, false, 1, true")
-    assert re.search(r"Index Cond: \(id = ", steps)
-
-
-def test_leaves_are_locked_by_their_ids(connection: psycopg.Connection[Any]) -> None:
-    """A step of the janitor's doesn't go through all that is left in a directory."""
-    assert re.search(r"Index Cond: \(id = ANY", plan(connection, *REQUESTS["lock on leaves"]))
-
-
 class Watched:
     """A connection that keeps what the server did for one of the queries."""
 
@@ -166,7 +157,7 @@ def test_a_walk_goes_on_far_down(connection: psycopg.Connection[Any]) -> None:
     watched = Watched(connection, tree.RESUME_SIBLINGS)
     with connection.transaction(force_rollback=True):
         connection.execute(
-            """INSERT INTO callfs_inodes (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
+            """INSERT INTO callfs_tree (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
             name, owner)
             SELECT CASE n WHEN 1 THEN repeat('0', 32) ELSE md5('d' || n - 1) END::uuid, md5('d' || n)::uuid,
             0, 0, 0, 1, 493, true, 'd', 'x' FROM generate_series(1, 100) n"""

@@ -25,7 +25,7 @@ async def make_older(server: RedisServer, prefix: str, store: IMetadataStore, fo
     assert root is not None
     inodes = [root, *await store.walk("/", limit=100_000)]
     key = prefix.encode() + b"{fs}:"
-    new = [b"places", b"b:s3", *(b"b:localfs:node-%d" % number for number in range(1, 4))]
+    new = [b"places", b"records", b"b:s3", *(b"b:localfs:node-%d" % number for number in range(1, 4))]
     new += [kind + bytes.fromhex(inode.id) for inode in inodes for kind in (b"i:", b"c:", b"f:")]
     server.command("DEL", *(key + name for name in new))
     server.command(
@@ -33,7 +33,7 @@ async def make_older(server: RedisServer, prefix: str, store: IMetadataStore, fo
     )
     for name, members in _lists(inodes, form).items():
         server.command("ZADD", key + name.encode(), *(word for member in members for word in (0, member)))
-    server.command("HDEL", key + b"store", "store_id", "id")
+    server.command("HDEL", key + b"store", "fs_id", "store_id", "id")
     server.command("HSET", key + b"store", "format", form, "identity" if form > 1 else "id", store.store_id)
 
 

@@ -89,14 +89,14 @@ class OpenTests(OwnServerBinding, TestCase):
         """Isn't taken for one that has none."""
         server = self.started()
         await self.opened("test:")
-        server.command("HDEL", "test:{fs}:store", "store_id")
+        server.command("HDEL", "test:{fs}:store", "fs_id")
         assert "damaged" in await self.refused()
 
     async def test_a_newer_store(self) -> None:
         """Is left alone."""
         server = self.started()
         await self.opened("test:")
-        server.command("HSET", "test:{fs}:store", "format", "4")
+        server.command("HSET", "test:{fs}:store", "format", "5")
         assert "format" in await self.refused()
 
     async def test_a_store_without_its_identity(self) -> None:

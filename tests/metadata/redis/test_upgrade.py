@@ -91,7 +91,7 @@ class UpgradeTests(OwnServerBinding, TestCase):
 
     def assert_older_versions_are_refused(self, store_id: str) -> None:
         """Each script of an older version begins with a look at one of these."""
-        assert store_id not in (self.server.command("HGET", STORE, name) for name in ("identity", "id"))
+        assert store_id not in (self.server.command("HGET", STORE, name) for name in ("store_id", "identity", "id"))
 
     def opening(self) -> Deferred[RedisStore]:
         """A store that is being opened."""

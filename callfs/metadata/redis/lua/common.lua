@@ -10,7 +10,7 @@
 -- they receive the prefix instead. This works on a single server, but not on one that enforces the rule, such as
 -- Dragonfly.
 local base = KEYS[1]
-local STORE = base .. 'store'            -- hash: store_id, format, changes, import, next_garbage,
+local STORE = base .. 'store'            -- hash: fs_id, format, changes, import, next_garbage,
                                          -- files, directories, bytes
 local INODE = base .. 'i:'               -- + inode id: the record
 local CHILDREN = base .. 'c:'            -- + inode id, sorted set: name \0 inode id
@@ -33,6 +33,7 @@ local REPLICATIONS_OF = base .. 'q:'     -- + node, sorted by due time: blob id
 local CONDEMNED = base .. 'condemned'    -- sorted set: blob id
 local CONDEMNED_AT = base .. 'condemned:at' -- sorted by timestamp: blob id
 local INSTANCES = base .. 'instances'    -- hash: instance id -> record
+local TABLE = base .. 'records'          -- sorted set, the record table: key \0 value
 local RESULT = base .. 'r:'              -- + command id: the stored reply, kept for an hour
 local TURN = base .. 'turn'              -- the token of the command that holds the exclusive turn, if any
 
@@ -69,7 +70,7 @@ end
 -- Return an error unless the store has the expected identity. The identity differs if the server lost its data or
 -- holds another store, and it is absent during an upgrade.
 local function gate(store_id)
-  if redis.call('HGET', STORE, 'store_id') ~= store_id then
+  if redis.call('HGET', STORE, 'fs_id') ~= store_id then
     return {err = 'FOREIGN the store ID is missing or does not match'}
   end
   return nil
@@ -273,6 +274,11 @@ local function holder_of(blob_id)
     end
   end
   return nil
+end
+
+-- Return up to `limit` members of the record table, with keys from `first` (inclusive) to `last` (exclusive).
+local function table_range(first, last, limit)
+  return redis.call('ZRANGEBYLEX', TABLE, '[' .. first, '(' .. last, 'LIMIT', 0, limit)
 end
 
 -- Split a member into its two parts.

@@ -1,5 +1,5 @@
 -- The effects of a decision. An effect can only fail for lack of memory, and Redis checks that only at a script's
--- first write. Effects that free memory start with a write that is never rejected.
+-- first write.
 
 local counts = {files = 0, directories = 0, bytes = 0}
 
@@ -165,6 +165,11 @@ local function drop_links_of(id)
 end
 
 local effects = {}
+
+-- Let the script write even if the server is out of memory, by starting with a write that is never rejected.
+function effects.ignore_memory_limit()
+  redis.call('DEL', base .. 'nothing')
+end
 
 function effects.replace()
   local id, blob, local_at, remote_at = take(), take(), take(), take()

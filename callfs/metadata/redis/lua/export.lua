@@ -135,5 +135,14 @@ function parts.instances()
   end
 end
 
+-- The cursor is the first key of the page, and the part is the end of the range.
+function parts.records()
+  local page = table_range(from, ARGV[5], limit)
+  for _, member in ipairs(page) do
+    emit(split(member))
+  end
+  reply[2] = #page == limit and split(page[#page]) .. '\1' or ''
+end
+
 parts[ARGV[2]]()
 return frame(reply)

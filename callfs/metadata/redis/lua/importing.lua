@@ -16,12 +16,54 @@ function effects.mark_import()
 end
 
 function effects.take_identity()
-  redis.call('HSET', STORE, 'store_id', take())
+  redis.call('HSET', STORE, 'fs_id', take())
   redis.call('HDEL', STORE, 'import')
 end
 
+local MAX_LEVELS = 32
+
+-- Purge up to `limit` inodes and return how many were deleted.
+-- Deeply nested directories are first moved to the top, so that a step never repeats a long descent, however deep
+-- the tree is. A step that uses up its budget on such moves returns `limit` to signal that work remains.
+local function take_apart(limit, drop)
+  local ancestors, count, lifted = {ROOT}, 0, 0
+  while count < limit do
+    if lifted > 4 * limit then
+      return limit
+    end
+    local dir = ancestors[#ancestors]
+    local members = redis.call('ZRANGE', CHILDREN .. dir, 0, limit - count - 1)
+    local ids, inner = ids_of(members), nil
+    local found = records(ids)
+    for i = 1, #ids do
+      if redis.call('EXISTS', CHILDREN .. ids[i]) == 1 then
+        inner = i
+        break
+      end
+      redis.call('ZREM', CHILDREN .. dir, members[i])
+      if found[i] then
+        drop(ids[i], parse(found[i]))
+      end
+      count = count + 1
+    end
+    if inner and #ancestors > MAX_LEVELS then
+      lift(ROOT, dir, members[inner], ids[inner], found[inner])
+      lifted = lifted + 1
+    elseif inner then
+      ancestors[#ancestors + 1] = ids[inner]
+    elseif #members == 0 then
+      if dir == ROOT then
+        break
+      end
+      -- The directory is empty now and will be deleted along with its siblings.
+      ancestors[#ancestors] = nil
+    end
+  end
+  return count
+end
+
 local function clear_inodes(limit)
-  local count = take_apart(ROOT, limit, function(id, inode)
+  local count = take_apart(limit, function(id, inode)
     local copies, size = copies_of(inode.blob)
     drop_contents(id, copies)
     for _, copy in ipairs(copies) do

@@ -17,19 +17,15 @@ if redis.call('EXISTS', STORE) == 0 then
   if ARGV[1] == '' then
     return frame({})
   end
-  redis.call('HSET', STORE, 'store_id', ARGV[1], 'format', ARGV[2], 'id', ARGV[3], 'directories', 1)
+  redis.call('HSET', STORE, 'fs_id', ARGV[1], 'format', ARGV[2], 'id', ARGV[3], 'store_id', ARGV[3], 'directories', 1)
   redis.call('SET', INODE .. ROOT, ARGV[4])
 end
-local found = redis.call('HMGET', STORE, 'store_id', 'upgrading', 'identity', 'id', 'format', 'import')
-local identity = found[1] or found[2] or found[3] or found[4]
-if not identity or identity == ARGV[3] then
+-- Each format has its own field for the identity, so that the scripts of older versions reject all requests.
+local found = redis.call('HMGET', STORE, 'fs_id', 'upgrading', 'store_id', 'identity', 'id', 'format', 'import')
+local identity = found[1] or found[2] or found[3] or found[4] or found[5]
+if not identity or string.find(identity, 'CallFS has upgraded', 1, true) then
   return {err = 'DAMAGED the identity of the store is missing'}
 end
-local is_empty
-if found[1] then
-  is_empty = redis.call('EXISTS', CHILDREN .. ROOT) == 0
-else
-  is_empty = redis.call('ZCARD', OLD_PATHS) < 2
-end
+local is_empty = redis.call('EXISTS', CHILDREN .. ROOT) == 0 and redis.call('ZCARD', OLD_PATHS) < 2
 local left = found[1] and redis.call('EXISTS', OLD_PATHS) == 1 and 'cleaning' or ''
-return frame({identity, found[5] or '', is_empty and '1' or '0', found[6] or '', found[1] and left or 'converting'})
+return frame({identity, found[6] or '', is_empty and '1' or '0', found[7] or '', found[1] and left or 'converting'})

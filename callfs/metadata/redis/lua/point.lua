@@ -69,6 +69,14 @@ function reads.links_of(user, from, cursor)
   return frame(reply)
 end
 
+-- Return a page of the record table, in descending order if `reverse` is not empty.
+function reads.records(first, last, limit, reverse)
+  if reverse == '' then
+    return frame(table_range(first, last, limit))
+  end
+  return frame(redis.call('ZREVRANGEBYLEX', TABLE, '(' .. last, '[' .. first, 'LIMIT', 0, limit))
+end
+
 function reads.instances()
   return frame(redis.call('HGETALL', INSTANCES))
 end
@@ -89,4 +97,4 @@ function reads.statistics()
   return frame(counts)
 end
 
-return reads[ARGV[2]](ARGV[3], ARGV[4])
+return reads[ARGV[2]](unpack(ARGV, 3))

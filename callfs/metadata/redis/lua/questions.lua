@@ -76,6 +76,37 @@ function questions.link()
   return record, record
 end
 
+-- Return the links to an inode, given its ID in hex: alternating token hashes and records, in no particular order.
+function questions.links_of()
+  local parts, marks = {}, {}
+  for i, hash in ipairs(redis.call('SMEMBERS', LINKS_OF .. take())) do
+    parts[2 * i - 1], parts[2 * i] = hash, redis.call('HGET', LINKS, hash)
+    marks[i] = redis.sha1hex(hash .. parts[2 * i])
+  end
+  table.sort(marks)
+  return frame(parts), table.concat(marks)
+end
+
+function questions.records()
+  local first, last, limit = take(), take(), take()
+  local answer = frame(table_range(first, last, limit))
+  return answer, answer
+end
+
+-- Return the first entries of a directory in a removed tree: alternating members and records.
+function questions.removed_entries()
+  local id, limit = take(), take()
+  local members, parts = page_after(CHILDREN .. id, '', limit), {}
+  for i, record in ipairs(records(ids_of(members))) do
+    if not record then
+      return error('an entry of the removed directory ' .. hex(id) .. ' has no record')
+    end
+    parts[2 * i - 1], parts[2 * i] = members[i], record
+  end
+  local answer = frame(parts)
+  return answer, answer
+end
+
 function questions.instance()
   local record = redis.call('HGET', INSTANCES, take()) or ''
   return record, record

@@ -16,7 +16,7 @@ end
 -- the owners that the entry is counted under, or nil if it does not exist. The update propagates to the parent only
 -- when a directory gains its first foreign entry or loses its last.
 local function count_entry(id, before, after)
-  while true do
+  while id ~= REMOVED do
     local owner, foreign = owner_of(id), FOREIGN .. id
     before, after = before or owner, after or owner
     if before == after then
@@ -75,48 +75,6 @@ local function lift(top, dir, member, id, record)
   end
 end
 
-local MAX_LEVELS = 32
-
--- Purge up to `limit` descendants of a directory and return how many were deleted.
--- Deeply nested directories are first moved to the top, so that a step never repeats a long descent, however deep
--- the tree is. A step that uses up its budget on such moves returns `limit` to signal that work remains.
-local function take_apart(top, limit, drop)
-  local ancestors, count, lifted = {top}, 0, 0
-  while count < limit do
-    if lifted > 4 * limit then
-      return limit
-    end
-    local dir = ancestors[#ancestors]
-    local members = redis.call('ZRANGE', CHILDREN .. dir, 0, limit - count - 1)
-    local ids, inner = ids_of(members), nil
-    local found = records(ids)
-    for i = 1, #ids do
-      if redis.call('EXISTS', CHILDREN .. ids[i]) == 1 then
-        inner = i
-        break
-      end
-      redis.call('ZREM', CHILDREN .. dir, members[i])
-      if found[i] then
-        drop(ids[i], parse(found[i]))
-      end
-      count = count + 1
-    end
-    if inner and #ancestors > MAX_LEVELS then
-      lift(top, dir, members[inner], ids[inner], found[inner])
-      lifted = lifted + 1
-    elseif inner then
-      ancestors[#ancestors + 1] = ids[inner]
-    elseif #members == 0 then
-      if dir == top then
-        break
-      end
-      -- The directory is empty now and will be deleted along with its siblings.
-      ancestors[#ancestors] = nil
-    end
-  end
-  return count
-end
-
 function effects.touch()
   local id, timestamps = take(), take()
   local generation = struct.unpack('>i8', redis.call('GETRANGE', INODE .. id, 16, 23))
@@ -173,11 +131,4 @@ function effects.detach()
   local before = counted_as(id, inode)
   lift(REMOVED, inode.parent, inode.name .. '\0' .. id, id, record)
   count_entry(inode.parent, before, nil)
-end
-
-function effects.take_apart()
-  local local_at, remote_at, limit = take(), take(), tonumber(take())
-  return tostring(take_apart(REMOVED, limit, function(id, inode)
-    drop_inode(id, inode, local_at, remote_at)
-  end))
 end

@@ -1,4 +1,5 @@
--- Upgrades formats 1 and 2, which kept a sorted set of all paths, to format 3.
+-- Upgrades a store to format 4. Format 3 needs only the step 'finish'. Formats 1 and 2 kept a sorted set of all
+-- paths, and must be converted first.
 --
 -- ARGV: store ID, the step's name, its arguments. Any number of nodes may run the steps concurrently, and a node
 -- may stop after any step.
@@ -13,11 +14,11 @@ local OLD_BLOBS = {base .. 'blobs', base .. 'blobs:local'}
 -- The old formats kept records under INODE and directory entries under CHILDREN, both followed by the ID in hex.
 
 local identity = ARGV[1]
-local found = redis.call('HMGET', STORE, 'upgrading', 'store_id', 'identity', 'id')
-local is_converting = found[1] == identity
-if (found[1] or found[2] or found[3] or found[4]) ~= identity then
+local found = redis.call('HMGET', STORE, 'fs_id', 'upgrading', 'store_id', 'identity', 'id')
+if (found[1] or found[2] or found[3] or found[4] or found[5]) ~= identity then
   return {err = 'FOREIGN the store ID is missing or does not match'}
 end
+local is_current, is_converting, is_format_3 = found[1], found[2] == identity, found[3] == identity
 local steps = {}
 
 function effects.root()
@@ -26,7 +27,7 @@ end
 
 -- ARGV: the new format number, and the placeholder identity that older versions see.
 function steps.begin()
-  if not is_converting and not found[2] then
+  if not (is_current or is_converting or is_format_3) then
     redis.call('HSET', STORE, 'upgrading', identity, 'format', ARGV[3], 'id', ARGV[4],
       'files', 0, 'directories', 1, 'bytes', 0)
     redis.call('HDEL', STORE, 'identity')
@@ -65,21 +66,22 @@ function steps.write()
   return frame({})
 end
 
--- Restore the store's identity once everything is converted, and reply whether it is restored. The conversion may
--- be incomplete because a server that was killed can revert to an earlier step.
+-- Store the identity where this version reads it once everything is converted, and reply whether it is there. The
+-- conversion may be incomplete because a server that was killed can revert to an earlier step.
+-- ARGV: as for 'begin'.
 function steps.finish()
   local at = redis.call('HGET', STORE, 'upgraded') or ''
-  if not is_converting or #page_after(OLD_PATHS, at, 1) > 0 then
-    return frame({found[2] and 'finished' or ''})
+  if not (is_format_3 or is_converting and #page_after(OLD_PATHS, at, 1) == 0) then
+    return frame({is_current and 'finished' or ''})
   end
-  redis.call('HSET', STORE, 'store_id', identity)
+  redis.call('HSET', STORE, 'fs_id', identity, 'format', ARGV[3], 'store_id', ARGV[4], 'id', ARGV[4])
   redis.call('HDEL', STORE, 'upgrading', 'upgraded')
   return frame({'finished'})
 end
 
 -- Delete a page of old keys. ARGV: the page size. Reply: whether more may remain.
 function steps.clean()
-  if not found[2] then
+  if not is_current then
     return {err = 'FOREIGN the store must be upgraded first'}
   end
   -- The paths are deleted last, because their presence marks the cleanup as unfinished.
