@@ -4,7 +4,7 @@ The ``callfs`` command line.
 Each command has its own module, which is imported on first use so that ``callfs --version`` does not wait for the
 daemon's imports.
 
-- ``server``, ``serve``, ``config``, ``user``, ``tls``: set up and run a node
+- ``server``, ``serve``, ``config``, ``user``, ``webhook``, ``tls``: set up and run a node
 - ``node``, ``replication``, ``erasure``, ``cluster/``: manage a running cluster
 - ``backups/``, ``fsck/``, ``metadata/``: back up, check and migrate the data
 - ``doctor``, ``where``: diagnose problems
@@ -47,6 +47,7 @@ COMMANDS = {
     "fsck": ("callfs.cli.fsck.command", "fsck", "Check that metadata and content are consistent."),
     "serve": ("callfs.cli.serve", "serve", "Try CallFS: create a configuration in a new directory and run it."),
     "user": ("callfs.cli.user", "user", "Manage users and API keys: add, rotate, remove, list."),
+    "webhook": ("callfs.cli.webhook", "webhook", "Post changes to other services: add, list, test, remove."),
     "where": ("callfs.cli.where", "where", "Show where a file is stored, or which file owns a blob."),
     "doctor": ("callfs.cli.doctor", "doctor", "Diagnose problems and suggest fixes."),
     "completion": ("callfs.cli.completion", "completion", "Print a shell completion script."),
@@ -54,7 +55,7 @@ COMMANDS = {
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
 
-_SETUP_COMMANDS = ("serve", "server", "config", "user", "tls", "doctor", "completion")
+_SETUP_COMMANDS = ("serve", "server", "config", "user", "webhook", "tls", "doctor", "completion")
 _SECTIONS = {
     "File commands (for any server)": tuple(files.COMMANDS),
     "Set up and run a node": _SETUP_COMMANDS,

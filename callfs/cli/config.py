@@ -32,6 +32,7 @@ auth:
   admins: [admin]
   internal_proxy_secret: {internal}
   single_use_link_secret: {link}
+  key_secret: {key_secret}
 
 backend:
   localfs_root_path: {root}
@@ -59,6 +60,7 @@ def initial_configuration(data: Path, new_secret: Callable[[], str], key: str | 
         key=json.dumps(key or new_secret()),
         internal=json.dumps(new_secret()),
         link=json.dumps(new_secret()),
+        key_secret=json.dumps(new_secret()),
         root=json.dumps(str(data)),
         database=json.dumps(str(data / "callfs.sqlite3")),
     )

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 import click
 
+from callfs.client import Client
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import base_url, default_base_url
 from callfs.config.schema import Config
@@ -54,6 +55,16 @@ def connect(
     if secret is None:
         secret = config.auth.internal_proxy_secret[0].reveal()
     return DaemonClient(base, secret, timeout_seconds, _tls_context(config, url is None, own_certificate))
+
+
+def administrator_client(config: Config) -> Client:
+    """
+    Return a client for the public API of this configuration's daemon, with an administrator's permissions.
+
+    :raises DaemonFailure: the configured certificate is unusable.
+    """
+    url = default_base_url(config.server.listen_addr, "https" if config.tls else "http")
+    return Client(url, config.auth.internal_proxy_secret[0].reveal(), tls=_tls_context(config, True, False))
 
 
 def _tls_context(config: Config, is_local: bool, own_certificate: bool) -> ssl.SSLContext:

@@ -12,6 +12,8 @@ The package depends only on the standard library and imports no server code.
 =======================  ==================================================================
 ``client.py``            :class:`Client`
 ``values.py``            Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
+``changes.py``           The change feed: :class:`Change`, :class:`ChangePage` and :class:`Watch`
+``webhooks.py``          :class:`Webhook` and :class:`WebhookTest`
 ``arguments.py``         Validates paths, modes and times
 ``errors.py``            Exceptions: one class for each API error code
 ``downloads.py``         :class:`Download`: a file as a stream that survives dropped connections
@@ -27,6 +29,7 @@ The package depends only on the standard library and imports no server code.
 
 from __future__ import annotations
 
+from callfs.client.changes import Change, ChangePage, Watch
 from callfs.client.client import Client
 from callfs.client.downloads import Download
 from callfs.client.errors import (
@@ -40,6 +43,7 @@ from callfs.client.errors import (
     ContentChanged,
     ContentDamaged,
     ContentLost,
+    CursorExpired,
     DirectoryNotEmpty,
     FileAlreadyExists,
     FileNotFound,
@@ -74,12 +78,15 @@ from callfs.client.errors import (
     UriTooLong,
 )
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
+from callfs.client.webhooks import Webhook, WebhookTest
 
 __all__ = [
     "ApiError",
     "AuthenticationFailed",
     "BadRequest",
     "CallFSError",
+    "Change",
+    "ChangePage",
     "ChecksumMismatch",
     "Client",
     "Conflict",
@@ -87,6 +94,7 @@ __all__ = [
     "ContentChanged",
     "ContentDamaged",
     "ContentLost",
+    "CursorExpired",
     "DirectoryNotEmpty",
     "Download",
     "Entry",
@@ -126,4 +134,7 @@ __all__ = [
     "UnsupportedMediaType",
     "UriTooLong",
     "User",
+    "Watch",
+    "Webhook",
+    "WebhookTest",
 ]

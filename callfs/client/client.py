@@ -22,6 +22,7 @@ from urllib.parse import quote, unquote, urlencode
 from callfs.client import local_files, piped_uploads, resumed_uploads
 from callfs.client.arguments import ServerPath, mode_text, path_text, time_text
 from callfs.client.bodies import CHUNK_BYTES, Body, Content, Progress, body_of, content_type_of, part_of
+from callfs.client.changes import ChangePage, Watch, parse_page
 from callfs.client.connections import ConnectionPool, Request, Response
 from callfs.client.downloads import Download
 from callfs.client.errors import (
@@ -37,7 +38,9 @@ from callfs.client.errors import (
 )
 from callfs.client.retries import Retries, may_retry
 from callfs.client.values import (
+    METADATA_PREFIX,
     NOT_CALLFS,
+    TAGS_HEADER,
     Entry,
     Link,
     OwnLink,
@@ -51,13 +54,17 @@ from callfs.client.values import (
     parse_upload,
     parse_user,
 )
+from callfs.client.webhooks import Webhook, WebhookTest, parse_webhook
 
 PAGE_ENTRIES = 1000
 MAX_DEPTH = 1000
 
 _KEY = re.compile(r"[\x21-\x7e]+")
+_METADATA_KEY = re.compile(r"[A-Za-z0-9_.-]+")
 _FILES = "/v1/files"
 _LINKS = "/v1/links"
+_SEARCH = "/v1/search"
+_WEBHOOKS = "/v1/webhooks"
 _MUST_EXIST = {"If-Match": "*"}
 
 
@@ -96,6 +103,7 @@ class Client:
         self._connections = ConnectionPool(url, {"Authorization": f"Bearer {key}"}, timeout_seconds, tls)
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
+        self._stores_attributes = False
 
     def __enter__(self) -> Self:
         return self
@@ -158,6 +166,43 @@ class Client:
     def _list(self, path: ServerPath, query: Mapping[str, str]) -> Iterator[Entry]:
         return map(from_listing, self._pages(_target(path, route="/v1/directories"), query, "items"))
 
+    def find(
+        self,
+        path: ServerPath = "/",
+        *,
+        name: str | None = None,
+        is_directory: bool | None = None,
+        min_size: int | None = None,
+        max_size: int | None = None,
+        modified_after: datetime | None = None,
+        modified_before: datetime | None = None,
+        tags: Mapping[str, str | None] | None = None,
+    ) -> Iterator[Entry]:
+        """
+        Yield the entries below a directory that meet all given conditions, in bytewise path order.
+
+        :param name: a pattern for the whole name, such as ``*.jpg``. Case is ignored.
+        :param min_size: the minimum size of a file in bytes, inclusive, as is ``max_size``.
+        :param modified_after: the earliest modification time, inclusive. ``modified_before`` is exclusive.
+        :param tags: the tags that a file must have. The value ``None`` matches any value.
+        :raises ValueError: a tag contains a comma, or its key contains ``=``.
+        """
+        if any("=" in key or "," in key + (value or "") for key, value in (tags or {}).items()):
+            raise ValueError("a tag cannot contain a comma, and its key cannot contain '='")
+        query = {
+            "name": name,
+            "type": None if is_directory is None else "directory" if is_directory else "file",
+            "min_size": min_size,
+            "max_size": max_size,
+            "modified_after": modified_after and time_text(modified_after),
+            "modified_before": modified_before and time_text(modified_before),
+            "tag": ",".join(key if value is None else f"{key}={value}" for key, value in tags.items())
+            if tags
+            else None,
+        }
+        given = {key: str(value) for key, value in query.items() if value is not None}
+        return map(from_listing, self._pages(_target(path, route=_SEARCH), given, "items"))
+
     # Reading
 
     def open(self, path: ServerPath, *, start: int = 0, end: int | None = None) -> Download:
@@ -218,6 +263,8 @@ class Client:
         overwrite: bool = True,
         if_match: str | None = None,
         private: bool = False,
+        tags: Mapping[str, str] | None = None,
+        metadata: Mapping[str, str] | None = None,
         progress: Progress | None = None,
     ) -> Stored:
         """
@@ -232,18 +279,41 @@ class Client:
             :class:`~callfs.client.PreconditionFailed`.
         :param if_match: the entity tag that the file must still have.
         :param private: whether to make the file private. Other users cannot read the new content at any time.
+        :param tags: the file's tags. They replace those of an existing file, as ``metadata`` does.
+        :param metadata: the file's user metadata. Keys and values must be ASCII.
         :param progress: called with the number of bytes just sent.
         """
         path = path_text(path)
         body, media_type = body_of(content, progress), content_type or content_type_of(path)
+        attributes = self._attribute_headers(tags, metadata)
 
         def send(path: str, conditions: Mapping[str, str]) -> Stored:
-            return self._write(path, body, media_type, conditions)
+            return self._write(path, body, media_type, {**conditions, **attributes})
 
         conditions = _conditions(overwrite, if_match)
         return (
             self._write_private(path, conditions, send, os.urandom(8).hex()) if private else send(path, conditions)
         )
+
+    def _attribute_headers(
+        self, tags: Mapping[str, str] | None, metadata: Mapping[str, str] | None
+    ) -> dict[str, str]:
+        """Return the headers for tags and user metadata, after checking that the server would not ignore them."""
+        for key, value in (metadata or {}).items():
+            if _METADATA_KEY.fullmatch(key) is None or not (value.isascii() and value.isprintable()):
+                raise ValueError(
+                    f"the metadata {key!r} must be ASCII, and its key can contain only letters, digits and -_."
+                )
+        headers = {METADATA_PREFIX + key: value for key, value in (metadata or {}).items()}
+        if tags:
+            headers[TAGS_HEADER] = urlencode(tags, quote_via=quote, errors="surrogateescape")
+        if headers and not self._stores_attributes:
+            try:
+                self._json(Request(method="GET", target=f"{_SEARCH}/?limit=1", repeatable=True))
+            except NotFound as error:
+                raise NotFound(f"{self.url} is too old to store tags and user metadata", code=error.code) from error
+            self._stores_attributes = True
+        return headers
 
     def _write(self, path: str, body: Body, media_type: str, conditions: Mapping[str, str]) -> Stored:
         headers = dict(conditions)
@@ -256,7 +326,7 @@ class Client:
         headers["Content-Type"] = media_type
         if body.repeatable:
             headers["Content-Digest"] = f"sha-256=:{b64encode(body.digest()).decode()}:"
-        idempotent = conditions in ({}, _MUST_EXIST)
+        idempotent = "If-None-Match" not in conditions and conditions.get("If-Match", "*") == "*"
         stored = self._store(
             Request(method="PUT", target=_target(path), headers=headers, body=body, repeatable=idempotent)
         )
@@ -311,6 +381,8 @@ class Client:
         content_type: str | None = None,
         overwrite: bool = True,
         private: bool = False,
+        tags: Mapping[str, str] | None = None,
+        metadata: Mapping[str, str] | None = None,
         progress: Progress | None = None,
     ) -> Stored:
         """
@@ -324,10 +396,11 @@ class Client:
         """
         path = path_text(path)
         media_type, conditions = content_type or content_type_of(path), _conditions(overwrite, None)
+        attributes = self._attribute_headers(tags, metadata)
         with Path(source).open("rb") as file:
 
             def send(path: str, conditions: Mapping[str, str]) -> Stored:
-                return self._upload(file, path, media_type, conditions, progress)
+                return self._upload(file, path, media_type, {**conditions, **attributes}, progress)
 
             if not private:
                 return send(path, conditions)
@@ -387,6 +460,8 @@ class Client:
         content_type: str | None = None,
         headers: Mapping[str, str] | None = None,
         owner: str | None = None,
+        tags: Mapping[str, str | None] | None = None,
+        metadata: Mapping[str, str | None] | None = None,
         if_match: str | None = None,
     ) -> None:
         """
@@ -397,6 +472,8 @@ class Client:
         :param headers: response headers to serve with the file: ``Cache-Control``, ``Content-Disposition``,
             ``Content-Encoding`` and ``Content-Language``. An empty string removes a header.
         :param owner: the new owner. Only administrators can change it.
+        :param tags: the tags to set. The value ``None`` removes a tag, and other tags are unchanged.
+        :param metadata: the user metadata to set, in the same way.
         :param if_match: the entity tag that the file must still have.
         """
         fields = {
@@ -405,6 +482,8 @@ class Client:
             "content_type": content_type,
             "headers": headers,
             "owner": owner,
+            "tags": tags,
+            "metadata": metadata,
         }
         # These fields do not change the entity tag, so the precondition still holds on a retry.
         changes = {name: value for name, value in fields.items() if value is not None}
@@ -476,6 +555,74 @@ class Client:
         """Delete an unfinished upload and its data. Administrators can delete any user's."""
         self._execute(Request(method="DELETE", target=f"{resumed_uploads.UPLOADS}/{quote(upload_id, safe='')}"))
 
+    # Changes
+
+    def changes(
+        self,
+        path: ServerPath = "/",
+        cursor: str | None = None,
+        *,
+        wait_seconds: float = 0,
+        limit: int | None = None,
+    ) -> ChangePage:
+        """
+        Return the next changes at and below a path, which need not exist.
+
+        :param cursor: the cursor of an earlier page or change. By default the page starts at the present.
+        :param wait_seconds: how long to wait if there is no change yet, at most 300.
+        :param limit: the maximum number of changes, at most 1,000.
+        :raises CursorExpired: the server no longer has all changes after the cursor.
+        """
+        return parse_page(self._json(_changes_request(path, cursor, wait_seconds, limit)))
+
+    def watch(
+        self,
+        path: ServerPath = "/",
+        cursor: str | None = None,
+        *,
+        on_outage: Callable[[CallFSError], object] | None = None,
+    ) -> Watch:
+        """
+        Return an endless iterator over the changes at and below a path, which need not exist.
+
+        The iterator waits out an outage of any length without missing a change. It raises
+        :class:`~callfs.client.CursorExpired` if the server no longer has the next change.
+
+        :param cursor: the cursor to resume from. By default the iterator starts at the time of this call.
+        :param on_outage: called with the error of each failed attempt to reach the server.
+        """
+
+        def read(cursor: str, wait_seconds: float) -> ChangePage:
+            return parse_page(_parse_json(self._send_once(_changes_request(path, cursor, wait_seconds)).read()))
+
+        first = self.changes(path, cursor)
+        return Watch(read, first, cursor or first.cursor, on_outage)
+
+    # Webhooks, for administrators
+
+    def add_webhook(self, url: str, path: ServerPath = "/") -> Webhook:
+        """Have all later changes at and below a path posted to a URL. Only this result includes the secret."""
+        return parse_webhook(self._json(_json_request("POST", _WEBHOOKS, {"url": url, "path": path_text(path)})))
+
+    def webhooks(self) -> Sequence[Webhook]:
+        """Return all webhooks, oldest first."""
+        response = self._json(Request(method="GET", target=_WEBHOOKS, repeatable=True))
+        return [parse_webhook(item) for item in response["webhooks"]]
+
+    def test_webhook(self, webhook_id: str) -> WebhookTest:
+        """Send a signed test message to a webhook's receiver, and return the outcome."""
+        response = self._json(Request(method="POST", target=f"{_WEBHOOKS}/{quote(webhook_id, safe='')}/test"))
+        return WebhookTest(response["delivered"], response["status"], response["error"])
+
+    def enable_webhook(self, webhook_id: str) -> None:
+        """Resume a disabled webhook, or retry a failing one immediately."""
+        target = f"{_WEBHOOKS}/{quote(webhook_id, safe='')}/enable"
+        self._execute(Request(method="POST", target=target, repeatable=True))
+
+    def remove_webhook(self, webhook_id: str) -> None:
+        """Remove a webhook. Its undelivered changes are not sent."""
+        self._execute(Request(method="DELETE", target=f"{_WEBHOOKS}/{quote(webhook_id, safe='')}"))
+
     # Users
 
     def whoami(self) -> User:
@@ -511,18 +658,20 @@ class Client:
         """Yield the items in ``field`` of every page of a listing."""
         query = {"limit": str(PAGE_ENTRIES), **query}
         while True:
-            page = self._json(Request(method="GET", target=f"{target}?{urlencode(query)}", repeatable=True))
+            page = self._json(
+                Request(
+                    method="GET", target=f"{target}?{urlencode(query, errors='surrogateescape')}", repeatable=True
+                )
+            )
             yield from page[field]
             if not page.get("next_cursor"):
                 return
             query["cursor"] = page["next_cursor"]
 
     def _json(self, request: Request) -> Any:
-        body = self._retries.run(lambda: self._send_once(request).read(), self._retry_predicate(request))
-        try:
-            return json.loads(body)
-        except ValueError as error:
-            raise NotCallFS(NOT_CALLFS) from error
+        return _parse_json(
+            self._retries.run(lambda: self._send_once(request).read(), self._retry_predicate(request))
+        )
 
     def _execute(self, request: Request) -> Response:
         """Send a request, discard the response body, and return the response for its status and headers."""
@@ -551,6 +700,21 @@ def _target(path: ServerPath, query: Mapping[str, str] | None = None, route: str
     # Send local names that are not valid UTF-8 unchanged, so that the server reports the problem.
     quoted = quote(path_text(path)[1:], errors="surrogateescape")
     return f"{route}/{quoted}" + (f"?{urlencode(query, errors='surrogateescape')}" if query else "")
+
+
+def _changes_request(
+    path: ServerPath, cursor: str | None, wait_seconds: float, limit: int | None = None
+) -> Request:
+    given = {"cursor": cursor, "wait": f"{wait_seconds:.3f}" if wait_seconds else None, "limit": limit}
+    target = _target(path, {name: str(value) for name, value in given.items() if value is not None}, "/v1/changes")
+    return Request(method="GET", target=target, repeatable=True, wait_seconds=max(0, wait_seconds))
+
+
+def _parse_json(body: bytes) -> Any:
+    try:
+        return json.loads(body)
+    except ValueError as error:
+        raise NotCallFS(NOT_CALLFS) from error
 
 
 def _if_match(etag: str | None) -> dict[str, str]:

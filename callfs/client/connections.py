@@ -36,6 +36,7 @@ class Request:
 
     :param target: the path and query, percent-encoded.
     :param repeatable: whether the request may be retried if its outcome is unknown.
+    :param wait_seconds: how long the server is asked to hold the request, which extends the response timeout.
     """
 
     method: str
@@ -43,6 +44,7 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     body: Body = EMPTY
     repeatable: bool = False
+    wait_seconds: float = 0.0
 
 
 class _Headers(dict[str, str]):
@@ -257,8 +259,9 @@ class ConnectionPool:
     ) -> http.client.HTTPResponse:
         sock = connection.sock
         try:
+            is_read = request.method in ("GET", "HEAD")
             sock.settimeout(
-                self._timeout_seconds if request.method in ("GET", "HEAD") else self._mutation_timeout_seconds
+                self._timeout_seconds + request.wait_seconds if is_read else self._mutation_timeout_seconds
             )
             response = connection.getresponse()
             sock.settimeout(self._timeout_seconds)

@@ -196,6 +196,12 @@ class LinkUsed(ApiError):
     code = "LINK_USED"
 
 
+class CursorExpired(ApiError):
+    """The change feed no longer has the changes after the cursor. Take a new cursor, then list the directory."""
+
+    code = "CURSOR_EXPIRED"
+
+
 class PreconditionFailed(ApiError):
     """The file does not match the caller's precondition, or it exists although it was required not to."""
 

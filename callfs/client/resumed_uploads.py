@@ -59,7 +59,7 @@ class Uploader:
         :param size: the number of bytes to upload. Data that is appended to the file later is ignored.
         :param target: the request target of the file.
         :param metadata: the upload metadata.
-        :param conditions: the precondition headers for the write.
+        :param conditions: the headers for the write's preconditions, tags and user metadata.
         :raises callfs.client.errors.NotFound: the server does not support resumable uploads.
         """
         replaces = self._retries.run(lambda: etag_of(self._send_once, target), is_transient) is not None
@@ -73,7 +73,8 @@ class Uploader:
             "Upload-Metadata": encode_metadata(metadata),
             "Repr-Digest": f"sha-256=:{digest}:",
         }
-        with _open_state((self._url, source, digest, *metadata.values())) as state:
+        attributes = [f"{name}: {value}" for name, value in conditions.items() if not name.startswith("If-")]
+        with _open_state((self._url, source, digest, *metadata.values(), *attributes)) as state:
             upload = _Upload(self._send_once, self._retries, file, size, headers, state, self._progress)
             try:
                 if state.url:

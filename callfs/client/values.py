@@ -5,15 +5,17 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote
 
 from callfs.client.errors import NotCallFS
 
 NOT_CALLFS = "the server at this URL is not a CallFS server"
 OTHERS_MAY_READ = 0o004
+TAGS_HEADER = "X-CallFS-Tags"
+METADATA_PREFIX = "X-CallFS-Meta-"
 _SHA256 = "sha-256=:"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -40,6 +42,8 @@ class Entry:
     :ivar backend: the backend that stores a file's content.
     :ivar instance_id: the node that stores the content.
     :ivar sha256: the digest of a file's content. It is not included in listings.
+    :ivar tags: a file's tags. Listings do not include them, but search results do.
+    :ivar metadata: a file's user metadata, with lowercase keys. It is included where ``tags`` is.
     """
 
     path: str
@@ -53,6 +57,8 @@ class Entry:
     backend: str | None = None
     instance_id: str | None = None
     sha256: bytes | None = None
+    tags: Mapping[str, str] = field(default_factory=dict, hash=False)
+    metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     @property
     def name(self) -> str:
@@ -183,6 +189,8 @@ def from_listing(item: Mapping[str, Any]) -> Entry:
         content_type=item["content_type"],
         backend=item["backend"],
         instance_id=item["instance_id"],
+        tags=item.get("tags", {}),
+        metadata=item.get("metadata", {}),
     )
 
 
@@ -212,6 +220,12 @@ def _from_headers(path: str, headers: Mapping[str, str]) -> Entry:
         backend=headers.get("X-CallFS-Backend"),
         instance_id=headers.get("X-CallFS-Instance-ID"),
         sha256=_sha256(headers.get("Repr-Digest") or ""),
+        tags=dict(parse_qsl(headers.get(TAGS_HEADER) or "", keep_blank_values=True)),
+        metadata={
+            name[len(METADATA_PREFIX) :].lower(): value
+            for name, value in headers.items()
+            if name.lower().startswith(METADATA_PREFIX.lower())
+        },
     )
 
 

@@ -13,6 +13,7 @@ RELOADABLE_KEYS = (
     "log.format",
     "log.slow_request",
     "limits.",
+    "webhooks.",
     *CERTIFICATE_KEYS,
 )
 """Keys and key prefixes that take effect on SIGHUP. All other keys require a restart."""
@@ -53,4 +54,4 @@ def apply_reload(old: Config, new: Config) -> Config:
     if new.tls == old.tls:
         server = replace(server, cert_file=new.server.cert_file, key_file=new.server.key_file)
     log = replace(new.log, audit_path=old.log.audit_path)
-    return replace(old, server=server, auth=new.auth, log=log, limits=new.limits)
+    return replace(old, server=server, auth=new.auth, log=log, limits=new.limits, webhooks=new.webhooks)

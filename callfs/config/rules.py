@@ -156,17 +156,20 @@ def _secrets(config: Config) -> Iterator[Problem]:
     for key, secrets, examples in (
         ("auth.internal_proxy_secret", config.auth.internal_proxy_secret, EXAMPLE_INTERNAL_SECRETS),
         ("auth.single_use_link_secret", config.auth.single_use_link_secret, EXAMPLE_LINK_SECRETS),
+        ("auth.key_secret", config.auth.key_secret, frozenset[str]()),
     ):
-        if not secrets:
+        if not secrets and key != "auth.key_secret":
             yield Problem(key, f"missing: a secret of at least {MIN_SECRET_LENGTH} characters is needed")
         for i, secret in enumerate(secrets):
             yield from _strength(f"{key}[{i}]" if len(secrets) > 1 else key, secret, examples)
     keys = {key: name for name, key in _named_keys(config)}
-    for secret in config.auth.internal_proxy_secret:
-        if secret in keys:
-            yield Problem(
-                "auth.internal_proxy_secret", f"also an API key ({keys[secret]}): it must be a different secret"
-            )
+    for key, secrets in (
+        ("auth.internal_proxy_secret", config.auth.internal_proxy_secret),
+        ("auth.key_secret", config.auth.key_secret),
+    ):
+        for secret in secrets:
+            if secret in keys:
+                yield Problem(key, f"also an API key ({keys[secret]}): it must be a different secret")
 
 
 def _strength(name: str, secret: Secret, examples: frozenset[str]) -> Iterator[Problem]:

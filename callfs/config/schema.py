@@ -104,6 +104,7 @@ class AuthConfig:
     api_keys: Annotated[Keys, ListOf(SecretText(bearer=True))] = ()
     internal_proxy_secret: Annotated[Keys, Optional(OneOrMore(SecretText(bearer=True)), empty_value=())] = ()
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
+    key_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
 
     def keys_by_user(self) -> dict[str, Keys]:
         """Return all API keys by user. Key n of the legacy list, counting from 0, belongs to ``api-user-<n>``."""
@@ -252,6 +253,13 @@ class LimitsConfig:
 
 
 @dataclass(frozen=True, kw_only=True)
+class WebhooksConfig:
+    """The ``webhooks`` section: the private networks that webhooks may be sent to."""
+
+    allowed_networks: Annotated[tuple[Network, ...], ListOf(NetworkAddress())] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
 class Config:
     """The complete configuration, with one attribute per section."""
 
@@ -267,6 +275,7 @@ class Config:
     instance_discovery: InstanceDiscoveryConfig = field(default_factory=InstanceDiscoveryConfig)
     erasure: ErasureConfig = field(default_factory=ErasureConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
+    webhooks: WebhooksConfig = field(default_factory=WebhooksConfig)
 
     @property
     def tls(self) -> bool:

@@ -13,6 +13,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs import __version__
 from callfs.config.schema import Config
+from callfs.daemon.changes import ChangeServices, build_change_services
 from callfs.daemon.http3 import alternative_service
 from callfs.daemon.links import link_resources
 from callfs.daemon.metadata import Locks, build_locks, build_store, inline_space_check
@@ -49,9 +50,11 @@ from callfs.web.http.context import SiteSettings
 from callfs.web.http.forwarded import TrustedProxies
 from callfs.web.http.front_end import FrontEnd
 from callfs.web.http.site import CallFSSite
+from callfs.web.resources.changes import ChangeResource
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.internal.cluster import ClusterResource
@@ -66,7 +69,8 @@ from callfs.web.resources.system import (
     Render,
 )
 from callfs.web.resources.users import UserResource
-from callfs.web.routing import route_table
+from callfs.web.resources.webhooks import WebhookResource
+from callfs.web.routing import Access, route_table
 from callfs.web.ui import link_files, page_files
 from callfs.web.ui.resource import SessionResource, WebUIResource
 from callfs.web.uploads.front_end import TusFrontEnd
@@ -153,6 +157,7 @@ class Node:
     janitor: Janitor
     replicator: Replicator
     shard_services: ShardServices
+    changes: ChangeServices
     filesystem: Filesystem
     keys: ApiKeys
     limits: RateLimits
@@ -284,6 +289,14 @@ def build(
         transport_security=config.server.hsts,
         cross_origin=CorsPolicy(config.server.cors_origins),
     )
+    authenticator = Authenticator(
+        keys,
+        wall_clock,
+        limit=limits.auth_failures,
+        seconds=reactor.seconds,
+        metrics=metrics,
+    )
+    changes = build_change_services(config, reactor, store, metrics)
     render = processes.metrics_renderer(metrics)
     resources = _resources(
         config,
@@ -298,19 +311,14 @@ def build(
         metrics,
         readiness,
         render,
+        changes,
+        authenticator,
     )
     resources.append(
         ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)
     )
 
     resources = [processes.wrap_resource(each) for each in resources]
-    authenticator = Authenticator(
-        keys,
-        wall_clock,
-        limit=limits.auth_failures,
-        seconds=reactor.seconds,
-        metrics=metrics,
-    )
 
     def site(served: list[object], front_ends: list[FrontEnd], tls: ServerTLS | None = None) -> CallFSSite:
         return CallFSSite(
@@ -349,6 +357,7 @@ def build(
         janitor=janitor,
         replicator=replicator,
         shard_services=build_shard_services(config, replace(storage, on_replication_queued=replicator.kick)),
+        changes=changes,
         filesystem=filesystem,
         keys=keys,
         limits=limits,
@@ -371,6 +380,8 @@ def _resources(
     metrics: Metrics,
     readiness: Readiness,
     render: Render,
+    changes: ChangeServices,
+    authenticator: Authenticator,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
@@ -383,9 +394,12 @@ def _resources(
         *upload_resources(config, filesystem, placements, peer_clients),
         ShardResource(filesystem),
         DirectoryResource(filesystem, instance_id),
+        SearchResource(filesystem, instance_id),
         *link_resources(config, filesystem, link_limits, metrics),
         SessionResource(keys.sessions, wall_clock, base_path),
         UserResource(filesystem.users.with_api_keys),
+        ChangeResource(changes.feed, lambda authorization: authenticator.authenticate(authorization, Access.USER)),
+        WebhookResource(changes.webhooks),
         HealthResource(readiness),
         MetricsResource(render),
         InternalBlobResource(None if disk is None else disk.blobs, instance_id),

@@ -14,6 +14,7 @@ def apply_config(node: Node, config: Config) -> None:
     node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)
     node.internal_secrets[:] = encode_secrets(config.auth.internal_proxy_secret)
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))
+    node.changes.reload(config)
     node.certificates.reload(config)
     limits = config.limits
     node.limits.generate.replace(limits.link_generate_rate, limits.link_generate_burst)

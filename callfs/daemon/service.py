@@ -191,6 +191,7 @@ class NodeService(Service):
         self._node.replicator.startService()
         for service in self._node.shard_services:
             service.startService()
+        self._node.changes.start()
         if not self._is_stopping:
             await self._node.processes.start_workers(self._node, self._config)
             self._node.site.ready = True

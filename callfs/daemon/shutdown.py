@@ -52,7 +52,10 @@ class Shutdown:
         """
         node = self._node
         workers_stopped = node.processes.stop(self._remaining_seconds())
-        await gatherResults([node.site.stop(self._remaining_seconds()), node.transfers.stop(), workers_stopped])
+        site_stopped = node.site.stop(self._remaining_seconds())
+        changes_stopped = node.changes.stop()  # the site would otherwise wait for the long polls
+        await gatherResults([site_stopped, node.transfers.stop(), workers_stopped])
+        await self._run_step("the change feed", lambda: changes_stopped)
         await node.metrics_site.stop(0)
         # Uploads that were complete when their client disconnected may still be committing.
         await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.wait_for_background_tasks()))

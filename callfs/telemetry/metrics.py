@@ -172,6 +172,18 @@ class Metrics(MetricRegistry):
         self._lost_files = self._gauge(
             "callfs_lost_files", "Files that this node could not repair because too few shards remain."
         )
+        self._webhook_deliveries = self._counters(
+            "callfs_webhook_deliveries_total", "Webhook delivery attempts, by outcome.", "status"
+        )
+        self._webhook_backlog = self._gauge(
+            "callfs_webhook_backlog", "Undelivered changes of all enabled webhooks, on the node that delivers them."
+        )
+        self._webhook_age = self._gauge(
+            "callfs_webhook_oldest_age_seconds", "Age of the oldest undelivered change of an enabled webhook."
+        )
+        self._webhooks_disabled = self._gauge(
+            "callfs_webhooks_disabled", "Webhooks that their receivers disabled with status 410."
+        )
         self._job_finished = self._gauges(
             "callfs_job_last_finished_timestamp_seconds",
             "Unix time at which a background job last finished.",
@@ -373,6 +385,18 @@ class Metrics(MetricRegistry):
     def lost_files(self, count: int) -> None:
         """Set the number of files that cannot be repaired because too many of their shards are lost."""
         self._lost_files.set(count)
+
+    # Webhooks
+
+    def webhook_attempted(self, delivered: bool) -> None:
+        """Count a successful or failed delivery attempt."""
+        self._webhook_deliveries["delivered" if delivered else "failed",].inc()
+
+    def webhook_backlog(self, waiting: int, oldest_age_seconds: float, disabled: int) -> None:
+        """Set the number of undelivered changes, the age of the oldest, and the number of disabled webhooks."""
+        self._webhook_backlog.set(waiting)
+        self._webhook_age.set(oldest_age_seconds)
+        self._webhooks_disabled.set(disabled)
 
     # The node
 

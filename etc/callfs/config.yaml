@@ -66,6 +66,8 @@ auth:
   #   single_use_link_secret: {file: /etc/callfs/secrets/links}
   #internal_proxy_secret: null
   #single_use_link_secret: null
+  # The secret from which webhook secrets are derived; a list during rotation. Defaults to single_use_link_secret.
+  #key_secret: null
 
 log:
   # debug, info, warn or error
@@ -202,3 +204,7 @@ limits:
   #auth_failures: 10
   # New connections beyond this limit get 503
   #max_connections: 10000
+
+webhooks:
+  # Private, loopback and link-local addresses or networks that webhooks may be sent to
+  #allowed_networks: []

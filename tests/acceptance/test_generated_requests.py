@@ -27,6 +27,9 @@ WEBSOCKETS = "/v1/files/ws/{path}"
 CONFIGURATION = """
 [headers]
 Authorization = "Bearer {key}"
+[[operations]]
+include-path = "/v1/changes/{{path}}"
+parameters = {{ "query.wait" = 0 }}
 [checks.negative_data_rejection]
 expected-statuses = ["4xx", "5xx"]
 """

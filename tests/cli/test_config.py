@@ -161,8 +161,9 @@ class TestInit:
                 auth["api_key_users"]["admin"],
                 auth["internal_proxy_secret"],
                 auth["single_use_link_secret"],
+                auth["key_secret"],
             ]
-        assert len(set(secrets)) == 6
+        assert len(set(secrets)) == 8
 
     def test_data(self, terminal: Terminal) -> None:
         """The data goes where it is told."""

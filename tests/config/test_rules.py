@@ -99,6 +99,14 @@ class TestAuth:
             "auth.api_keys[0]: the same key as auth.api_key_users.bob[0]: every key must be unique",
         ]
 
+    def test_key_secret(self) -> None:
+        """It is optional, but must be long enough and no API key."""
+        same = (Secret("the-same-0123456789"),)
+        assert problems(auth={"api_key_users": {"bob": same}, "key_secret": (*same, Secret("short"))}) == [
+            "auth.key_secret[1]: too short: at least 16 characters are needed",
+            "auth.key_secret: also an API key (auth.api_key_users.bob): it must be a different secret",
+        ]
+
     def test_internal_secret_as_key(self) -> None:
         """The internal secret is no API key."""
         same = (Secret("same-key-0123456789"),)

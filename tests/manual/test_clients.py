@@ -59,6 +59,19 @@ def test_command_line(node):
     assert node.read("here/spring/1.jpg") == "one\n"
 
 
+def test_search(node):
+    node.run('echo "$KEY" | callfs login "$BASE"')
+    first, *others = [node.run(each) for each in blocks("search")]
+    assert first.splitlines()[-3:] == [
+        "/invoices/2026/april.pdf: (no tags)",
+        "/invoices/2026/march.pdf: status=paid",
+        "/invoices/2026/march.pdf",
+    ]
+    assert not error_codes("".join(others))
+    assert '"count":2' in others[-1]
+    assert '"tags":{"status":"paid"},"metadata":{"order":"4711","paid-on":"2026-06-01"}' in others[-1]
+
+
 def test_rclone(machine):
     """rclone synchronizes a tree with its times, detects changes by checksum, and mounts it."""
     machine.trust_new_certificate("/etc/callfs/server", "files.example.org")
@@ -80,3 +93,27 @@ def test_rclone(machine):
     machine.run(f"mkdir -p /mnt/files\n{mount} &")
     machine.wait_for("test -d /mnt/files/photos")
     machine.run("diff -r photos /mnt/files/photos; umount /mnt/files")
+
+
+def test_changes(node):
+    """The recipe handles an upload that arrives while it is stopped, and the receiver verifies its messages."""
+    node.run(f"{{ {block('changes', 'callfs watch')} }} > watched 2>&1 &")
+    node.wait_for("grep -q watching watched")
+    node.write("inbox.py", block("changes", "inbox.cursor"))
+    node.run(f"{{ {block('changes', 'python3 inbox.py')} }} > processed")
+    node.wait_for("grep -q 'hello.txt has 6 bytes' processed && grep -q 'created.*hello.txt' watched")
+    node.run("echo again | callfs put - /inbox/again.txt")
+    node.wait_for("grep -q again.txt processed && test -e inbox.cursor")
+    node.run("kill $!; echo late | callfs put - /inbox/late.txt; python3 inbox.py > resumed &")
+    node.wait_for("grep -q 'late.txt has 5 bytes' resumed")
+    assert '"path":"/notes/a.txt"' in node.run(block("changes", "CURSOR="))
+
+    node.configure(block("changes", "allowed_networks"))
+    node.run("systemctl reload callfs")
+    node.wait_for(block("changes", "webhook add") + 'test -n "$WEBHOOK_SECRET"')
+    node.write("receiver.py", block("changes", "class Receiver"))
+    node.run(f"{{ {block('changes', 'python3 receiver.py')} }} > received")
+    node.run("echo new | callfs put - /inbox/new.txt")
+    node.wait_for("grep -q 'created /inbox/new.txt' received")
+    assert "accepted the test message" in node.run(block("changes", "webhook test"))
+    node.run(block("changes", "webhook remove"))

@@ -7,9 +7,11 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``login.py``          ``callfs login`` and ``whoami``
 ``browse.py``         ``callfs ls``, ``tree`` and ``cat``
 ``change.py``         ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
-``attributes.py``     ``callfs chmod`` and ``chown``
+``attributes.py``     ``callfs chmod``, ``chown`` and ``tag``
+``find.py``           ``callfs find``
 ``share.py``          ``callfs share``
 ``uploads.py``        ``callfs upload list`` and ``delete``
+``watch.py``          ``callfs watch``
 ``transfer.py``       ``callfs get``, ``put`` and ``sync``
 ``servers.py``        Stores server URLs and API keys by name
 ``remote_paths.py``   Parses ``NAME:PATH`` and expands ``*`` and ``?``
@@ -36,6 +38,7 @@ COMMANDS = {
     "whoami": (f"{_PACKAGE}.login", "whoami", "Show which user you are."),
     "ls": (f"{_PACKAGE}.browse", "ls", "List directories."),
     "tree": (f"{_PACKAGE}.browse", "tree", "Show a directory as a tree."),
+    "find": (f"{_PACKAGE}.find", "find", "Search by name, size, date and tag."),
     "cat": (f"{_PACKAGE}.browse", "cat", "Write files to standard output."),
     "get": (f"{_PACKAGE}.transfer", "get", "Download files and directories."),
     "put": (f"{_PACKAGE}.transfer", "put", "Upload files and directories."),
@@ -46,7 +49,9 @@ COMMANDS = {
     "mkdir": (f"{_PACKAGE}.change", "mkdir", "Create directories."),
     "chmod": (f"{_PACKAGE}.attributes", "chmod", "Change modes, for example to make files private."),
     "chown": (f"{_PACKAGE}.attributes", "chown", "Change the owner of files and directories."),
+    "tag": (f"{_PACKAGE}.attributes", "tag", "Show, set and remove the tags of files."),
     "share": (f"{_PACKAGE}.share", "share", "Create, list and revoke share links."),
+    "watch": (f"{_PACKAGE}.watch", "watch", "Print changes as they happen."),
     "upload": (f"{_PACKAGE}.uploads", "upload", "List and delete unfinished uploads."),
 }
 """The file commands. Each maps to its module, its attribute name in that module, and its summary in the help."""

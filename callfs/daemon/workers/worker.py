@@ -51,8 +51,10 @@ from callfs.telemetry.log import LogObserver
 from callfs.telemetry.log_stream import standard_output
 from callfs.telemetry.metrics import Metrics
 from callfs.web.access.rate_limit import RateLimiter
+from callfs.web.resources.changes import ChangeResource
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.internal.blobs import InternalBlobResource
 from callfs.web.resources.links.download import DownloadResource
@@ -70,6 +72,8 @@ _WORKER_RESOURCES = (
     FileResource,
     ShardResource,
     DirectoryResource,
+    SearchResource,
+    ChangeResource,
     LinkResource,
     DownloadResource,
     LinkUploadResource,

@@ -170,14 +170,14 @@ class Connections:
         return connected.addCallback(lambda connection: connection.wrappedProtocol)
 
     def _endpoint(self, uri: URI) -> IStreamClientEndpoint:
-        plain = self._tcp_endpoint(uri.host.strip(b"[]").decode("ascii"), uri.port)
+        plain = self.tcp_endpoint(uri.host.strip(b"[]").decode("ascii"), uri.port)
         if uri.scheme != b"https":
             return plain
         creator = self._policy.creatorForNetloc(uri.host.strip(b"[]"), uri.port)
         secured: IStreamClientEndpoint = wrapClientTLS(creator, plain)
         return secured
 
-    def _tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
+    def tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
         """Return a TCP endpoint. IP addresses bypass ``HostnameEndpoint``, which is slow to report a failure."""
         if isIPAddress(host):
             return TCP4ClientEndpoint(self._reactor, host, port, timeout=self._connect_seconds)

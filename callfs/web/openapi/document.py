@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from callfs import __version__
+from callfs.web.openapi.changes import CHANGE_OPERATIONS, CHANGE_SCHEMAS
 from callfs.web.openapi.links import LINK_OPERATIONS
 from callfs.web.openapi.operations import OPERATIONS, SYSTEM_OPERATIONS, UPLOAD_OPERATIONS, Operation
 from callfs.web.openapi.schemas import ERRORS, SCHEMAS, Schema, json_content, parameter, query, ref
 from callfs.web.routing import Access, RouteEntry
 
-ALL_OPERATIONS = OPERATIONS | LINK_OPERATIONS | UPLOAD_OPERATIONS | SYSTEM_OPERATIONS
+ALL_OPERATIONS = OPERATIONS | LINK_OPERATIONS | UPLOAD_OPERATIONS | CHANGE_OPERATIONS | SYSTEM_OPERATIONS
 
 _COMMON_ERRORS = ("503",)
 _INTRODUCTION = (
@@ -37,10 +38,10 @@ def document(rows: Iterable[RouteEntry], external_url: str) -> Schema:
         },
         "servers": [{"url": external_url.rstrip("/") or "/"}],
         "security": [{"bearer": []}],
-        "tags": [{"name": name} for name in ("files", "uploads", "directories", "links", "system")],
+        "tags": [{"name": name} for name in ("files", "uploads", "directories", "links", "changes", "system")],
         "paths": _paths(rows),
         "components": {
-            "schemas": SCHEMAS,
+            "schemas": SCHEMAS | CHANGE_SCHEMAS,
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "An API key."}},
             "responses": {status: _error(description) for status, description in ERRORS.items()},
         },

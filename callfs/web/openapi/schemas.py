@@ -41,6 +41,13 @@ def ref(name: str) -> Schema:
 _NULLABLE = ["string", "null"]
 _TIME = text(format="date-time")
 
+_TEXT_BY_KEY = {"type": "object", "additionalProperties": text()}
+_CHANGES_BY_KEY = {
+    "type": "object",
+    "description": "New values by key. null removes a key, and other keys are unchanged. Files only.",
+    "additionalProperties": {"type": _NULLABLE},
+}
+
 _LINK_KINDS = ["download", "upload"]
 
 
@@ -81,6 +88,18 @@ SCHEMAS: dict[str, Schema] = {
         },
         ("path", "type", "recursive", "count", "items"),
     ),
+    "SearchPage": object_schema(
+        {
+            "path": text(),
+            "count": integer("The number of items in this page."),
+            "items": {
+                "type": "array",
+                "items": {"allOf": [ref("Entry"), object_schema({"tags": _TEXT_BY_KEY, "metadata": _TEXT_BY_KEY})]},
+            },
+            "next_cursor": text("Present until the whole tree has been examined.", pattern="^[A-Za-z0-9_-]+$"),
+        },
+        ("path", "count", "items"),
+    ),
     "Change": object_schema(
         {
             "name": text("The new name within the same directory: one path segment."),
@@ -97,6 +116,8 @@ SCHEMAS: dict[str, Schema] = {
                 "description": "Stored headers such as Content-Encoding, by name. An empty string removes one.",
                 "additionalProperties": text(),
             },
+            "tags": _CHANGES_BY_KEY,
+            "metadata": _CHANGES_BY_KEY,
             "owner": text("Administrators only.", pattern="^[A-Za-z0-9._@-]{1,64}$"),
         },
         (),
@@ -203,7 +224,7 @@ ERRORS: dict[str, str] = {
     "404": "FILE_NOT_FOUND, LINK_NOT_FOUND or SHARD_NOT_FOUND: the resource does not exist.",
     "409": "FILE_ALREADY_EXISTS, DIRECTORY_NOT_EMPTY, PARENT_NOT_A_DIRECTORY, CONFLICT: the request conflicts with "
     "the current state.",
-    "410": "LINK_EXPIRED or LINK_USED.",
+    "410": "LINK_EXPIRED, LINK_USED or CURSOR_EXPIRED.",
     "412": "PRECONDITION_FAILED: a precondition of the request is not met.",
     "413": "PAYLOAD_TOO_LARGE.",
     "415": "UNSUPPORTED_MEDIA_TYPE: the body is multipart/form-data; send the raw file content instead.",

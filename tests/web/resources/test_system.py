@@ -10,14 +10,17 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from callfs.web.application import Application
 from callfs.web.openapi.document import ALL_OPERATIONS, document
+from callfs.web.resources.changes import ChangeResource
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.resource import LinkResource
 from callfs.web.resources.links.upload import LinkUploadResource
 from callfs.web.resources.system import HealthResource, MetricsResource, OpenAPIResource, PublicMetricsResource
 from callfs.web.resources.users import UserResource
+from callfs.web.resources.webhooks import WebhookResource
 from callfs.web.routing import Access, RouteEntry, route_table
 from callfs.web.ui.resource import SessionResource
 from callfs.web.uploads.routes import UploadResource
@@ -27,11 +30,14 @@ RESOURCES = (
     FileResource,
     ShardResource,
     DirectoryResource,
+    SearchResource,
     LinkResource,
     DownloadResource,
     LinkUploadResource,
     UploadResource,
     UserResource,
+    ChangeResource,
+    WebhookResource,
     SessionResource,
     HealthResource,
     MetricsResource,

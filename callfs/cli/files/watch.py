@@ -1,0 +1,63 @@
+"""``callfs watch``: prints the changes at and below a path as they happen."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from callfs.cli.files.common import json_option, print_json, printable, utc_time
+from callfs.cli.files.failures import STATUS_HELP, hint, report_failures
+from callfs.cli.files.remote_paths import Servers, parse
+from callfs.client import Change, NotFound
+
+_INTERRUPTED_STATUS = 130
+
+
+@click.command(epilog=STATUS_HELP)
+@click.argument("path", default="/", metavar="[[NAME:]PATH]")
+@click.option("--cursor", metavar="CURSOR", help="Resume after this cursor instead of starting at the present.")
+@json_option
+def watch(path: str, cursor: str | None, as_json: bool) -> None:
+    """
+    Print the changes at and below PATH (default /) as they happen, until interrupted.
+
+    PATH need not exist. The command waits out an outage without missing a change. To resume later, pass the cursor
+    of the last JSON line, or the cursor that is printed on Ctrl-C, to --cursor. The command fails if the server no
+    longer has the changes after the cursor.
+    """
+    with report_failures("watch") as failures:
+        remote = parse(path)
+        with hint(NotFound, "this command needs a newer version of the server"):
+            client = Servers().client(remote)
+            changes = client.watch(remote.path, cursor, on_outage=lambda error: failures.note(f"{error}; retrying"))
+        printed = changes.cursor
+        is_printing = False
+        try:
+            failures.note(f"watching {remote.path} from cursor {printed}")
+            for change in changes:
+                is_printing = True
+                _show(change, as_json)
+                printed, is_printing = change.cursor, False
+        except KeyboardInterrupt:
+            failures.note(f"to resume, use --cursor {printed if is_printing else changes.cursor}")
+            sys.exit(_INTERRUPTED_STATUS)
+
+
+def _show(change: Change, as_json: bool) -> None:
+    if as_json:
+        optional = {"old_path": change.old_path, "size": change.size, "etag": change.etag}
+        print_json(
+            kind=change.kind,
+            path=change.path,
+            type="directory" if change.is_directory else "file",
+            time=utc_time(change.time),
+            user=change.user,
+            **{name: value for name, value in optional.items() if value is not None},
+            cursor=change.cursor,
+        )
+        return
+    slash = "/" if change.is_directory and change.path != "/" else ""
+    origin = "" if change.old_path is None else f"{change.old_path}{slash} -> "
+    time = change.time.astimezone().strftime("%Y-%m-%d %H:%M:%S")
+    click.echo(printable(f"{time}  {change.kind:10}  {change.user:8}  {origin}{change.path}{slash}"))

@@ -1,0 +1,118 @@
+"""The change feed: its values, and an iterator that follows it."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Self
+
+from callfs.client.errors import CallFSError
+from callfs.client.retries import Retries, may_retry
+
+WAIT_SECONDS = 50
+"""The duration of each long poll. Many proxies abort a request after 60 seconds without a response."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """
+    A change to a file or directory.
+
+    :ivar kind: ``created``, ``modified``, ``attributes``, ``moved``, ``deleted`` or ``rescan``. After ``rescan``,
+        list ``path`` again, because anything at or below it may have changed.
+    :ivar old_path: the path before a move.
+    :ivar time: the time of the change, in UTC.
+    :ivar size: the size of a file.
+    :ivar etag: the entity tag of a file.
+    :ivar cursor: the cursor from which to resume after this change.
+    """
+
+    kind: str
+    path: str
+    is_directory: bool
+    time: datetime
+    user: str
+    cursor: str
+    old_path: str | None = None
+    size: int | None = None
+    etag: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ChangePage:
+    """
+    Consecutive changes, oldest first.
+
+    :ivar cursor: the cursor for the next page. It can advance even if there are no changes.
+    :ivar more: whether the feed continues after this page.
+    """
+
+    changes: Sequence[Change]
+    cursor: str
+    more: bool
+
+
+def parse_page(page: Mapping[str, Any]) -> ChangePage:
+    """Parse a response of the change feed."""
+    changes = [
+        Change(
+            kind=item["kind"],
+            path=item["path"],
+            is_directory=item["type"] == "directory",
+            time=datetime.fromisoformat(item["time"]),
+            user=item["user"],
+            cursor=item["cursor"],
+            old_path=item.get("old_path"),
+            size=item.get("size"),
+            etag=item.get("etag"),
+        )
+        for item in page["changes"]
+    ]
+    return ChangePage(changes, page["cursor"], page["more"])
+
+
+class Watch:
+    """
+    An endless iterator over changes. It blocks until the next change, and waits out an outage of any length.
+
+    :param read: returns the page after a cursor, waiting up to the given number of seconds for a change.
+    :param first: the first page.
+    :param cursor: the cursor that ``first`` was read from, or its own if it starts at the present.
+    :param on_outage: called with the error of each failed attempt that will be retried.
+    :ivar cursor: the cursor from which to resume after the changes returned so far.
+    """
+
+    def __init__(
+        self,
+        read: Callable[[str, float], ChangePage],
+        first: ChangePage,
+        cursor: str,
+        on_outage: Callable[[CallFSError], object] | None,
+    ) -> None:
+        self.cursor = cursor
+        self._read = read
+        self._pending = deque(first.changes)
+        self._next_page = first.cursor
+        self._on_outage = on_outage
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change:
+        while not self._pending:
+            self.cursor = self._next_page
+            page = Retries(math.inf).run(lambda: self._read(self.cursor, WAIT_SECONDS), self._should_retry)
+            self._pending.extend(page.changes)
+            self._next_page = page.cursor
+        change = self._pending.popleft()
+        self.cursor = change.cursor
+        return change
+
+    def _should_retry(self, error: CallFSError) -> bool:
+        is_outage = may_retry(error, idempotent=True)
+        if is_outage and self._on_outage is not None:
+            self._on_outage(error)
+        return is_outage

@@ -1,0 +1,91 @@
+"""
+Cursors, and reading of the stored entries without gaps.
+
+A cursor names the last entry that its reader has passed, by position and checksum. Every read starts at that entry.
+Trimming removes only the oldest entries, so if the entry is still there, all later ones are too. The checksum
+detects a feed that was rewritten since, as after a restore.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from dataclasses import dataclass
+
+from callfs.errors import BadRequest, CursorExpired
+from callfs.metadata.feed import CHANGES, Change, name_of
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import Stored
+
+BATCH_ENTRIES = 500
+
+Entry = Stored[Change]
+
+_CURSOR = re.compile(r"(0|[1-9][0-9]{0,15})-([0-9a-f]{16})")
+
+
+@dataclass(frozen=True, slots=True)
+class Cursor:
+    """
+    A place in the feed.
+
+    :param position: the position of the last entry that was passed, or 0 before the first entry.
+    :param checksum: the checksum of that entry. For position 0, it is the checksum of the store's ID.
+    """
+
+    position: int
+    checksum: str
+
+    @classmethod
+    def parse(cls, text: str) -> Cursor:
+        """
+        Parse the text form of a cursor.
+
+        :raises BadRequest: the text is not a cursor.
+        """
+        match = _CURSOR.fullmatch(text)
+        if match is None:
+            raise BadRequest("invalid cursor: use the cursor of an earlier response or change")
+        return cls(int(match[1]), match[2])
+
+    def __str__(self) -> str:
+        return f"{self.position}-{self.checksum}"
+
+
+def cursor_of(entry: Entry) -> Cursor:
+    """Return the cursor that follows an entry."""
+    return Cursor(int(entry.name), _checksum(entry.data))
+
+
+async def latest_cursor(metadata: IMetadataStore) -> Cursor:
+    """Return the cursor at the end of the feed."""
+    newest = await CHANGES.read_last(metadata)
+    return _start(metadata) if newest is None else cursor_of(newest)
+
+
+async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> list[Entry]:
+    """
+    Return the entries that directly follow a cursor.
+
+    :raises CursorExpired: the feed does not have the cursor's entry.
+    """
+    if cursor.position == 0:
+        entries = await CHANGES.read_page(metadata, limit=limit)
+        if cursor == _start(metadata) and (not entries or int(entries[0].name) == 1):
+            return entries
+    else:
+        entries = await CHANGES.read_page(metadata, after=name_of(cursor.position - 1), limit=limit + 1)
+        if entries and cursor_of(entries[0]) == cursor:
+            return entries[1:]
+    raise CursorExpired(
+        "the cursor has expired or belongs to another server, so changes may be missing; start again without a "
+        "cursor, and then list the directory"
+    )
+
+
+def _start(metadata: IMetadataStore) -> Cursor:
+    return Cursor(0, _checksum(metadata.store_id.encode()))
+
+
+def _checksum(data: bytes) -> str:
+    return hashlib.blake2b(data, digest_size=8).hexdigest()

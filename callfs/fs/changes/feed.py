@@ -1,0 +1,107 @@
+"""Reads pages of changes, and waits for the next change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from twisted.internet.interfaces import IReactorTime
+
+from callfs.errors import PermissionDenied
+from callfs.fs.changes.entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
+from callfs.fs.changes.tail import Tail
+from callfs.fs.changes.view import Event, View
+from callfs.metadata.features import Feature, require
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import Principal
+
+MAX_CHANGES = 1000
+MAX_EXAMINED = 10_000
+"""The maximum number of entries that are read for one page."""
+MAX_LOOKUPS = 500
+"""The number of permission lookups after which a page ends."""
+
+
+@dataclass(frozen=True)
+class FeedPage:
+    """
+    Consecutive changes, oldest first.
+
+    :param cursor: the last entry that was examined.
+    :param more: whether the page ended before the feed did.
+    """
+
+    events: Sequence[Event]
+    cursor: Cursor
+    more: bool = False
+
+
+class ChangeFeed:
+    """The readers' side of the change feed in one process."""
+
+    def __init__(self, metadata: IMetadataStore, clock: IReactorTime) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._tail = Tail(metadata, clock)
+
+    async def present(self, principal: Principal, path: str) -> Cursor:
+        """
+        Return the cursor after the newest change.
+
+        :raises PermissionDenied: the principal may not list the path or one of its ancestors.
+        """
+        require(self._metadata, Feature.FORMAT_3, "the change feed")
+        if not await View(self._metadata, principal, path).may_list(path):
+            raise PermissionDenied(f"you do not have permission to list {path}")
+        return await latest_cursor(self._metadata)
+
+    async def read(self, principal: Principal, path: str, cursor: Cursor, limit: int = MAX_CHANGES) -> FeedPage:
+        """
+        Return the changes at and below a path that follow a cursor and that the principal may see.
+
+        :raises callfs.errors.CursorExpired: the feed does not have the cursor's entry.
+        """
+        require(self._metadata, Feature.FORMAT_3, "the change feed")
+        view, events = View(self._metadata, principal, path), list[Event]()
+        # Start small, so that a reader with a low limit does not fetch a whole batch for every page.
+        examined, batch = 0, min(BATCH_ENTRIES, limit + 100)
+        while examined < MAX_EXAMINED:
+            entries = await read_after(self._metadata, cursor, batch)
+            for entry in entries:
+                if not view.is_concerned(entry.value):
+                    continue
+                if (event := await view.event(entry)) is not None:
+                    events.append(event)
+                if len(events) >= limit or view.lookups >= MAX_LOOKUPS:
+                    return FeedPage(events, cursor_of(entry), entry is not entries[-1] or len(entries) == batch)
+            cursor = cursor_of(entries[-1]) if entries else cursor
+            if len(entries) < batch:
+                return FeedPage(events, cursor)
+            examined += batch
+            batch = min(BATCH_ENTRIES, MAX_EXAMINED - examined)
+        return FeedPage(events, cursor, True)
+
+    async def poll(
+        self,
+        principal: Callable[[], Principal],
+        path: str,
+        cursor: Cursor,
+        seconds: float,
+        limit: int = MAX_CHANGES,
+    ) -> FeedPage:
+        """
+        Like :meth:`read`, but wait up to ``seconds`` if the reader is at the end of the feed and has no change.
+
+        :param principal: returns the reader with their current permissions, or raises if their key was revoked.
+        """
+        deadline = self._clock.seconds() + seconds
+        while True:
+            page = await self.read(principal(), path, cursor, limit)
+            remaining = deadline - self._clock.seconds()
+            if page.events or page.more or remaining <= 0 or self._tail.is_stopped:
+                return page
+            cursor = await self._tail.wait(path, page.cursor, remaining)
+
+    def stop(self) -> None:
+        """Make all polls return without waiting any longer."""
+        self._tail.stop()

@@ -1,0 +1,87 @@
+"""Deletes the oldest entries of the change feed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from callfs.errors import MetadataUnavailable, OutcomeUnknown
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.features import Feature
+from callfs.metadata.feed import CHANGES
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import DropRecords
+from callfs.runtime.failure_log import log_failed
+from callfs.runtime.periodic_job import PeriodicJob, PeriodicService
+from callfs.telemetry.metrics import Metrics
+
+MAX_AGE_SECONDS = 7 * 86_400
+MAX_ENTRIES = 1_000_000
+MAX_REDIS_ENTRIES = 100_000
+
+INTERVAL_SECONDS = 30.0
+"""Every run reads the feed, which PostgreSQL needs in order to give new entries their positions."""
+
+_BATCH_ENTRIES = 1000
+
+_log = Logger()
+
+
+class FeedTrimmer(PeriodicService):
+    """
+    The job that limits the feed by age and by length. Any number of nodes can run it concurrently.
+
+    An entry is needed for as long as its successor is, because a cursor refers to it. The newest entry therefore
+    always stays.
+    """
+
+    def __init__(
+        self,
+        metadata: IMetadataStore,
+        max_entries: int,
+        now: Callable[[], int],
+        clock: IReactorTime,
+        metrics: Metrics,
+    ) -> None:
+        super().__init__(
+            PeriodicJob(
+                "feed_trimming",
+                self._trim,
+                interval_seconds=INTERVAL_SECONDS,
+                clock=clock,
+                metrics=metrics,
+                on_failure=self._failed,
+            )
+        )
+        self._metadata = metadata
+        self._max_entries = max_entries
+        self._now = now
+        self._metrics = metrics
+
+    async def _trim(self) -> None:
+        metadata = self._metadata
+        if not metadata.supports(Feature.FORMAT_3) or (newest := await CHANGES.read_last(metadata)) is None:
+            return
+        first_position = int(newest.name) - self._max_entries + 1
+        oldest_at = self._now() - MAX_AGE_SECONDS * 1_000_000
+        limit = 2  # enough to find that there is nothing to do
+        while not self.job.should_stop():
+            entries = await CHANGES.read_page(metadata, limit=limit)
+            keep = 0
+            while keep + 1 < len(entries) and (
+                int(entries[keep].name) < first_position or entries[keep + 1].value.at < oldest_at
+            ):
+                keep += 1
+            if keep:
+                drop = DropRecords(entries[0].key, entries[keep].key)
+                await metadata.apply(WriteRecords(at=self._now(), lock="feed", writes=(drop,)))
+            if keep + 1 < limit:
+                return
+            limit = _BATCH_ENTRIES
+
+    def _failed(self, error: Exception) -> None:
+        self._metrics.error("feed", type(error).__name__)
+        if not isinstance(error, MetadataUnavailable | OutcomeUnknown):  # the store logs its own outages
+            log_failed(_log, "cannot trim the change feed", error, event="feed_trimming_failed")

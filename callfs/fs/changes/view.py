@@ -1,0 +1,171 @@
+"""
+Turns an entry of the feed into the change that one reader of one path may see.
+
+An entry outlives its path, so the path alone cannot decide who may see it. A reader who is not an administrator
+sees a state only if they may currently list both of these:
+
+- its anchor, the nearest ancestor that was private at the time, wherever that directory is now;
+- the deepest existing directory on the way to its path.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from callfs.errors import ServiceUnavailable
+from callfs.fs.changes.entries import Cursor, Entry, cursor_of
+from callfs.metadata.feed import Change, ChangeKind, EntryState
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.model import Principal
+from callfs.paths import ancestors, is_addressable, is_within, parent
+from callfs.permissions import OTHERS_MAY_READ, may_read, owns
+
+_KINDS = {
+    ChangeKind.CREATE: "created",
+    ChangeKind.WRITE: "modified",
+    ChangeKind.ATTRIBUTES: "attributes",
+    ChangeKind.MOVE: "moved",
+    ChangeKind.DELETE: "deleted",
+    ChangeKind.RESCAN: "rescan",
+}
+_ANCHOR_ATTEMPTS = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """
+    A change as a reader sees it.
+
+    :param cursor: the cursor that follows the change.
+    :param size: the size of a file. It is ignored for a directory.
+    :param old_path: the path before a move.
+    """
+
+    kind: str
+    path: str
+    change: Change
+    cursor: Cursor
+    size: int = 0
+    old_path: str | None = None
+
+    def fields(self, format_time: Callable[[int], str]) -> dict[str, Any]:
+        """Return the published form, which the API and webhooks share."""
+        change = self.change
+        return {
+            "kind": self.kind,
+            "path": self.path,
+            **({} if self.old_path is None else {"old_path": self.old_path}),
+            "type": "directory" if change.is_directory else "file",
+            "time": format_time(change.at),
+            "user": change.user,
+            **({} if change.is_directory else {"size": self.size, "etag": f'"{change.content_id}"'}),
+            "cursor": str(self.cursor),
+        }
+
+
+def states(change: Change) -> list[EntryState]:
+    """Return the states that a change has."""
+    return [state for state in (change.before, change.after) if state is not None]
+
+
+def affects_descendants(change: Change) -> bool:
+    """Return whether a change can alter what exists or is visible below its directory."""
+    if not change.is_directory or change.kind is ChangeKind.CREATE:
+        return False
+    return change.kind is not ChangeKind.ATTRIBUTES or _changes_access(change)
+
+
+def _changes_access(change: Change) -> bool:
+    before, after = change.before, change.after
+    if not change.is_directory or before is None or after is None:
+        return False
+    return bool((before.mode ^ after.mode) & OTHERS_MAY_READ) or before.owner != after.owner
+
+
+class View:
+    """
+    One reader's view of the changes at and below a path. It caches permissions, so it serves only one page.
+
+    :ivar lookups: the number of store queries so far.
+    """
+
+    def __init__(self, metadata: IMetadataStore, principal: Principal, path: str) -> None:
+        self._metadata = metadata
+        self._principal = principal
+        self._path = path
+        self._paths: dict[str, bool] = {}
+        self._anchors: dict[str, bool] = {}
+        self.lookups = 0
+
+    def is_concerned(self, change: Change) -> bool:
+        """Return whether a change affects the path, regardless of permissions."""
+        return any(is_within(state.path, self._path) or self._is_above(change, state) for state in states(change))
+
+    async def event(self, entry: Entry) -> Event | None:
+        """Return what the reader sees of an entry."""
+        change, cursor = entry.value, cursor_of(entry)
+        for state in states(change):
+            if self._is_above(change, state) and await self._may_see(state):
+                return Event("rescan", self._path, change, cursor)
+        before, after = await self._in_view(change.before), await self._in_view(change.after)
+        if after is None:
+            return None if before is None else Event("deleted", before.path, change, cursor, before.size)
+        if change.kind is not ChangeKind.MOVE:
+            kind = "rescan" if _changes_access(change) else _KINDS[change.kind]
+            return Event(kind, after.path, change, cursor, after.size)
+        if before is None:
+            return Event("rescan" if change.is_directory else "created", after.path, change, cursor, after.size)
+        # The directory can hold entries that the reader was not shown, if the move opened it or its old path is
+        # private now. Only a rescan of both paths corrects that.
+        if change.is_directory and not (self._same_access(before, after) and await self.may_list(before.path)):
+            common = [each for each in ancestors(after.path) if is_within(before.path, each)][-1]
+            return Event("rescan", common, change, cursor)
+        return Event("moved", after.path, change, cursor, after.size, before.path)
+
+    async def may_list(self, path: str) -> bool:
+        """Return whether the reader may list the deepest existing directory on the way to a path."""
+        if self._principal.is_admin:
+            return True
+        if path not in self._paths:
+            self._paths[path], _ = await self._check_chain(path)
+        return self._paths[path]
+
+    def _same_access(self, *both: EntryState) -> bool:
+        before, after = (bool(each.mode & OTHERS_MAY_READ) or owns(self._principal, each.owner) for each in both)
+        return before == after
+
+    def _is_above(self, change: Change, state: EntryState) -> bool:
+        return affects_descendants(change) and state.path != self._path and is_within(self._path, state.path)
+
+    async def _in_view(self, state: EntryState | None) -> EntryState | None:
+        if state is not None and is_within(state.path, self._path) and await self._may_see(state):
+            return state
+        return None
+
+    async def _may_see(self, state: EntryState) -> bool:
+        if state.anchor_id is not None and not self._principal.is_admin:
+            if state.anchor_id not in self._anchors:
+                self._anchors[state.anchor_id] = await self._may_list_anchor(state.anchor_id)
+            if not self._anchors[state.anchor_id]:
+                return False
+        return await self.may_list(parent(state.path))
+
+    async def _may_list_anchor(self, anchor_id: str) -> bool:
+        for _ in range(_ANCHOR_ATTEMPTS):
+            self.lookups += 1
+            anchor = await self._metadata.get_by_id(anchor_id)
+            if anchor is None or not is_addressable(anchor.path):
+                return False
+            is_allowed, found_id = await self._check_chain(anchor.path)
+            # Otherwise the anchor moved between the two queries, and the result is about another directory.
+            if found_id == anchor_id:
+                return is_allowed
+        raise ServiceUnavailable("a directory keeps moving while its permissions are checked; try again")
+
+    async def _check_chain(self, path: str) -> tuple[bool, str]:
+        """Return whether all existing directories on the way to a path are readable, and the deepest entry's ID."""
+        self.lookups += 1
+        chain = await self._metadata.get_chain(path)
+        return all(may_read(self._principal, each) for each in chain if each.is_directory), chain[-1].id

@@ -1,0 +1,66 @@
+"""The stored records of webhooks. Exports contain the webhooks, but not their progress or the lease."""
+
+from __future__ import annotations
+
+import msgspec
+
+from callfs.metadata.commands import WriteRecords
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord
+from callfs.model import ROOT_USER, Principal
+
+READER = Principal(ROOT_USER, is_admin=True)
+"""The principal whose view of the feed webhooks receive."""
+
+
+class Hook(msgspec.Struct, frozen=True, kw_only=True):
+    """
+    A webhook. The name of its record is its ID.
+
+    :param fingerprint: the fingerprint of the master secret that its signing secret is derived from.
+    :param revision: incremented to make the delivering node start again without waiting for a retry.
+    """
+
+    id: str
+    url: str
+    path: str
+    fingerprint: str
+    created_by: str
+    created_at: int
+    is_disabled: bool = False
+    revision: int = 0
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """
+    How far a webhook has been delivered.
+
+    :param cursor: every change up to this cursor has been delivered. Unrelated changes advance it periodically.
+    :param error: why the last attempt failed, or ``None`` if it succeeded.
+    :param reset_at: the time of a ``reset`` message that must be delivered before the next change.
+    """
+
+    cursor: str
+    error: str | None = None
+    reset_at: int | None = None
+
+
+class Lease(msgspec.Struct, frozen=True):
+    """
+    The right of one node to deliver all webhooks.
+
+    :param renewed_at: makes each renewal a different value. It is never compared with another node's clock.
+    """
+
+    holder: str
+    renewed_at: int
+
+
+HOOKS = RecordKind("hook", Hook)
+PROGRESS = RecordKind("job/webhook", Progress)
+LEASES = RecordKind("job", Lease)
+LEASE_NAME = "webhooks"
+
+
+def write(at: int, name: str, *writes: SetRecord | DropRecords) -> WriteRecords:
+    """Return the command that changes the records of the webhook or lease with this name."""
+    return WriteRecords(at=at, lock=f"webhook {name}", writes=writes)

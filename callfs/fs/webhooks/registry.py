@@ -1,0 +1,162 @@
+"""Adds, lists, tests, enables and removes webhooks. Any node can do this."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from callfs.errors import Conflict, CursorExpired, NotFound
+from callfs.fs.changes.entries import Cursor, latest_cursor
+from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.webhooks.records import HOOKS, PROGRESS, READER, Hook, Progress, write
+from callfs.fs.webhooks.sender import Outcome, Sender
+from callfs.fs.webhooks.signing import fingerprint, secret_text, signing_key
+from callfs.ids import TokenBytes
+from callfs.metadata.features import Feature, require
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import DropRecords, Stored, key_range
+from callfs.model import Principal
+
+MAX_HOOKS = 100
+
+_ID = re.compile(r"[0-9a-f]{16}")
+_COUNTED_PAGES = 3
+
+
+@dataclass(frozen=True)
+class HookStatus:
+    """
+    A webhook and the state of its delivery.
+
+    :param backlog: the number of undelivered messages. Beyond a few pages, every entry of the feed counts as one.
+    :param error: why the last attempt failed, or ``None`` if it succeeded.
+    """
+
+    hook: Hook
+    backlog: int = 0
+    error: str | None = None
+
+
+class Webhooks:
+    """
+    The management of webhooks. The caller checks that the user is an administrator.
+
+    Every method raises :class:`callfs.errors.ServiceUnavailable` while a Raft cluster is being upgraded. Those that
+    take an ID raise :class:`callfs.errors.NotFound` if it is unknown.
+
+    :param on_change: called after a webhook was added, enabled or removed.
+    """
+
+    def __init__(
+        self,
+        metadata: IMetadataStore,
+        feed: ChangeFeed,
+        sender: Sender,
+        now: Callable[[], int],
+        token_bytes: TokenBytes,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._metadata = metadata
+        self._feed = feed
+        self._sender = sender
+        self._now = now
+        self._token_bytes = token_bytes
+        self._on_change = on_change
+
+    async def add(self, principal: Principal, url: str, path: str) -> tuple[HookStatus, str]:
+        """
+        Add a webhook for all later changes, and return it with its signing secret.
+
+        :raises callfs.errors.BadRequest: the URL is malformed or its address is not allowed.
+        :raises Conflict: there are too many webhooks.
+        """
+        self._require_support()
+        await self._sender.check(url)
+        if len(await HOOKS.read_page(self._metadata)) >= MAX_HOOKS:
+            raise Conflict(f"there are already {MAX_HOOKS} webhooks; remove one first")
+        masters = self._sender.masters
+        hook = Hook(
+            id=self._token_bytes(8).hex(),
+            url=url,
+            path=path,
+            fingerprint=fingerprint(masters[0]),
+            created_by=principal.user,
+            created_at=self._now(),
+        )
+        progress = Progress(str(await latest_cursor(self._metadata)))
+        await self._metadata.apply(
+            write(self._now(), hook.id, HOOKS.create(hook.id, hook), PROGRESS.create(hook.id, progress))
+        )
+        self._on_change()
+        key = signing_key(masters, hook.fingerprint, hook.id)
+        assert key is not None
+        return HookStatus(hook), secret_text(key)
+
+    async def statuses(self) -> list[HookStatus]:
+        """Return all webhooks, oldest first."""
+        self._require_support()
+        hooks = sorted((each.value for each in await HOOKS.read_page(self._metadata)), key=lambda h: h.created_at)
+        return [await self._status(hook) for hook in hooks]
+
+    async def test(self, hook_id: str) -> Outcome:
+        """Send a test message from this node. If it is accepted, a failing webhook is retried immediately."""
+        hook = (await self._find(hook_id)).value
+        outcome = await self._sender.send_notice(hook, "test", self._now())
+        if outcome.error is None and not hook.is_disabled:
+            await self.enable(hook_id)
+        return outcome
+
+    async def enable(self, hook_id: str) -> None:
+        """Resume a disabled webhook, or retry a failing one immediately."""
+        while True:
+            stored = await self._find(hook_id)
+            progress = await PROGRESS.read(self._metadata, hook_id)
+            if not stored.value.is_disabled and (progress is None or progress.value.error is None):
+                return
+            enabled = replace(stored.value, is_disabled=False, revision=stored.value.revision + 1)
+            try:
+                await self._metadata.apply(write(self._now(), hook_id, stored.replace(enabled)))
+            except Conflict:
+                continue
+            self._on_change()
+            return
+
+    async def remove(self, hook_id: str) -> None:
+        """Remove a webhook. A request that is in flight may still arrive."""
+        await self._find(hook_id)
+        drops = (DropRecords(*key_range(kind.prefix + hook_id)) for kind in (HOOKS, PROGRESS))
+        await self._metadata.apply(write(self._now(), hook_id, *drops))
+        self._on_change()
+
+    def _require_support(self) -> None:
+        require(self._metadata, Feature.FORMAT_3, "managing webhooks")
+
+    async def _find(self, hook_id: str) -> Stored[Hook]:
+        self._require_support()
+        stored = await HOOKS.read(self._metadata, hook_id) if _ID.fullmatch(hook_id) else None
+        if stored is None:
+            raise NotFound("there is no webhook with this ID")
+        return stored
+
+    async def _status(self, hook: Hook) -> HookStatus:
+        stored = await PROGRESS.read(self._metadata, hook.id)
+        if stored is None:
+            return HookStatus(hook, 1)  # a reset
+        progress = stored.value
+        try:
+            backlog = await self._count(hook.path, Cursor.parse(progress.cursor)) + (progress.reset_at is not None)
+        except CursorExpired:
+            backlog = 1
+        return HookStatus(hook, backlog, progress.error)
+
+    async def _count(self, path: str, cursor: Cursor) -> int:
+        count = 0
+        for _ in range(_COUNTED_PAGES):
+            page = await self._feed.read(READER, path, cursor)
+            count, cursor = count + len(page.events), page.cursor
+            if not page.more:
+                return count
+        return count + (await latest_cursor(self._metadata)).position - cursor.position
