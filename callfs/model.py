@@ -276,17 +276,36 @@ class LinkKind(enum.Enum):
     UPLOAD = "upload"
 
 
+class Delivery(msgspec.Struct, frozen=True):
+    """
+    The progress of a response through a file link, in bytes.
+
+    :param length: the part of the file that the response covers.
+    :param size: the size of the file.
+    :param has_last_byte: whether that part includes the end of the file.
+    :param sent: how much of that part has been sent. The client may have received less.
+    """
+
+    length: int
+    size: int
+    has_last_byte: bool
+    sent: int = 0
+
+
 class Claim(msgspec.Struct, frozen=True):
     """
     A node's reservation of one use of a link for a transfer.
 
     The claim expires at ``until_at``. While it is stalled, a new claim can take it over.
+
+    :param delivery: if set, the claim reserves only that part of a use. The store must support format 3.
     """
 
     id: str
     by: str
     until_at: int
     is_stalled: bool = False
+    delivery: Delivery | msgspec.UnsetType = msgspec.UNSET
 
 
 class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -295,7 +314,11 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
 
     :param as_admin: whether the creator was an administrator. Only older versions read it.
     :param password: a salted hash of the password.
-    :param uses: the number of completed transfers, tracked while uses remain.
+    :param uses: the number of counted uses, tracked while uses remain.
+    :param delivered: the bytes of the partial responses that have completed since the last counted use.
+    :param surplus: all other bytes that were sent but belong to no counted use, such as those of interrupted
+        responses.
+    :param issued_for: the inode ID in the token's signature, if the link has since passed to another file.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -304,6 +327,15 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     password: str | None = None
     uses: int = 0
     claims: tuple[Claim, ...] = ()
+    delivered: int = 0
+    surplus: int = 0
+    issued_for: str | None = None
+
+    @property
+    def needs_format_3(self) -> bool:
+        """Whether the terms have a field that older versions would drop."""
+        has_delivery = any(isinstance(claim.delivery, Delivery) for claim in self.claims)
+        return has_delivery or self.delivered > 0 or self.surplus > 0 or self.issued_for is not None
 
     @property
     def is_plain(self) -> bool:

@@ -7,6 +7,8 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``types``: its arguments and results
 - ``context``, ``settings``: the dependencies and settings of every operation
 - ``namespace``: directories, listings, removal and moves
+- ``search``: finds entries by name, size, date and tag
+- ``listing``: iterates over a listing
 - ``write_locks``: WebDAV locks
 - ``replace``: replaces files and keeps their mode, owner and links
 - ``users``: the configured users

@@ -14,26 +14,28 @@ from callfs.fs import namespace, write_locks
 from callfs.fs.content import read, write
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, do_nothing
 from callfs.fs.copies import copy_file
-from callfs.fs.copies.unfinished import UnfinishedCopies
+from callfs.fs.copies.copy_tree import Copy
 from callfs.fs.erasure import shard_storage
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
+from callfs.fs.listing import Listing, open_listing
 from callfs.fs.maintenance import drain, replication, shard_scan
 from callfs.fs.maintenance.drain import DrainProgress
 from callfs.fs.maintenance.replication import ReplicaScan
 from callfs.fs.maintenance.shard_scan import ShardScan
 from callfs.fs.placement import drain_state
 from callfs.fs.replace import Replacements
+from callfs.fs.search import Criteria, search
 from callfs.fs.settings import EngineSettings
 from callfs.fs.tree_reader import TreeReader
-from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, MoveRequest, OpenFile, Page, Upload
+from callfs.fs.types import NOT_CODED, Coding, ExpectedDigest, MoveRequest, OpenFile, Page, Replacement, Upload
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.fs.users import Users
 from callfs.ids import TokenBytes
 from callfs.locks.interfaces import ILockService
-from callfs.metadata.commands import Locked, WriteLock, Written
+from callfs.metadata.commands import AttributeChanges, Locked, WriteLock, Written
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import NO_PRECONDITIONS, BlobPlacement, Inode, Preconditions, Principal, Shard
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -74,6 +76,7 @@ __all__ = [
     "MoveRequest",
     "OpenFile",
     "Page",
+    "Replacement",
     "ReplicaScan",
     "Upload",
 ]
@@ -106,8 +109,7 @@ class Filesystem:
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
     :ivar uploads: the resumable uploads.
     :ivar links: the service that issues, finds, lists and revokes links.
-    :ivar copies: the factory of temporary directories for copies in progress.
-    :ivar replacements: the writes, moves and copies that keep the identity of the file that they replace.
+    :ivar replacements: the writes and moves that keep the identity of the file that they replace.
     """
 
     def __init__(
@@ -155,7 +157,6 @@ class Filesystem:
         self.users = self._context.users
         self.uploads = UnfinishedUploads(self._context, upload_store, upload_expiry_seconds)
         self.links = SharedLinks(self._context, tokens)
-        self.copies = UnfinishedCopies(self._context)
         self.replacements = Replacements(self._context)
 
     async def wait_for_background_tasks(self) -> None:
@@ -262,6 +263,15 @@ class Filesystem:
             self._context, principal, source, path, preconditions, backend, coding, replace
         )
 
+    async def copy(self, principal: Principal, request: Replacement, shallow: bool = False) -> None:
+        """
+        Copy a file, or a directory and its contents. The copy is as private as the source and as what it replaces.
+
+        :param shallow: whether to copy a directory without its contents.
+        :raises callfs.errors.PermissionDenied: the principal cannot read all of the directory. Nothing was copied.
+        """
+        await Copy(self._context, principal, request).run(shallow)
+
     async def create_directory(
         self, principal: Principal, path: str, preconditions: Preconditions = NO_PRECONDITIONS
     ) -> Written:
@@ -282,6 +292,16 @@ class Filesystem:
         :raises callfs.errors.InsufficientStorage: the target has too little free space.
         """
         return await namespace.move(self._context, principal, request)
+
+    async def set_attributes(
+        self,
+        principal: Principal,
+        path: str,
+        changes: AttributeChanges,
+        preconditions: Preconditions = NO_PRECONDITIONS,
+    ) -> Inode:
+        """Set attributes of a file or directory. Raises the errors of :class:`callfs.metadata.commands.Move`."""
+        return await namespace.set_attributes(self._context, principal, path, changes, preconditions)
 
     async def remove(
         self,
@@ -311,6 +331,30 @@ class Filesystem:
         :raises callfs.errors.NotADirectory: the path is a file.
         """
         return await namespace.list_page(self._context, principal, path, recursive, max_depth, after, limit)
+
+    async def search(self, principal: Principal, path: str, criteria: Criteria, after: str, limit: int) -> Page:
+        """
+        Return the next descendants of a directory that match. See :meth:`list_page` for the paging and the errors.
+
+        The work per call is limited, so a page that is not the last can have few entries, or none.
+        """
+        return await search(self._context, principal, path, criteria, after, limit)
+
+    async def listing(
+        self,
+        principal: Principal,
+        path: str,
+        recursive: bool = False,
+        max_depth: int | None = None,
+        after: str = "",
+        limit: int | None = None,
+    ) -> Listing:
+        """
+        Begin a listing that is read page by page. Raises the errors of :meth:`list_page`.
+
+        :param limit: the maximum total number of entries.
+        """
+        return await open_listing(self._context, principal, path, recursive, max_depth, after, limit)
 
     def read_tree(self, principal: Principal, path: str) -> TreeReader:
         """Return an iterator over a directory and its descendants. It raises the errors of :meth:`list_page`."""

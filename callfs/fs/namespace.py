@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, cast
 
+from msgspec.structs import replace
+
 from callfs.errors import FileNotFound, NotADirectory, PermissionDenied
 from callfs.fs.content.read import stat
 from callfs.fs.context import FileContext, locked
@@ -18,6 +20,7 @@ from callfs.fs.placement.relocate import Relocation, check_target
 from callfs.fs.placement.rules import METADATA_ONLY, backend_type
 from callfs.fs.types import MoveRequest, Page
 from callfs.metadata.commands import (
+    AttributeChanges,
     CreateDirectory,
     Move,
     Remove,
@@ -26,9 +29,8 @@ from callfs.metadata.commands import (
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.lookup import existing_inode
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.metadata.decisions.tree.remove import remove as decide_remove
 from callfs.metadata.decisions.tree.rename import move as decide_move
-from callfs.metadata.features import Feature, require
+from callfs.metadata.features import Feature, require, require_for_headers
 from callfs.metadata.records import Row
 from callfs.model import Inode, Preconditions, Principal
 from callfs.paths import ancestors, name, parent
@@ -160,18 +162,6 @@ async def remove(
     context.metrics.file_operation("delete", backend_type(inode))
 
 
-async def check_remove(context: FileContext, principal: Principal, path: str, preconditions: Preconditions) -> None:
-    """
-    Check that a file may be removed in the current state.
-
-    :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.Remove`.
-    """
-    at = context.now()
-    command = Remove(at=at, principal=principal, path=path, garbage_not_before_at=at, preconditions=preconditions)
-    prefetched = _PrefetchedFacts(context.metadata.rules, context.metadata.enforces_mode, {}, set(), 0)
-    await prefetched.decide(context, partial(decide_remove, command))
-
-
 @returns_deferred
 async def _remove(
     context: FileContext,
@@ -205,7 +195,7 @@ class _NotPrefetched(Exception):
 
 
 class _PrefetchedFacts:
-    """The subset of facts that the decision for a move, or for the removal of a file, needs, read in advance."""
+    """The subset of facts that the decision for a move needs, read in advance."""
 
     counts_foreign = False
 
@@ -298,6 +288,7 @@ async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
     if request.attributes.headers:
         require(context.metadata, Feature.HEADERS, "storing headers other than the content type")
+        require_for_headers(context.metadata, request.attributes.headers)
     relocated = None
     if request.backend is not None or request.instance is not None:
         relocated = await _relocate(context, principal, request)
@@ -305,6 +296,14 @@ async def move(context: FileContext, principal: Principal, request: MoveRequest)
         context.metrics.file_operation("move", backend_type(relocated))
         return relocated
     return await context.background.shield(_move(context, principal, request))
+
+
+async def set_attributes(
+    context: FileContext, principal: Principal, path: str, changes: AttributeChanges, preconditions: Preconditions
+) -> Inode:
+    """See :meth:`callfs.fs.filesystem.Filesystem.set_attributes`."""
+    request = MoveRequest(source=path, destination=path, attributes=changes, preconditions=preconditions)
+    return await move(context, principal, request)
 
 
 async def _relocate(context: FileContext, principal: Principal, request: MoveRequest) -> Inode | None:
@@ -332,7 +331,13 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
 @returns_deferred
 async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Inode:
     async with locked(context, request.source, request.destination):
-        moved = await context.metadata.apply(_move_command(context, principal, request))
+        command = _move_command(context, principal, request)
+        if context.metadata.supports(Feature.FORMAT_3):
+            command = replace(command, succeeds=request.succeeds, destination_if_match=request.destination_if_match)
+        elif request.destination_if_match is not None:
+            replaced = await context.metadata.get(request.destination, principal)
+            check_preconditions(replaced, Preconditions(if_match=request.destination_if_match))
+        moved = await context.metadata.apply(command)
     in_place = request.source == request.destination
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))
     if request.overwrite or request.overwrite_tree:

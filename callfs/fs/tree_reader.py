@@ -8,13 +8,12 @@ from collections.abc import AsyncIterator
 from callfs.errors import Conflict, FileNotFound, InvalidPath, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.content.read import open_file
 from callfs.fs.context import FileContext, microseconds
-from callfs.fs.namespace import list_page
+from callfs.fs.listing import open_listing
 from callfs.fs.types import OpenFile, Page
 from callfs.model import Inode, Principal
 from callfs.paths import is_too_long, parent
 from callfs.permissions import may_read
 
-_PAGE_ENTRIES = 500
 _MAX_CLOCK_SKEW = microseconds(300)
 """How far the clock of a node that moves an entry may be behind this node's."""
 
@@ -40,7 +39,7 @@ class TreeReader:
     async def __aiter__(self) -> AsyncIterator[Inode | OpenFile]:
         started_at = self._context.now()
         top = None
-        async for page in self._pages():
+        async for page in await self._pages():
             if top is None:
                 top = page.directory
                 yield await self._directory(top)
@@ -55,11 +54,7 @@ class TreeReader:
         await self._check_nothing_missed(top, started_at)
 
     async def _pages(self) -> AsyncIterator[Page]:
-        after: str | None = ""
-        while after is not None:
-            page = await list_page(self._context, self._principal, self._path, True, None, after, _PAGE_ENTRIES)
-            yield page
-            after = page.after
+        return (await open_listing(self._context, self._principal, self._path, recursive=True)).pages()
 
     async def _directory(self, inode: Inode) -> Inode:
         metadata = self._context.metadata
@@ -88,7 +83,7 @@ class TreeReader:
     async def _check_nothing_missed(self, top: Inode, started_at: int) -> None:
         """List the tree again to find entries that were moved behind the cursor."""
         changed: set[int] = set()
-        async for page in self._pages():
+        async for page in await self._pages():
             if page.directory.id != top.id:
                 raise _moved()
             changed.update(

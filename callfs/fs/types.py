@@ -52,6 +52,8 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     :param headers: additional headers to store with the file.
     :param backend: the backend for a new file, or ``None`` for the configured default.
     :param mode: the mode of a new file, or ``None`` for the default.
+    :param mtime: the file's modification timestamp, or ``None`` for the time of the write.
+    :param succeeds: the ID of a file whose links pass to the written file. They stay during a rolling upgrade.
     :param coding: the erasure coding options for a new file, or ``None`` to follow the configuration.
     :param stores_checksums: whether to compute and store the checksums of :mod:`callfs.fs.content.checksums`.
     """
@@ -66,6 +68,8 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     backend: str | None = None
     coding: Coding | None = None
     mode: int | None = None
+    mtime: int | None = None
+    succeeds: str | None = None
     stores_checksums: bool = False
 
     @property
@@ -94,6 +98,9 @@ class OpenFile(msgspec.Struct, frozen=True):
 class MoveRequest:
     """
     The changes requested by a PATCH. If ``destination`` equals ``source``, only attributes or placement change.
+
+    During a rolling upgrade, ``succeeds`` has no effect, and ``destination_if_match`` is checked before the move
+    instead of in its transaction. See :class:`callfs.metadata.commands.Move`.
     """
 
     source: str
@@ -106,6 +113,24 @@ class MoveRequest:
     preconditions: Preconditions = NO_PRECONDITIONS
     backend: str | None = None
     instance: str | None = None
+    succeeds: str | None = None
+    destination_if_match: tuple[str, ...] | None = None
+
+
+class Replacement(msgspec.Struct, frozen=True):
+    """
+    A move or copy that replaces whatever is at its destination.
+
+    :param replaced: the entry at the destination, or ``None`` if there must be none.
+    :param of_source: the preconditions on the source, and the lock tokens.
+    :param of_destination: the entity tags that the replaced file must have, and the same lock tokens.
+    """
+
+    source: Inode
+    destination: str
+    replaced: Inode | None = None
+    of_source: Preconditions = NO_PRECONDITIONS
+    of_destination: Preconditions = NO_PRECONDITIONS
 
 
 @dataclass(frozen=True)

@@ -25,6 +25,7 @@ from callfs.model import (
     NO_PRECONDITIONS,
     BlobRef,
     Claim,
+    Delivery,
     Inode,
     Link,
     LinkTerms,
@@ -293,6 +294,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :param overwrite_tree: replace the destination regardless of its type, including all of its descendants.
     :param directory_expected: whether the client's source path had a trailing slash.
     :param succeeds: see :class:`CreateFile`. If that file is the overwritten one, its locks pass too.
+    :param destination_if_match: entity tags, one of which the overwritten file must have.
     :raises callfs.errors.FileNotFound: the source does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.
     :raises callfs.errors.BadRequest: either path is the root, a directory would move into itself, nothing would
@@ -304,7 +306,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :raises callfs.errors.DirectoryNotEmpty: the destination is a non-empty directory and ``overwrite_tree`` is
         false.
     :raises callfs.errors.ParentNotADirectory: an ancestor of the destination is a file.
-    :raises callfs.errors.PreconditionFailed: a precondition on the source does not hold.
+    :raises callfs.errors.PreconditionFailed: a precondition on the source or destination does not hold.
     """
 
     principal: Principal
@@ -319,9 +321,10 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     attributes: AttributeChanges = AttributeChanges()
     preconditions: Preconditions = NO_PRECONDITIONS
     succeeds: str | None = None
+    destination_if_match: tuple[str, ...] | None = None
 
     def required_feature(self) -> Feature:
-        if self.succeeds is not None:
+        if self.succeeds is not None or self.destination_if_match is not None:
             return Feature.FORMAT_3
         of_overwrite = Feature.WRITE_LOCKS if self.overwrite_tree else Feature.BASIC
         return max(of_overwrite, _feature_of_headers(self.attributes.headers))
@@ -573,25 +576,29 @@ class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
     token_hash: bytes
     claim: Claim
 
-    since = Feature.LINK_TERMS
+    def required_feature(self) -> Feature:
+        return Feature.FORMAT_3 if isinstance(self.claim.delivery, Delivery) else Feature.LINK_TERMS
 
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
 
 
-class SettleClaim(Command[Link], frozen=True, kw_only=True, tag="settle_claim"):
+class SettleClaim(Command[Link], omit_defaults=True, frozen=True, kw_only=True, tag="settle_claim"):
     """
     End a claim. Settling a claim that no longer exists changes nothing, so this command is idempotent.
 
-    :param used: whether the transfer completed and counts as a use.
+    :param used: whether the transfer completed. Without ``delivery``, it then counts as a use.
+    :param delivery: the bytes to count; see :mod:`callfs.metadata.decisions.link_uses`.
     :raises callfs.errors.LinkNotFound: the link does not exist.
     """
 
     token_hash: bytes
     claim_id: str
     used: bool
+    delivery: Delivery | None = None
 
-    since = Feature.LINK_TERMS
+    def required_feature(self) -> Feature:
+        return Feature.LINK_TERMS if self.delivery is None else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)

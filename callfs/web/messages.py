@@ -131,6 +131,9 @@ class Policy(enum.Enum):
 class Transfer(Protocol):
     """A handle for monitoring or aborting a response while it is being sent."""
 
+    bytes_sent: int
+    """The number of body bytes sent so far."""
+
     def acked_bytes(self) -> int:
         """Return a counter that increases as long as the client keeps acknowledging response data."""
 

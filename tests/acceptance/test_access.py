@@ -26,7 +26,9 @@ UNTOUCHED = {"If-Match": '"no-such-content"'}
 def table(daemon: Daemon) -> tuple[RouteEntry, ...]:
     """The routes of a node with the running one's configuration."""
     config = load(daemon.config_path, {}, daemon.folder).config
-    node = build(config, Clock(), lambda: succeed({}), no_failpoint, lambda _: None, ProcessModel())
+    reactor = Clock()
+    reactor.nameResolver = None  # the node is never started
+    node = build(config, reactor, lambda: succeed({}), no_failpoint, lambda _: None, ProcessModel())
     return routes_of(node.site)
 
 

@@ -102,9 +102,11 @@ READ_FILE = {
     "link page": link("download", "GET", **HTML),
 }
 READ_DIRECTORY = {
+    "changes": http("GET", "/v1/changes{path}"),
     "list": http("GET", FILES),
     "HEAD of a directory": http("HEAD", FILES),
     "page": http("GET", "/v1/directories{path}?recursive=true"),
+    "search": http("GET", "/v1/search{path}?name=*"),
     "page HEAD": http("HEAD", "/v1/directories{path}"),
     "NDJSON": http("GET", "/v1/directories{path}?recursive=true", Accept="application/x-ndjson"),
     "ZIP": http("GET", FILES + "?archive=zip"),

@@ -3,7 +3,7 @@
 import pytest
 
 from callfs.errors import Conflict, FileNotFound, InvalidPath
-from callfs.fs import tree_reader
+from callfs.fs import listing
 from callfs.fs.types import MoveRequest, OpenFile
 from callfs.metadata.commands import AttributeChanges
 from tests.support.engine import ALICE, BOB, EngineCase
@@ -14,7 +14,7 @@ TREE = ["/t", "/t/a", "/t/m", "/t/m/1", "/t/m/2", "/t/m/3", "/t/m/4", "/t/z", "/
 class TestTreeReader(EngineCase):
     async def setUp(self):
         await super().setUp()
-        self.patch(tree_reader, "_PAGE_ENTRIES", 3)
+        self.patch(listing, "PAGE_ENTRIES", 3)
         for path in ("/t/a", "/t/m/1", "/t/m/2", "/t/m/3", "/t/m/4", "/t/z/1"):
             await self.put(path)
         await self.advance(1)

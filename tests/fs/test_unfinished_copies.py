@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 
 from callfs.errors import FileNotFound, MetadataUnavailable, ServiceUnavailable
-from callfs.fs.copies.unfinished import LEASE_SECONDS, RENEWAL_INTERVAL_SECONDS
+from callfs.fs.copies.unfinished import LEASE_SECONDS, RENEWAL_INTERVAL_SECONDS, UnfinishedCopies
 from callfs.fs.filesystem import MoveRequest
 from callfs.fs.maintenance.abandoned_copies import copy_leases, remove_abandoned
 from callfs.model import NO_PRECONDITIONS
@@ -21,7 +21,9 @@ class TestUnfinishedCopies(EngineCase):
 
     async def copy(self, destination: str = "/d/copy") -> None:
         """A copy that is under way until ``end``."""
-        async with self.filesystem.copies.temporary_directory(ALICE, "/d", NO_PRECONDITIONS) as folder:
+        async with UnfinishedCopies(self.filesystem._context).temporary_directory(
+            ALICE, "/d", NO_PRECONDITIONS
+        ) as folder:
             self.path = folder.path
             await self.filesystem.copy_file(ALICE, "/d/source", f"{folder.path}/f")
             await self.end

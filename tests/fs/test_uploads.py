@@ -20,12 +20,13 @@ from callfs.errors import (
     PreconditionFailed,
     RateLimited,
 )
-from callfs.fs.types import ExpectedDigest
+from callfs.fs.types import ExpectedDigest, MoveRequest
 from callfs.fs.uploads import unfinished
 from callfs.fs.uploads.concatenation import Part, concatenate
 from callfs.fs.uploads.plan import Progress, UploadPlan
 from callfs.fs.uploads.unfinished import IDLE_SECONDS, UnfinishedUploads
 from callfs.ids import new_blob_id
+from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
@@ -174,6 +175,15 @@ class TestUploads(EngineCase):
         await uploads.stop()
         assert self.unfinished() == {ids[1]}
         assert len(self.flushLoggedErrors()) == 2
+
+    async def test_private_directory_moved_during_the_upload(self):
+        uploads = self.make_uploads()
+        await self.filesystem.create_directory(ALICE, "/d")
+        await self.filesystem.set_attributes(ALICE, "/d", AttributeChanges(mode=0o700))
+        upload = await uploads.create(ALICE, plan(3, "/d/new/f"))
+        await self.filesystem.move(ALICE, MoveRequest(source="/d", destination="/e"))
+        await self.refused(PreconditionFailed, uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc")))
+        assert await self.store.get("/d") is None
 
     async def test_stored_once(self) -> None:
         """A finished upload whose answer was lost isn't stored again over what came after it."""

@@ -6,7 +6,7 @@ import json
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import parse_qsl, quote
+from urllib.parse import quote
 
 from twisted.internet.defer import succeed
 
@@ -17,9 +17,11 @@ from callfs.web.access.rate_limit import RateLimiter
 from callfs.web.application import Application
 from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Request, Response
+from callfs.web.query import query_parameters
 from callfs.web.resources.files.directories import DirectoryResource
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.files.resource import FileResource
+from callfs.web.resources.files.search import SearchResource
 from callfs.web.resources.files.shards import ShardResource
 from callfs.web.resources.links.download import DownloadResource
 from callfs.web.resources.links.guard import LinkLimits
@@ -75,6 +77,8 @@ class MemoryBody:
 
 class _Taken:
     """A transfer that needs no time."""
+
+    bytes_sent = 0
 
     def acked_bytes(self) -> int:
         """See :class:`callfs.web.messages.Transfer`."""
@@ -135,6 +139,7 @@ class RouteCase(EngineCase):
                 ),
                 ShardResource(self.filesystem),
                 DirectoryResource(self.filesystem, NODE),
+                SearchResource(self.filesystem, NODE),
                 LinkResource(
                     self.filesystem,
                     external_url="https://files.example/",
@@ -180,7 +185,7 @@ class RouteCase(EngineCase):
         try:
             match = self.application.match(method, raw)
             place = match.target()
-            parameters = dict(parse_qsl(query, keep_blank_values=True))
+            parameters = query_parameters(query)
             self.application.check_parameters(match.entry, method, parameters)
             request = made_request(
                 method,

@@ -34,6 +34,7 @@ from callfs.fs.content.commit import (
     stage_content,
     write_placements,
 )
+from callfs.fs.content.mtime import with_mtime
 from callfs.fs.content.write_checks import check_create, check_put, check_upload, too_large
 from callfs.fs.context import FileContext
 from callfs.fs.placement.copy_blob import NewContent, discard_all
@@ -49,7 +50,7 @@ from callfs.fs.placement.rules import LOCAL_BACKEND, placement_for, task_for_new
 from callfs.fs.types import Upload
 from callfs.ids import new_blob_id, new_content_id, new_small_blob_id
 from callfs.metadata.commands import CreateFile, PutFile, Written
-from callfs.metadata.features import Feature
+from callfs.metadata.features import Feature, require_for_headers
 from callfs.model import INLINE, NO_PRECONDITIONS, BlobRef, ErasurePlacement, Placement, Principal, ReplicationTask
 from callfs.runtime.written_file import set_written_path
 
@@ -63,19 +64,19 @@ def create_file(
     :param content_id: the entity tag, or ``None`` to generate one for new content.
     """
 
-    async def decide() -> Placement:
-        await check_create(context, principal, path, upload)
-        return new_file_placement(context, upload)
+    async def decide() -> tuple[Placement, Upload]:
+        confined = await check_create(context, principal, path, upload)
+        return new_file_placement(context, upload), confined
 
-    return _write(
-        context, path, upload, decide, create_command_factory(context, principal, path, upload, content_id)
-    )
+    writing = _write(context, principal, path, upload, decide, create_command_factory, content_id)
+    return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
 
 
 def create_command_factory(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
 ) -> Callable[[BlobRef], CreateFile]:
     """Return a function that builds the command to create a file from a blob."""
+    upload = _supported(context, upload)
 
     def command(blob: BlobRef) -> CreateFile:
         ids = context.new_ids(path)
@@ -92,6 +93,8 @@ def create_command_factory(
             else None,
             parent_ids=ids[1:],
             preconditions=upload.preconditions,
+            mtime=upload.mtime,
+            succeeds=upload.succeeds,
             replicate=_replication_task(context, blob),
             mode=upload.mode
             if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
@@ -99,6 +102,15 @@ def create_command_factory(
         )
 
     return command
+
+
+def _supported(context: FileContext, upload: Upload) -> Upload:
+    """Return the upload without the options that some nodes of the cluster cannot apply yet."""
+    if upload.mtime is None and upload.succeeds is None and upload.preconditions.inside is None:
+        return upload
+    if context.metadata.supports(Feature.FORMAT_3):
+        return upload
+    return replace(upload, mtime=None, succeeds=None, preconditions=replace(upload.preconditions, inside=None))
 
 
 def _replication_task(context: FileContext, blob: BlobRef) -> ReplicationTask | None:
@@ -119,17 +131,19 @@ def put_file(
     :param content_id: as for :func:`create_file`.
     """
 
-    async def decide() -> Placement:
-        existing = await check_put(context, principal, path, upload)
-        return placement_of_content(context, existing, upload)
+    async def decide() -> tuple[Placement, Upload]:
+        existing, confined = await check_put(context, principal, path, upload)
+        return placement_of_content(context, existing, upload), confined
 
-    return _write(context, path, upload, decide, put_command_factory(context, principal, path, upload, content_id))
+    writing = _write(context, principal, path, upload, decide, put_command_factory, content_id)
+    return writing if upload.mtime is None else with_mtime(context, principal, upload, writing)
 
 
 def put_command_factory(
     context: FileContext, principal: Principal, path: str, upload: Upload, content_id: str | None
 ) -> Callable[[BlobRef], PutFile]:
     """Return a function that builds the command to make a blob the content of a new or existing file."""
+    upload = _supported(context, upload)
 
     def command(blob: BlobRef) -> PutFile:
         at = context.now()
@@ -148,6 +162,8 @@ def put_command_factory(
             parent_ids=ids[1:],
             garbage_not_before_at=context.garbage_not_before(at),
             preconditions=upload.preconditions,
+            mtime=upload.mtime,
+            succeeds=upload.succeeds,
             replicate=_replication_task(context, blob),
             mode=upload.mode
             if upload.mode is not None and context.metadata.supports(Feature.COPY_TRACKING)
@@ -159,10 +175,12 @@ def put_command_factory(
 
 async def _write(
     context: FileContext,
+    principal: Principal,
     path: str,
     upload: Upload,
-    decide: Callable[[], Awaitable[Placement]],
-    command: Callable[[BlobRef], PublishCommand],
+    decide: Callable[[], Awaitable[tuple[Placement, Upload]]],
+    factory: Callable[[FileContext, Principal, str, Upload, str | None], Callable[[BlobRef], PublishCommand]],
+    content_id: str | None,
 ) -> Written:
     """
     Validate a write and store its content.
@@ -172,12 +190,16 @@ async def _write(
     request errors take precedence over storage errors, and the content may belong in another location. A conflict
     after a guess is never final, because the file may since have been relocated to the guessed location.
 
-    :param decide: the check that precedes the body. It returns the placement of the content.
+    :param decide: the check that precedes the body. It returns the placement, and the upload to write.
     """
-    write = _Write(context, path, upload, command)
+    if upload.headers is not None:
+        require_for_headers(context.metadata, upload.headers)
     is_inline = may_be_inline(context, upload)
     if not isinstance(upload.body, bytes) or not (is_inline or _is_guess_cheap(context, upload)):
-        return await write.store(await decide())
+        placement, confined = await decide()
+        command = factory(context, principal, path, confined, content_id)
+        return await _Write(context, path, confined, command).store(placement)
+    command = factory(context, principal, path, upload, content_id)
     guessed: Placement | None = None
     command_built = False
 
@@ -200,10 +222,11 @@ async def _write(
         if command_built and isinstance(error, InternalError):
             raise
         failed = error
-    placement = await decide()
+    placement, confined = await decide()
     if placement == guessed and not isinstance(failed, Conflict):
         raise failed
-    return await write.store(placement)
+    command = factory(context, principal, path, confined, content_id)
+    return await _Write(context, path, confined, command).store(placement)
 
 
 def _is_guess_cheap(context: FileContext, upload: Upload) -> bool:

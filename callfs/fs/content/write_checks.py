@@ -2,43 +2,51 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
 from callfs.errors import BadRequest, NotAFile, ParentNotADirectory, PayloadTooLarge, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.placement.drain_state import refresh_write_target
 from callfs.fs.types import Upload
 from callfs.metadata.decisions.tree.lookup import already_exists_error
-from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.model import Inode, Principal
-from callfs.permissions import may_add_child, may_write, visible
+from callfs.permissions import OTHERS_MAY_READ, may_add_child, may_write, visible
 
 DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
 """The digest algorithms that a client may declare, by ``hashlib`` name."""
 
 
-async def check_create(context: FileContext, principal: Principal, path: str, upload: Upload) -> None:
+async def check_create(context: FileContext, principal: Principal, path: str, upload: Upload) -> Upload:
     """
     Check that a file may be created, before reading the body.
 
+    :return: the upload to write; see :func:`_confined`.
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.CreateFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, deepest = await _resolve(context, principal, path)
+    existing, deepest, chain = await _resolve(context, principal, path, upload)
     if existing is not None:
         raise already_exists_error(existing)
     _check_parent(context, principal, deepest)
     check_preconditions(None, upload.preconditions)
     check_upload(context, upload)
+    return _confined(upload, chain)
 
 
-async def check_put(context: FileContext, principal: Principal, path: str, upload: Upload) -> Inode | None:
+async def check_put(
+    context: FileContext, principal: Principal, path: str, upload: Upload
+) -> tuple[Inode | None, Upload]:
     """
     Check that a file may be created or replaced, before reading the body.
 
-    :return: the file that would be replaced, if any.
+    :return: the file that would be replaced, if any, and the upload to write; see :func:`_confined`.
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected, or the upload
         violates its limits.
     """
-    existing, deepest = await _resolve(context, principal, path)
+    existing, deepest, chain = await _resolve(context, principal, path, upload)
     if existing is None:
         _check_parent(context, principal, deepest)
     elif existing.is_directory:
@@ -47,7 +55,21 @@ async def check_put(context: FileContext, principal: Principal, path: str, uploa
         raise PermissionDenied(f"{principal.user} is not allowed to write {path}")
     check_preconditions(existing, upload.preconditions)
     check_upload(context, upload)
-    return existing
+    return existing, _confined(upload, chain)
+
+
+def _confined(upload: Upload, chain: Sequence[Inode]) -> Upload:
+    """
+    Return an upload that is refused if its nearest private directory is no longer above the file.
+
+    Otherwise, if that directory were moved while the body arrives, the write would recreate it as a public one.
+    """
+    for inode in reversed(chain):
+        if inode.id == upload.preconditions.inside:
+            break
+        if inode.is_directory and not inode.mode & OTHERS_MAY_READ:
+            return replace(upload, preconditions=replace(upload.preconditions, inside=inode.id))
+    return upload
 
 
 def check_upload(context: FileContext, upload: Upload) -> None:
@@ -71,12 +93,15 @@ def too_large(upload: Upload) -> PayloadTooLarge:
     return PayloadTooLarge(f"the body exceeds the limit of {upload.max_size} bytes")
 
 
-async def _resolve(context: FileContext, principal: Principal, path: str) -> tuple[Inode | None, Inode]:
-    """Return the inode at ``path``, if any, and the deepest inode along the path that the principal can see."""
+async def _resolve(
+    context: FileContext, principal: Principal, path: str, upload: Upload
+) -> tuple[Inode | None, Inode, Sequence[Inode]]:
+    """Return the inode at ``path``, if any, the deepest one that the principal can see, and the whole chain."""
     chain = await context.metadata.get_chain(path)
+    check_inside(chain, path, upload.preconditions)
     await refresh_write_target(context, chain[0])
     deepest = (visible(principal, chain) if context.metadata.enforces_mode else chain)[-1]
-    return (deepest if deepest.path == path else None), deepest
+    return (deepest if deepest.path == path else None), deepest, chain
 
 
 def _check_parent(context: FileContext, principal: Principal, deepest: Inode) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
 
 from callfs.backends.interfaces import BlobMissing, ICopyingBackend
 from callfs.errors import ChecksumMismatch, PeerUnavailable
@@ -69,7 +69,8 @@ async def _copy_natively(
     upload = _make_upload(inode, b"", mode, preconditions, backend, coding)
     if replace:
         # A replaced file keeps its placement.
-        placement = placement_of_content(context, await check_put(context, principal, path, upload), upload)
+        existing, upload = await check_put(context, principal, path, upload)
+        placement = placement_of_content(context, existing, upload)
     else:
         await refresh_write_target(context)
         placement = new_file_placement(context, upload)
@@ -79,7 +80,7 @@ async def _copy_natively(
     if copying is None or source_copy is None or len(placements) > 1:
         return None
     if not replace:
-        await check_create(context, principal, path, upload)
+        upload = await check_create(context, principal, path, upload)
     command = (put_command_factory if replace else create_command_factory)(
         context, principal, path, upload, inode.content_id
     )
@@ -112,30 +113,12 @@ async def _copy_by_streaming(
     coding: Coding | None,
     replace: bool,
 ) -> Written:
-    mode = await _mode_of_copy(context, opened.inode, path)
-    async with as_upload(context, opened, preconditions, mode, backend, coding) as upload:
-        write = put_file if replace else create_file
-        return await write(context, principal, path, upload, opened.inode.content_id)
-
-
-@asynccontextmanager
-async def as_upload(
-    context: FileContext,
-    opened: OpenFile,
-    preconditions: Preconditions,
-    mode: int = FILE_MODE,
-    backend: str | None = None,
-    coding: Coding | None = None,
-) -> AsyncIterator[Upload]:
-    """
-    Provide an upload that streams an open file and must match its digest. The caller closes the reader.
-
-    :raises callfs.errors.PeerUnavailable: the write failed because the content is corrupt.
-    """
-    inode = opened.inode
+    inode, write = opened.inode, put_file if replace else create_file
+    mode = await _mode_of_copy(context, inode, path)
     try:
         async with aclosing(iter_chunks(opened.reader)) as body:
-            yield _make_upload(inode, body, mode, preconditions, backend, coding)
+            upload = _make_upload(inode, body, mode, preconditions, backend, coding)
+            return await write(context, principal, path, upload, inode.content_id)
     except ChecksumMismatch:
         report_damage(context.metrics, inode.path, require_blob(inode))
         raise PeerUnavailable(f"the content of {inode.path} is corrupt") from None

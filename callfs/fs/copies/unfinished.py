@@ -12,7 +12,6 @@ from callfs import paths
 from callfs.errors import CallFSError, FileNotFound, ServiceUnavailable
 from callfs.fs import namespace
 from callfs.fs.context import FileContext, microseconds
-from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import AttributeChanges, NoteCopy
 from callfs.metadata.features import Feature
 from callfs.model import Preconditions, Principal
@@ -42,7 +41,7 @@ class CopyDirectory:
     def __init__(self, context: FileContext, path: str, inode_id: str) -> None:
         self.path = path
         self._context = context
-        self._inode_id = inode_id
+        self.inode_id = inode_id
 
     async def check(self) -> None:
         """
@@ -52,7 +51,7 @@ class CopyDirectory:
             directory.
         """
         inode = await self._context.metadata.get(self.path)
-        if inode is None or inode.id != self._inode_id:
+        if inode is None or inode.id != self.inode_id:
             raise ServiceUnavailable("the copy was interrupted for too long; start it again")
 
     @returns_deferred
@@ -66,7 +65,7 @@ class CopyDirectory:
         context = self._context
         # A Raft cluster enables this command only when all nodes support it.
         if context.metadata.supports(Feature.COPY_TRACKING):
-            await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self._inode_id, ends_at=ends_at))
+            await context.metadata.apply(NoteCopy(at=context.now(), inode_id=self.inode_id, ends_at=ends_at))
 
 
 class UnfinishedCopies:
@@ -97,16 +96,7 @@ class UnfinishedCopies:
         try:
             await namespace.create_directory(context, principal, directory.path, preconditions, inode_id)
             private = AttributeChanges(mode=_PRIVATE_MODE)
-            await namespace.move(
-                context,
-                principal,
-                MoveRequest(
-                    source=directory.path,
-                    destination=directory.path,
-                    attributes=private,
-                    preconditions=preconditions,
-                ),
-            )
+            await namespace.set_attributes(context, principal, directory.path, private, preconditions)
             yield directory
         finally:
             renewal.stop()

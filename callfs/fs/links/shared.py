@@ -13,14 +13,14 @@ from callfs.backends.interfaces import ILazyReader
 from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.links import links, passwords
-from callfs.fs.links.tokens import LinkTokens, parse_token, token_hash
+from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
 from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import ANY_CREATOR
-from callfs.model import DEFAULT_LINK_TERMS, InodeType, Link, LinkTerms, Principal
+from callfs.model import DEFAULT_LINK_TERMS, Delivery, InodeType, Link, LinkTerms, Principal
 from callfs.runtime.deferreds import returns_deferred
 
 PAGE_SIZE = 1000
@@ -123,20 +123,21 @@ class SharedLinks:
         if terms.uses + sum(claim.until_at > now for claim in terms.claims) >= terms.max_uses:
             raise LinkUsed("the link is currently in use")
 
-    async def begin_use(self, found: FoundLink) -> LinkUse:
+    async def begin_use(self, found: FoundLink, delivery: Delivery | None = None) -> LinkUse:
         """
         Claim one of the link's uses for a transfer.
 
+        :param delivery: see :class:`LinkUse`.
         :raises callfs.errors.LinkUsed: all uses are consumed or claimed.
         :raises callfs.errors.CallFSError: as for :class:`callfs.metadata.commands.ClaimLink`.
         """
-        use = LinkUse(self._context, found.link.token_hash)
+        use = LinkUse(self._context, found.link.token_hash, delivery)
         await use.begin()
         return use
 
-    async def open(self, token: str) -> tuple[OpenFile, LinkUse]:
+    async def open(self, token: str) -> OpenFile:
         """
-        Open the link's file, then claim a use. A temporarily unreadable file therefore does not cost a use.
+        Open the link's file. Do this before :meth:`begin_use`, so that an unreadable file does not claim a use.
 
         Raises the errors of :meth:`callfs.fs.filesystem.Filesystem.redeem_link`.
         """
@@ -145,13 +146,11 @@ class SharedLinks:
         try:
             if ILazyReader.providedBy(opened.reader):
                 await opened.reader.prepare(0, opened.inode.size)
-            use = LinkUse(context, token_hash(parse_token(token)[0]))
-            await use.begin()
         except BaseException:
             opened.reader.close()
             raise
         context.metrics.file_operation("read", backend_type(opened.inode))
-        return opened, use
+        return opened
 
     async def usable_links(
         self, principal: Principal, of_everyone: bool = False, after: tuple[int, bytes] = (0, b"")

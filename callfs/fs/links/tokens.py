@@ -89,7 +89,8 @@ def _validate_secrets(secrets: Sequence[bytes]) -> tuple[bytes, ...]:
 
 def _signature(secret: bytes, random: bytes, link: Link) -> bytes:
     """Sign a link. Each field has a fixed length or a distinct character set, so no two links share a message."""
-    message = random + link.inode_id.encode("ascii") + b"." + str(link.expires_at).encode("ascii")
+    inode_id = link.terms.issued_for or link.inode_id
+    message = random + inode_id.encode("ascii") + b"." + str(link.expires_at).encode("ascii")
     return hmac.digest(secret, message if link.terms.is_plain else message + b"+", "sha256")
 
 

@@ -1,5 +1,5 @@
 """
-Accounting of link transfers. A transfer claims a use, renews the claim while it runs, and counts on completion.
+Accounting of link transfers. A transfer claims a use, renews the claim while it runs, and is counted when it ends.
 
 The claim of an interrupted transfer is released immediately if this node notices the interruption, and after
 :data:`CLAIM_SECONDS` if the node has died.
@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from msgspec import UNSET
+from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
@@ -22,7 +24,8 @@ from twisted.python.failure import Failure
 from callfs.errors import CallFSError, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.context import FileContext, microseconds
 from callfs.metadata.commands import ClaimLink, SettleClaim
-from callfs.model import Claim
+from callfs.metadata.features import Feature
+from callfs.model import Claim, Delivery
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred
 
 CLAIM_SECONDS = 30.0
@@ -37,6 +40,8 @@ _log = Logger()
 class Transfer(Protocol):
     """The transport that delivers the content to the client."""
 
+    bytes_sent: int
+
     def acked_bytes(self) -> int:
         """Return a byte count that increases as long as the client's system accepts data."""
 
@@ -49,9 +54,12 @@ class LinkUse:
     One transfer through a link.
 
     :param token_hash: the hash that identifies the link.
+    :param delivery: the part of a file that is sent. Without it, only a completed transfer counts, as one use.
     """
 
-    def __init__(self, context: FileContext, token_hash: bytes) -> None:
+    def __init__(self, context: FileContext, token_hash: bytes, delivery: Delivery | None = None) -> None:
+        self._delivery = delivery
+        self._counts_bytes = context.metadata.supports(Feature.FORMAT_3)
         self._context = context
         self._token_hash = token_hash
         self._id = context.token_bytes(_CLAIM_BYTES).hex()
@@ -83,8 +91,16 @@ class LinkUse:
             return
         now = self._context.now()
         until_at = now + microseconds(CLAIM_SECONDS)
-        claim = Claim(self._id, self._context.settings.instance_id, until_at, self._is_stalled)
+        claim = Claim(
+            self._id, self._context.settings.instance_id, until_at, self._is_stalled, self._progress() or UNSET
+        )
         await self._context.metadata.apply(ClaimLink(at=now, token_hash=self._token_hash, claim=claim))
+
+    def _progress(self) -> Delivery | None:
+        if self._delivery is None or not self._counts_bytes:
+            return None
+        sent = 0 if self._transfer is None else self._transfer.bytes_sent
+        return replace(self._delivery, sent=min(sent, self._delivery.length))  # multipart framing is not content
 
     def watch(self, transfer: Transfer) -> None:
         """Start monitoring the transfer's progress."""
@@ -124,21 +140,27 @@ class LinkUse:
         """
         End the transfer and settle its claim in the background.
 
-        :param completed: whether the client received all content, so that the transfer counts as a use.
+        :param completed: whether the client received the whole response.
         """
         if self._ended:
             return
         self._ended = True
         if self._poll_timer is not None:
             self._poll_timer.cancel()
-        self._context.background.shield(self._lock.run(self._settle, completed)).addErrback(_log_settle_failure)
+        if self._delivery is not None and not self._counts_bytes:
+            # During a rolling upgrade, the response with the last byte counts as the use.
+            completed = completed and self._delivery.has_last_byte
+        settling = self._lock.run(self._settle, completed, self._progress())
+        self._context.background.shield(settling).addErrback(_log_settle_failure)
 
     @returns_deferred
-    async def _settle(self, completed: bool) -> None:
+    async def _settle(self, completed: bool, delivery: Delivery | None) -> None:
         """Settle the claim, retrying while the store is unavailable. The command is idempotent."""
         context = self._context
         for _ in range(_MAX_SETTLE_ATTEMPTS):
-            command = SettleClaim(at=context.now(), token_hash=self._token_hash, claim_id=self._id, used=completed)
+            command = SettleClaim(
+                at=context.now(), token_hash=self._token_hash, claim_id=self._id, used=completed, delivery=delivery
+            )
             try:
                 await context.metadata.apply(command)
             except LinkNotFound:

@@ -2,59 +2,62 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-
 from msgspec.structs import replace
-from twisted.logger import Logger
+from twisted.internet.defer import succeed
 
 from callfs.backends.interfaces import IPartialUpload
-from callfs.errors import CallFSError, ChecksumMismatch, ResourceLocked
+from callfs.errors import ChecksumMismatch, ResourceLocked
 from callfs.fs.content.commit import publish_content, write_placements
+from callfs.fs.content.mtime import with_mtime
 from callfs.fs.content.write import put_command_factory, put_file
 from callfs.fs.content.write_checks import check_put
 from callfs.fs.context import FileContext
-from callfs.fs.namespace import move
 from callfs.fs.placement.copy_blob import NewContent, iter_chunks
 from callfs.fs.placement.new_content import placement_of_content
-from callfs.fs.types import ExpectedDigest, MoveRequest, Upload
+from callfs.fs.types import ExpectedDigest, Upload
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write_locks import locks_at
 from callfs.ids import new_blob_id
-from callfs.metadata.commands import AttributeChanges, Written
-from callfs.model import INLINE, LocalPlacement, Placement, Preconditions, Principal
+from callfs.metadata.commands import Written
+from callfs.metadata.features import require_for_headers
+from callfs.model import INLINE, LocalPlacement, Placement, Principal
 from callfs.runtime.written_file import set_written_path
 
-_log = Logger()
 
-
-def upload_of(plan: UploadPlan, body: bytes | AsyncIterator[bytes] = b"") -> Upload:
-    """Convert a plan to the :class:`Upload` that the write path expects."""
+def upload_of(plan: UploadPlan) -> Upload:
+    """Convert a plan to the :class:`Upload` that the write path expects, without its body."""
     return Upload(
-        body=body,
+        body=b"",
         max_size=plan.length,
         declared_size=None if plan.deferred else plan.length,
         content_type=plan.content_type,
+        headers=plan.headers,
         digests=plan.digests,
         preconditions=plan.preconditions,
         backend=plan.backend,
         coding=plan.coding,
+        mtime=plan.mtime,
     )
 
 
-async def check_upload(context: FileContext, principal: Principal, plan: UploadPlan) -> None:
+async def check_upload(context: FileContext, principal: Principal, plan: UploadPlan) -> UploadPlan:
     """
     Check, before receiving any data, that the upload could be published in the current state.
 
+    :return: the plan, with the condition that the file stays inside its private directory.
     :raises callfs.errors.CallFSError: :class:`callfs.metadata.commands.PutFile` would be rejected.
     """
     upload = upload_of(plan)
-    placement_of_content(context, await check_put(context, principal, plan.path, upload), upload)
+    require_for_headers(context.metadata, upload.headers)
+    existing, upload = await check_put(context, principal, plan.path, upload)
+    placement_of_content(context, existing, upload)
     locks = await locks_at(context, plan.path)
     tokens = plan.preconditions.lock_tokens
     held_paths = {lock.path for lock in locks if lock.token in tokens and lock.user == principal.user}
     for lock in locks:
         if lock.path not in held_paths:
             raise ResourceLocked(f"{lock.path} is locked by {lock.user}")
+    return replace(plan, preconditions=upload.preconditions)
 
 
 async def publish_upload(
@@ -71,21 +74,19 @@ async def publish_upload(
     """
     existing = await context.metadata.get(plan.path)
     if existing is not None and existing.content_id == plan.content_id:
-        return await _apply_mtime(context, principal, plan, Written(existing, True))
-    upload = upload_of(plan)
-    placement = placement_of_content(context, await check_put(context, principal, plan.path, upload), upload)
-    command = put_command_factory(context, principal, plan.path, upload, plan.content_id)
+        return await with_mtime(context, principal, upload_of(plan), succeed(Written(existing, True)))
+    existing, upload = await check_put(context, principal, plan.path, upload_of(plan))
+    placement = placement_of_content(context, existing, upload)
     set_written_path(plan.path)
     if placement == INLINE:
-        small = upload_of(plan, await content.read(0, plan.length))
-        written = await put_file(context, principal, plan.path, small, plan.content_id)
+        upload = replace(upload, body=await content.read(0, plan.length))
     elif (linked := await _link_as_blob(context, plan, content, placement)) is not None:
-        written = await publish_content(context, plan.path, linked, command)
+        command = put_command_factory(context, principal, plan.path, upload, plan.content_id)
+        return await with_mtime(context, principal, upload, publish_content(context, plan.path, linked, command))
     else:
         digest = ExpectedDigest("sha256", await content.sha256())
-        copied = replace(upload_of(plan, iter_chunks(content)), digests=(*plan.digests, digest))
-        written = await put_file(context, principal, plan.path, copied, plan.content_id)
-    return await _apply_mtime(context, principal, plan, written)
+        upload = replace(upload, body=iter_chunks(content), digests=(*plan.digests, digest))
+    return await put_file(context, principal, plan.path, upload, plan.content_id)
 
 
 async def _link_as_blob(
@@ -107,26 +108,3 @@ async def _link_as_blob(
     blob_id = new_blob_id(context.now(), context.token_bytes)
     committed = await content.as_blob(blob_id)
     return None if committed is None else NewContent.committed(blob_id, placement, committed)
-
-
-async def _apply_mtime(context: FileContext, principal: Principal, plan: UploadPlan, written: Written) -> Written:
-    """Set the mtime that the client specified. A failure is only logged, as it does not justify a new upload."""
-    inode = written.inode
-    if plan.mtime is None or inode.mtime == plan.mtime or inode.etag is None:
-        return written
-    request = MoveRequest(
-        source=plan.path,
-        destination=plan.path,
-        attributes=AttributeChanges(mtime=plan.mtime),
-        preconditions=Preconditions(if_match=(inode.etag,), lock_tokens=plan.preconditions.lock_tokens),
-    )
-    try:
-        return Written(await move(context, principal, request), written.created)
-    except CallFSError as error:
-        _log.warn(
-            "could not set the modification time of {path}, so it keeps its upload time: {reason}",
-            event="upload_time_lost",
-            path=plan.path,
-            reason=error.message,
-        )
-        return written

@@ -172,7 +172,7 @@ class UnfinishedUploads:
             raise FileNotFound("this node has no disk for resumable uploads; PUT the whole file instead")
         if not plan.is_part:
             try:
-                await check_upload(self.context, principal, plan)
+                plan = await check_upload(self.context, principal, plan)
             except (Conflict, ResourceLocked) as error:
                 raise to_precondition_failed(error) from error
         open_count = sum(upload.plan.user == principal.user for upload in self._open.values())

@@ -20,8 +20,9 @@ from callfs.errors import (
 from callfs.metadata.commands import ClaimLink, ConsumeLink, IssueLink, RevokeLink, SettleClaim
 from callfs.metadata.decisions.effects import AddLink, ChangeLink, Decision, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.link_uses import count_bytes, count_use, is_overbooked
 from callfs.metadata.decisions.tree.lookup import existing_inode
-from callfs.model import DEFAULT_LINK_TERMS, MAX_LINK_CLAIMS, Link, LinkKind, LinkTerms
+from callfs.model import DEFAULT_LINK_TERMS, MAX_LINK_CLAIMS, Claim, Delivery, Link, LinkKind
 
 
 def issue_link(command: IssueLink, facts: Facts) -> Decision:
@@ -72,24 +73,29 @@ def claim_link(command: ClaimLink, facts: Facts) -> Decision:
     inode = None if link is None else facts.inode(link.inode_id)
     if link is None or inode is None or inode.path.startswith(paths.ELLIPSIS):
         raise LinkNotFound(_NOT_FOUND)
-    terms, new = link.terms, command.claim
-    others = tuple(claim for claim in terms.claims if claim.id != new.id and claim.until_at > command.at)
-    if all(claim.id != new.id for claim in terms.claims):
-        stalled = next((claim for claim in others if claim.is_stalled), None)
-        if stalled is not None and terms.uses + len(others) >= terms.max_uses:
-            others = tuple(claim for claim in others if claim is not stalled)
-        _check_available(command.at, link, len(others))
-    return _update_link(link.with_terms(msgspec.structs.replace(terms, claims=(*others, new))))
+    at, new, claims = command.at, command.claim, link.terms.claims
+    is_renewal = any(claim.id == new.id for claim in claims)
+    others = [claim for claim in claims if claim.id != new.id and claim.until_at > at]
+    stalled = next((claim for claim in others if claim.is_stalled), None)
+    if not is_renewal and stalled is not None and is_overbooked(link.terms, (*others, new), inode.size):
+        others.remove(stalled)
+    # A claim that expires or is taken over is never settled, so its bytes are counted here.
+    for claim in claims:
+        if claim.id != new.id and claim not in others and isinstance(claim.delivery, Delivery):
+            link = count_bytes(link, claim.delivery, False, at)
+    if not is_renewal:
+        _check_available(at, link, (*others, new), inode.size)
+    return _update_link(link.with_terms(msgspec.structs.replace(link.terms, claims=(*others, new))))
 
 
-def _check_available(at: int, link: Link, claimed: int) -> None:
+def _check_available(at: int, link: Link, claims: tuple[Claim, ...], size: int) -> None:
     if at >= link.expires_at:
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
         raise LinkUsed("the link has been used")
-    if link.terms.uses + claimed >= link.terms.max_uses:
+    if is_overbooked(link.terms, claims, size):
         raise LinkUsed("the link is currently in use")
-    if claimed >= MAX_LINK_CLAIMS:
+    if len(claims) > MAX_LINK_CLAIMS:
         raise ResourceLocked("too many transfers are using this link; retry shortly", 5.0)
 
 
@@ -102,13 +108,10 @@ def settle_claim(command: SettleClaim, facts: Facts) -> Decision:
     remaining = tuple(claim for claim in terms.claims if claim.id != command.claim_id)
     if remaining == terms.claims:
         return Decision(link)
-    uses = terms.uses + 1
-    if link.used_at is not None or not command.used:
-        return _update_link(link.with_terms(msgspec.structs.replace(terms, claims=remaining)))
-    if uses < terms.max_uses:
-        return _update_link(link.with_terms(msgspec.structs.replace(terms, claims=remaining, uses=uses)))
-    used_up: LinkTerms = msgspec.structs.replace(terms, claims=remaining, uses=0)
-    return _update_link(msgspec.structs.replace(link.with_terms(used_up), used_at=command.at))
+    link = link.with_terms(msgspec.structs.replace(terms, claims=remaining))
+    if command.delivery is not None:
+        return _update_link(count_bytes(link, command.delivery, command.used, command.at))
+    return _update_link(count_use(link, command.at) if command.used and link.used_at is None else link)
 
 
 def _update_link(link: Link) -> Decision:

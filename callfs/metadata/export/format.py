@@ -129,7 +129,7 @@ def feature_of(record: Record) -> Feature:
         case TableRecord():
             return Feature.FORMAT_3
         case LinkRecord() if record.link.more is not msgspec.UNSET:
-            return Feature.LINK_TERMS
+            return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.LINK_TERMS
         case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):
             return Feature.SHARDS
         case InodeRecord(inode=inode) if inode.headers is not None:

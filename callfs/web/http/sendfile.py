@@ -180,11 +180,14 @@ class Flow(Protocol):
     A transfer from one descriptor to another.
 
     ``fds`` owns ``source``, ``target`` and any intermediate descriptors.
+
+    :ivar offered: the bytes written to the target so far, plus those of a system call in progress.
     """
 
     fds: DuplicatedFds
     target: int
     source: int
+    offered: int
 
     def move(self, length: int) -> tuple[int, StopReason]:
         """
@@ -193,6 +196,17 @@ class Flow(Protocol):
         :return: the number of bytes written to the target, and the reason for stopping.
         :raises OSError: the target is closed, or the source cannot be read.
         """
+
+
+def offer(flow: Flow, length: int, write: Callable[[int], int]) -> int:
+    """Write up to ``length`` bytes to a flow's target, and return their number. This maintains ``flow.offered``."""
+    before, count = flow.offered, 0
+    flow.offered = before + length
+    try:
+        count = write(length)
+    finally:
+        flow.offered = before + count
+    return count
 
 
 def poll_briefly(descriptor: int, event: int) -> bool:
@@ -246,6 +260,10 @@ class Sender:
                 self._on_sent(count)
                 if stop is StopReason.SOURCE_ENDED or not await self._wait_until_ready(flow, stop, timeout_seconds):
                     break
+        except BaseException:
+            # A failed or canceled job has no result, but the client may have received its bytes.
+            self._on_sent(flow.offered - total)
+            raise
         finally:
             flow.fds.release()
         return total
@@ -295,19 +313,24 @@ class FileFlow:
         self.fds = DuplicatedFds((target, source))
         self.target, self.source = self.fds.descriptors
         self._offset = start
+        self.offered = 0
 
     def move(self, length: int) -> tuple[int, StopReason]:
         """Send until the socket buffer stays full for a brief poll. Only disk reads can block for longer."""
         sent = 0
         while sent < length:
             try:
-                count = os.sendfile(self.target, self.source, self._offset, min(SLICE_BYTES, length - sent))
+                count = offer(self, min(SLICE_BYTES, length - sent), self._send)
             except BlockingIOError:
                 if not poll_briefly(self.target, select.POLLOUT):
                     return sent, StopReason.TARGET_FULL
                 continue
             if count == 0:
                 return sent, StopReason.SOURCE_ENDED
-            self._offset += count
             sent += count
         return sent, StopReason.LIMIT_REACHED
+
+    def _send(self, length: int) -> int:
+        count = os.sendfile(self.target, self.source, self._offset, length)
+        self._offset += count
+        return count

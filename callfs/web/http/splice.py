@@ -11,7 +11,7 @@ import fcntl
 import os
 import select
 
-from callfs.web.http.sendfile import SLICE_BYTES, DuplicatedFds, Sender, StopReason, poll_briefly
+from callfs.web.http.sendfile import SLICE_BYTES, DuplicatedFds, Sender, StopReason, offer, poll_briefly
 
 AVAILABLE = hasattr(os, "splice")
 
@@ -51,7 +51,7 @@ class _SocketFlow:
             self.fds.release()
             raise
         self.fds.add((self._pipe_read, self._pipe_write))
-        self._buffered = 0
+        self._buffered = self.offered = 0
         _enlarge_pipe(self._pipe_write)
 
     def move(self, length: int) -> tuple[int, StopReason]:
@@ -61,7 +61,7 @@ class _SocketFlow:
             if not self._buffered and (stop := self._fill(length - sent)) is not None:
                 return sent, stop
             try:
-                count = os.splice(self._pipe_read, self.target, self._buffered, flags=os.SPLICE_F_NONBLOCK)
+                count = offer(self, self._buffered, self._drain)
             except BlockingIOError:
                 if not poll_briefly(self.target, select.POLLOUT):
                     return sent, StopReason.TARGET_FULL
@@ -69,6 +69,9 @@ class _SocketFlow:
             self._buffered -= count
             sent += count
         return sent, StopReason.LIMIT_REACHED
+
+    def _drain(self, length: int) -> int:
+        return os.splice(self._pipe_read, self.target, length, flags=os.SPLICE_F_NONBLOCK)
 
     def _fill(self, length: int) -> StopReason | None:
         """Fill the empty pipe with at most ``length`` bytes. Excess data could not be returned to the source."""

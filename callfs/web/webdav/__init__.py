@@ -12,5 +12,4 @@ WebDAV (RFC 4918) at ``/dav/``, which lets file managers mount the same tree wit
 - ``headers``: the ``Depth``, ``Destination`` and ``Overwrite`` headers
 - ``if_header``: the ``If`` header
 - ``names``: lookup of names that differ only in Unicode normalization form
-- ``copy_tree``: recursive copies
 """

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-
-from twisted.internet.defer import Deferred
+from contextlib import aclosing
 
 from callfs import paths
 from callfs.errors import BadRequest
-from callfs.fs.filesystem import Filesystem, Page
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.listing import Listing
 from callfs.model import ROOT_INODE, Inode
 from callfs.permissions import may_read
 from callfs.web.messages import Request, Response
@@ -26,7 +26,6 @@ from callfs.web.webdav.request_xml import MAX_XML_BYTES, Element, parse
 
 __all__ = ["href", "multistatus", "propfind", "propfind_server_root"]
 
-PAGE_ENTRIES = 500
 MAX_TREE_ENTRIES = 10_000
 """The maximum number of entries for ``Depth: infinity``. Larger trees must be listed one directory at a time."""
 _MAX_TREE_BYTES = 16 * 1024 * 1024
@@ -87,24 +86,22 @@ async def propfind(
     if depth == "0" or not inode.is_directory:
         return multistatus(target_response)
     if depth == "1":
-        first = await filesystem.list_page(request.principal, inode.path, limit=PAGE_ENTRIES)
-        if first.after is None:
-            chunks = _entries(selection, first.entries)
+        listing = await filesystem.listing(request.principal, inode.path)
+        if listing.first.after is None:
+            chunks = _entries(selection, listing.first.entries)
             first_chunk = next(chunks, b"")
             if next(chunks, None) is None:
                 return multistatus(target_response + first_chunk)
-        return Response(
-            status=207, headers=_XML_HEADERS, body=_pages(filesystem, request, first, selection, target_response)
-        )
+        return Response(status=207, headers=_XML_HEADERS, body=_pages(listing, selection, target_response))
     return await _whole_tree(filesystem, request, inode, selection, target_response)
 
 
 async def _whole_tree(
     filesystem: Filesystem, request: Request, inode: Inode, selection: PropertySelection, target_response: bytes
 ) -> Response:
-    parts, count, size, after = [target_response], 0, 0, ""
-    while True:
-        page = await filesystem.list_page(request.principal, inode.path, True, None, after, PAGE_ENTRIES)
+    parts, count, size = [target_response], 0, 0
+    listing = await filesystem.listing(request.principal, inode.path, recursive=True)
+    async for page in listing.pages():
         count += len(page.entries)
         # The walk does not enter a directory whose path is too long.
         is_too_deep = any(each.is_directory and paths.is_too_long(each.path) for each in page.entries)
@@ -118,36 +115,16 @@ async def _whole_tree(
                 body = _HEAD + b'<D:error xmlns:D="DAV:"><D:propfind-finite-depth/></D:error>'
                 return Response(status=403, headers=_XML_HEADERS, body=body)
             parts.append(chunk)
-        if page.after is None:
-            return multistatus(b"".join(parts))
-        after = page.after
+    return multistatus(b"".join(parts))
 
 
-async def _pages(
-    filesystem: Filesystem, request: Request, first: Page, selection: PropertySelection, target_response: bytes
-) -> AsyncIterator[bytes]:
+async def _pages(listing: Listing, selection: PropertySelection, target_response: bytes) -> AsyncIterator[bytes]:
     """Stream a directory listing. An error midway leaves the XML unterminated, so the client can detect it."""
     yield _BEGIN + target_response
-    page, next_page = first, None
-    try:
-        while True:
-            if page.after is not None:
-                # Prefetch the next page while this one is being sent.
-                next_page = Deferred.fromCoroutine(
-                    filesystem.list_page(
-                        request.principal, first.directory.path, after=page.after, limit=PAGE_ENTRIES
-                    )
-                )
+    async with aclosing(listing.pages(read_ahead=True)) as pages:
+        async for page in pages:
             for chunk in _entries(selection, page.entries):
                 yield chunk
-            if page.after is None or next_page is None:
-                break
-            page = await next_page
-    finally:
-        if next_page is not None:
-            # If the client disconnected, the prefetch is no longer needed.
-            next_page.addErrback(lambda _: None)
-            next_page.cancel()
     yield _END
 
 

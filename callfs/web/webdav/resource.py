@@ -20,13 +20,10 @@ from callfs.errors import (
     FileNotFound,
     MethodNotAllowed,
     NotAFile,
-    PreconditionFailed,
     UnsupportedMediaType,
 )
-from callfs.fs.filesystem import Filesystem, MoveRequest, Upload
-from callfs.metadata.commands import AttributeChanges
+from callfs.fs.filesystem import Filesystem, Replacement, Upload
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.model import Inode, Preconditions
 from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import has_empty_body
 from callfs.web.resources.files.resource import FileResource
@@ -34,7 +31,6 @@ from callfs.web.routing import route
 from callfs.web.semantics import conditional
 from callfs.web.semantics.representation import tolerance_header, validators
 from callfs.web.webdav import headers, listing, proppatch
-from callfs.web.webdav.copy_tree import Copy
 from callfs.web.webdav.headers import PATTERN
 from callfs.web.webdav.properties import proppatch_response
 from callfs.web.webdav.request_xml import MAX_XML_BYTES
@@ -99,19 +95,16 @@ class WebdavResource:
     async def put(self, request: Request) -> Response:
         """Create a file in an existing directory, or replace its content."""
         path, conditions = await self._resolver.put_target(request)
-        upload = self._files.upload(request, conditions.target)
+        mtime = proppatch.parse_unix_time(request.header("x-oc-mtime"))
+        upload = replace(self._files.upload(request, conditions.target), mtime=mtime)
         if conditions.others:
             upload = replace(upload, body=self._rechecking(request, upload, conditions))
         try:
             written = await self._filesystem.replacements.put(request.principal, path, upload)
         except NotAFile:
             raise MethodNotAllowed("the path is a directory", ("PROPFIND", "DELETE", "MOVE", "COPY")) from None
-        inode, accepted = written.inode, {}
-        if (mtime := proppatch.parse_unix_time(request.header("x-oc-mtime"))) is not None:
-            unchanged = Preconditions(if_match=(inode.etag or "",), lock_tokens=conditions.target.lock_tokens)
-            with suppress(PreconditionFailed, FileNotFound):  # the file has already been replaced
-                inode = await self._set_attributes(request, path, AttributeChanges(mtime=mtime), unchanged)
-            accepted = {"X-OC-Mtime": "accepted"}
+        inode = written.inode
+        accepted = {"X-OC-Mtime": "accepted"} if inode.mtime == mtime else {}
         return Response(
             status=201 if written.created else 204, headers=validators(inode) | tolerance_header(inode) | accepted
         )
@@ -167,14 +160,11 @@ class WebdavResource:
         except headers.ForeignDestination:
             return _foreign_destination_response()
         conditions = await self._resolver.check_conditions(request, source, replaced)
+        replacement = Replacement(source, destination, replaced, conditions.target, conditions.destination)
         if is_move:
-            await self._filesystem.replacements.move(
-                request.principal, source, destination, replaced, conditions.target, conditions.destination
-            )
+            await self._filesystem.replacements.move(request.principal, replacement)
         else:
-            await Copy(self._filesystem, request.principal, conditions).run(
-                source, destination, replaced, shallow=depth == "0"
-            )
+            await self._filesystem.copy(request.principal, replacement, shallow=depth == "0")
         return Response(status=201 if replaced is None else 204)
 
     @route(router, PATTERN, methods=("PROPPATCH",))
@@ -185,17 +175,11 @@ class WebdavResource:
         conditions = await self._resolver.check_conditions(request, inode)
         changes, outcomes = proppatch.evaluate(body, inode)
         if changes.any():
-            await self._set_attributes(request, inode.path, changes, conditions.target)
+            await self._filesystem.set_attributes(request.principal, inode.path, changes, conditions.target)
         else:
             check_preconditions(inode, conditions.target)
         url = self._base_path + headers.PREFIX + listing.href(inode)
         return listing.multistatus(proppatch_response(url, outcomes).encode())
-
-    async def _set_attributes(
-        self, request: Request, path: str, changes: AttributeChanges, preconditions: Preconditions
-    ) -> Inode:
-        move_request = MoveRequest(source=path, destination=path, attributes=changes, preconditions=preconditions)
-        return await self._filesystem.move(request.principal, move_request)
 
 
 def _foreign_destination_response() -> Response:

@@ -13,6 +13,7 @@ from callfs import errors
 from callfs.errors import CallFSError, Conflict, InternalError, MetadataUnavailable
 from callfs.metadata.commands import (
     Activate,
+    ClaimLink,
     Command,
     ImportRecords,
     MarkDraining,
@@ -36,6 +37,7 @@ from callfs.model import (
     ROOT_INODE,
     Claim,
     DamagedShards,
+    Delivery,
     Link,
     LinkTerms,
     Preconditions,
@@ -44,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "fec0aafc45641f71fc47ebb5b1cab1b9e2bbcf43b95981e4baa49be523ad8ce5"
+WIRE_FORMAT = "6c8ef5f82bc4666859b6bdb6e4e22eef1714cad8ff2f8e0527c5859ba89ab240"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
@@ -139,6 +141,17 @@ def test_what_is_of_version_3() -> None:
     assert "more" not in fields_of(plain)
 
 
+def test_byte_counts_of_links_need_format_3() -> None:
+    def commands(**fields: Any) -> list[Command[Any]]:
+        claim = ClaimLink(at=1, token_hash=b"", claim=Claim("1", "node-1", 1, **fields))
+        return [claim, SettleClaim(at=1, token_hash=b"", claim_id="1", used=True, **fields)]
+
+    assert [(each.required_feature(), b"delivery" in encode_command(each)) for each in commands()] == [
+        (3, False)
+    ] * 2
+    assert [each.required_feature() for each in commands(delivery=Delivery(1, 1, True))] == [6, 6]
+
+
 def test_what_is_of_version_4() -> None:
     """Notes on copies under way, and new files with a mode."""
     make = Commands()
@@ -156,16 +169,16 @@ def test_what_is_of_version_5() -> None:
 
 def test_what_is_of_version_6():
     make = Commands()
-    tagged = InodeRecord(inode=msgspec.structs.replace(ROOT_INODE, headers={":tags": "{}"}))
+    tagged = InodeRecord(inode=msgspec.structs.replace(ROOT_INODE, headers={":tag:a": "{}"}))
     newer = [
         Activate(at=0),
         WriteRecords(at=1, lock="a", writes=()),
         make.put("/f", mtime=0),
         make.create("/f", succeeds="1"),
         make.put("/f", preconditions=Preconditions(inside="1")),
-        make.put("/f", headers={":tags": "{}"}),
+        make.put("/f", headers={":tag:a": "{}"}),
         make.move("/f", "/g", succeeds="1"),
-        make.change("/f", headers={":tags": ""}),
+        make.change("/f", headers={":tag:a": ""}),
         *(
             ImportRecords(at=1, import_id="1", records=(each,))
             for each in (tagged, TableRecord(key="a/", value=b""))

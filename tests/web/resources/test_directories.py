@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 
-from callfs.web.resources.files.directories import PAGE_ENTRIES
+from callfs.fs.listing import PAGE_ENTRIES
 from tests.support.engine import ALICE
 from tests.support.routes import Answer, RouteCase
 

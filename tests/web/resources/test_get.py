@@ -7,8 +7,8 @@ import hashlib
 import json
 from email.parser import BytesParser
 
+from callfs.fs.listing import PAGE_ENTRIES
 from callfs.web.messages import Policy
-from callfs.web.resources.files.directories import PAGE_ENTRIES
 from tests.support.engine import ALICE, BOB, NODE
 from tests.support.routes import RouteCase
 

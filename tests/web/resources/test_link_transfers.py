@@ -11,7 +11,7 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import PeerUnavailable
 from callfs.fs.links import passwords, shared
 from callfs.fs.types import MoveRequest
-from callfs.model import Principal
+from callfs.model import Delivery, Principal
 from callfs.web.messages import Policy
 from callfs.web.resources.links import resource
 from callfs.web.resources.links.guard import HASH_BURST
@@ -48,16 +48,71 @@ class TransferCase(RouteCase):
 
 
 class TestCounting(TransferCase):
-    async def test_a_transfer_that_broke_off(self) -> None:
-        """It costs nothing, and is gone on with; what has the last byte uses the link up."""
+    async def statuses(self, token, *ranges):
+        return [(await self.fetch(token, Range=f"bytes={each}")).status for each in ranges]
+
+    async def start(self, token, sent, length=7):
+        """Begin a transfer that has sent some bytes."""
+        line, links = Line(), self.filesystem.links
+        use = await links.begin_use(await links.find(token), Delivery(length, 7, length == 7))
+        use.watch(line)
+        line.bytes_sent = sent
+        return use
+
+    async def interrupt(self, token, sent):
+        (await self.start(token, sent)).end(completed=False)
+        await self.filesystem.wait_for_background_tasks()
+
+    async def test_resumed_download(self):
+        """More may have been sent than has arrived."""
+        for sent in (3, 7):
+            token = await self.token()
+            await self.interrupt(token, sent)
+            assert await self.statuses(token, "3-4", "5-", "5-") == [206, 206, 410]
+
+    async def test_restarted_download(self):
         token = await self.token()
-        first = await self.fetch(token, taken=False)
-        assert first.body == b"content"
-        middle = await self.fetch(token, Range="bytes=2-3")
-        assert (middle.status, middle.body) == (206, b"nt")
-        rest = await self.fetch(token, **{"Range": "bytes=3-", "If-Range": first.headers["ETag"]})
-        assert (rest.status, rest.body, rest.headers["Content-Range"]) == (206, b"tent", "bytes 3-6/7")
+        for _ in range(2):
+            await self.interrupt(token, 7)
+        assert [(await self.fetch(token)).status for _ in range(2)] == [200, 410]
+
+    async def test_segments_in_any_order(self):
+        token = await self.token(max_uses=2)
+        assert await self.statuses(token, *["-2", "0-1", "2-4"] * 2, "0-0") == [206] * 6 + [410]
+
+    async def test_concurrent_segments_share_a_use(self):
+        token = await self.token()
+        use = await self.start(token, 0, length=4)
+        assert await self.statuses(token, "3-", "4-") == [410, 206]
+        use.end(completed=True)
+        await self.filesystem.wait_for_background_tasks()
+        assert await self.statuses(token, "0-0") == [410]
+
+    async def test_all_but_the_last_byte(self):
+        assert await self.statuses(await self.token(), *["0-5"] * 3) == [206, 206, 410]
+
+    async def test_interruptions_are_limited(self):
+        token = await self.token(max_uses=3)
+        for _ in range(5):
+            await self.interrupt(token, 7)
         assert (await self.fetch(token)).code == "LINK_USED"
+
+    async def test_transfers_that_are_taken_over_count(self):
+        token, previous = await self.token(), None
+        for _ in range(3):
+            use = await self.start(token, 6)
+            if previous is not None:
+                previous.end(completed=False)
+            previous = use
+            for _ in range(6):
+                await self.advance(1)
+                await self.filesystem.wait_for_background_tasks()
+        assert (await self.fetch(token)).code == "LINK_USED"
+        previous.end(completed=False)
+
+    async def test_last_byte_counts_during_a_rolling_upgrade(self):
+        self.store.inner.version = 5
+        assert await self.statuses(await self.token(), "0-5", "0-5", "-1", "0-0") == [206, 206, 206, 410]
 
     async def test_several_uses(self) -> None:
         """As many as were ordered."""
@@ -80,7 +135,7 @@ class Line:
     """A transfer on a line that may be dead."""
 
     def __init__(self) -> None:
-        self.taken = 0
+        self.taken = self.bytes_sent = 0
         self.was_aborted = False
 
     def acked_bytes(self) -> int:
@@ -347,8 +402,7 @@ class TestCreatorPermissions(TransferCase):
                 assert (await self.send("PUT", f"/download/{token}/{name}", b"x")).status == 403
 
     async def test_inbox_moved_during_an_upload(self):
-        """The file must not appear in a new, public directory at the old path."""
-        await self.patch("/d", {"mode": "0700"})
+        """The file must not appear in a new directory at the old path."""
         token, filesystem = await self.token("/d", kind="upload"), self.filesystem
 
         class Body(MemoryBody):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from callfs.fs import tree_reader
+from callfs.fs import listing
 from callfs.fs.filesystem import MoveRequest
 from tests.support.engine import ALICE, BOB
 from tests.web.webdav.case import WebdavCase
@@ -22,8 +22,8 @@ class TestCopying(WebdavCase):
 
     async def test_several_pages(self) -> None:
         """Entries beyond the first page of the listing are copied."""
-        self.addCleanup(setattr, tree_reader, "_PAGE_ENTRIES", tree_reader._PAGE_ENTRIES)
-        tree_reader._PAGE_ENTRIES = 2
+        self.addCleanup(setattr, listing, "PAGE_ENTRIES", listing.PAGE_ENTRIES)
+        listing.PAGE_ENTRIES = 2
         for name in ("a", "b/1", "b/2", "b/3", "b c", "d"):
             await self.put(f"/from/{name}", name.encode())
         assert await self.status("COPY", "/from", to="/to") == 201

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 from typing import cast
 
 from callfs.errors import MetadataUnavailable
+from callfs.fs import listing as file_listing
 from callfs.web.webdav import listing
 from tests.support.engine import ALICE, EngineCase
 from tests.support.routes import made_request
@@ -14,7 +15,7 @@ from tests.support.routes import made_request
 class TestPages(EngineCase):
     async def setUp(self) -> None:
         await super().setUp()
-        self.patch(listing, "PAGE_ENTRIES", 2)
+        self.patch(file_listing, "PAGE_ENTRIES", 2)
         for name in "abcde":
             await self.put(f"/d/{name} 100%")
 

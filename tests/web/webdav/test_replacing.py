@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Any
 
-from callfs.fs import replace
-from callfs.fs.content import write
+from callfs.fs.copies.copy_tree import mode_of_copy
 from callfs.model import LinkTerms, Principal
-from tests.support.engine import ALICE, BOB, outcome, read_all, started
+from tests.support.engine import ALICE, BOB, read_all
 from tests.web.webdav.case import LOCK, WebdavCase
 
 ADMIN = Principal("root", is_admin=True)
@@ -121,20 +119,33 @@ class TestReplacing(WebdavCase):
             assert await self.linked_content(token) == b"old"
             await self.filesystem.remove(ADMIN, directory, recursive=True)
 
-    async def test_backup_survives_a_disconnect(self):
+    async def test_a_save_is_one_command(self):
         await self.put("/doc", b"old")
-        await self.link("/doc")
-        await self.dav("MOVE", "/doc", to="/doc~")
-        self.backend.steps.hold("commit")
-        copying = self.backend.steps.arrival("commit")
-        saving = started(outcome(self.dav("PUT", "/doc", b"new")))
-        await copying
-        assert await self.content("/doc~") == b"old"
-        saving.cancel()
-        self.backend.steps.release("commit")
-        await self.filesystem.wait_for_background_tasks()
-        await self.dav("PUT", "/doc", b"new")
-        assert (await self.tree(), await self.content("/doc~")) == (["/doc", "/doc~"], b"old")
+        token, lock = await self.link("/doc"), await self.lock("/doc")
+        new = (await self.put("/new", b"new")).inode
+        apply, commands = self.store.apply, []
+        self.store.apply = lambda command: (commands.append(command), apply(command))[1]
+        assert await self.status("MOVE", "/new", to="/doc", If=f"</dav/doc> ({lock})") == 204
+        assert (len(commands), (await self.inode("/doc")).etag) == (1, new.etag)
+        assert await self.linked_content(token) == b"new"
+
+    async def test_saves_during_a_rolling_upgrade(self):
+        self.store.inner.version = 5
+        for name, steps in SAVES.items():
+            await self.put(f"/{name}/doc", b"old", mode=0o640)
+            for method, path, to in steps:
+                headers = {"to": f"/{name}/{to}"} if to else {"x_oc_mtime": "7"}
+                body = b"new" if method == "PUT" else b""
+                assert await self.status(method, f"/{name}/{path}", body, **headers) in (201, 204)
+            saved = await self.inode(f"/{name}/doc")
+            assert (saved.mode, await self.content(saved.path)) == (0o640, b"new")
+            assert saved.mtime == 7_000_000 or name == "copy"
+
+    async def test_conditional_copy_keeps_the_link(self):
+        await self.put("/doc", b"old", mode=0o640)
+        token, etag = await self.link("/doc"), (await self.put("/new", b"new")).inode.etag
+        assert await self.status("COPY", "/new", to="/doc", if_match=etag) == 204
+        assert ((await self.inode("/doc")).mode, await self.linked_content(token)) == (0o640, b"new")
 
     async def test_undone_backup(self) -> None:
         """Moving a backup back is an ordinary rename."""
@@ -172,7 +183,7 @@ class TestReplacing(WebdavCase):
             assert (await self.inode(f"/{method}")).mode == 0o700
 
     async def test_attributes_of_the_source(self) -> None:
-        """A file that is overwritten for the sake of its lock gets the source's mtime and properties."""
+        """A locked file that is replaced keeps its lock, and gets the source's mtime and properties."""
         await self.put("/doc")
         await self.set_properties("/doc", '<old xmlns="urn:x">1</old>')
         token = await self.lock("/doc")
@@ -192,38 +203,6 @@ class TestReplacing(WebdavCase):
         assert [await self.status("MOVE", path, to="/doc") for path in ("/foreign", "/locked")] == [403, 423]
         assert await self.content("/doc") == b"old"
 
-    def after_the_write(self, interfere: Callable[[], Awaitable[object]]) -> None:
-        """Run ``interfere`` once, between the write and the removal that make up a move."""
-        pending = [interfere]
-
-        async def put_file(*arguments: Any) -> Any:
-            written = await write.put_file(*arguments)
-            if pending:
-                await pending.pop()()
-            return written
-
-        self.addCleanup(setattr, replace, "put_file", write.put_file)
-        replace.put_file = put_file
-
-    async def test_opposite_moves(self) -> None:
-        """Two linked files that are moved over each other concurrently are not both removed."""
-        for path in ("/a", "/b"):
-            await self.put(path, path.encode())
-            await self.link(path)
-        self.after_the_write(lambda: self.dav("MOVE", "/b", to="/a"))
-        assert await self.status("MOVE", "/a", to="/b") == 204
-        assert (await self.tree(), await self.content("/a")) == (["/a"], b"/a")
-
-    async def test_damaged_source(self) -> None:
-        """Content that does not match its digest does not replace a file."""
-        await self.put("/doc", b"old")
-        await self.link("/doc")
-        blob = (await self.put("/new", b"x" * 100_000)).inode.blob
-        await self.backend.inner.delete(blob.id)
-        await self.backend.inner.store(blob.id, b"y" * 100_000)
-        assert await self.status("MOVE", "/new", to="/doc") == 503
-        assert (await self.tree(), await self.content("/doc")) == (["/doc", "/new"], b"old")
-
     async def test_backup_that_changed_owner_is_not_succeeded(self):
         await self.put("/doc", b"old")
         await self.dav("MOVE", "/doc", to="/doc~")
@@ -235,9 +214,9 @@ class TestReplacing(WebdavCase):
         """Its former ancestors can no longer be checked, so the copy is private."""
         source = (await self.put("/private/doc")).inode
         await self.patch("/private", {"mode": "0700", "name": "renamed"})
-        assert await self.filesystem.replacements.mode_of_copy(source, "/copy") == 0o600
+        assert await mode_of_copy(self.filesystem._context, source, "/copy") == 0o600
 
     async def test_source_that_has_become_private(self):
         source = (await self.put("/doc")).inode
         await self.patch("/doc", {"mode": "0600"})
-        assert await self.filesystem.replacements.mode_of_copy(source, "/copy") == 0o600
+        assert await mode_of_copy(self.filesystem._context, source, "/copy") == 0o600

@@ -27,7 +27,7 @@ from callfs.metadata.decisions.tree.lookup import (
     new_parents,
     resolve_path,
 )
-from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.succession import pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks
@@ -62,11 +62,7 @@ def put_file(command: PutFile, facts: Facts) -> Decision:
 
 def _resolve_file(command: CreateFile | PutFile, facts: Facts) -> PathLookup:
     lookup = resolve_path(facts, command.path, command.principal)
-    inside = command.preconditions.inside
-    if inside is not None and all(ancestor.id != inside for ancestor in lookup.ancestors):
-        raise Conflict(
-            f"a directory above {command.path} was moved or removed during the upload; nothing was stored"
-        )
+    check_inside(lookup.ancestors, command.path, command.preconditions)
     check_parents(lookup)
     return lookup
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from callfs.errors import PreconditionFailed
+from collections.abc import Sequence
+
+from callfs.errors import Conflict, PreconditionFailed
 from callfs.model import Inode, Preconditions
 
 _ANY = ("*",)
@@ -25,6 +27,16 @@ def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> No
         if preconditions.if_none_match == _ANY:
             raise PreconditionFailed("the resource already exists, and the request only allows creating it")
         raise PreconditionFailed("If-None-Match failed: the resource exists and has a matching entity tag")
+
+
+def check_inside(ancestors: Sequence[Inode], path: str, preconditions: Preconditions) -> None:
+    """
+    Check that the directory that must contain a written file is among its existing ancestors.
+
+    :raises callfs.errors.Conflict: it is not.
+    """
+    if preconditions.inside is not None and all(each.id != preconditions.inside for each in ancestors):
+        raise Conflict(f"a directory above {path} was moved or removed during the upload; nothing was stored")
 
 
 def _if_match_message(tags: tuple[str, ...]) -> str:

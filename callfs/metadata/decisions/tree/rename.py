@@ -20,7 +20,7 @@ import msgspec
 from callfs import paths
 from callfs import permissions as access
 from callfs.errors import BadRequest, DirectoryNotEmpty, InvalidPath, PermissionDenied
-from callfs.metadata import system_attributes
+from callfs.metadata import system_attributes, user_attributes
 from callfs.metadata.commands import Move, Moved
 from callfs.metadata.decisions.effects import (
     ChangeInode,
@@ -48,7 +48,7 @@ from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.decisions.tree.succession import pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.model import Inode
+from callfs.model import Inode, Preconditions
 
 _MAX_PATH_BYTES_BY_RULES_1 = 2048
 """The path length limit under rules version 1. It must never change, so that old log entries keep their meaning."""
@@ -74,6 +74,7 @@ def move(command: Move, facts: Facts) -> Decision:
         return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends))
     lookup = _resolve_destination(command, inode, facts)
     check_preconditions(inode, command.preconditions)
+    check_preconditions(lookup.inode, Preconditions(if_match=command.destination_if_match))
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)
     _check_locks(
         command, lookup.chain, facts, lookup.missing[0] if lookup.missing else command.destination, renames=True
@@ -104,7 +105,7 @@ def _check_attributes(command: Move, inode: Inode) -> None:
     headers = command.attributes.headers or {}
     sets_headers = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)
     if inode.is_directory and sets_headers:
-        raise BadRequest("a directory can't have a content type or other headers")
+        raise BadRequest("a directory can't have a content type, other headers, tags or user metadata")
 
 
 def _resolve_destination(command: Move, inode: Inode, facts: Facts) -> PathLookup:
@@ -236,4 +237,6 @@ def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
 
 def _with_headers(inode: Inode, updates: dict[str, str]) -> dict[str, str] | None:
     merged = (inode.headers or {}) | (system_attributes.of_content(updates) or {})
-    return {name: value for name, value in merged.items() if value} or None
+    headers = {name: value for name, value in merged.items() if value}
+    user_attributes.check_limits(headers)
+    return headers or None

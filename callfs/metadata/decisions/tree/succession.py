@@ -26,7 +26,9 @@ def pass_links(facts: Facts, principal: Principal, predecessor_id: str | None, s
         raise BadRequest("links can only pass from one file to another")
     effects: list[Effect] = []
     for link in facts.links_of(predecessor.id):
-        effects += (RemoveLink(link.token_hash), AddLink(msgspec.structs.replace(link, inode_id=successor.id)))
+        terms = msgspec.structs.replace(link.terms, issued_for=link.terms.issued_for or link.inode_id)
+        passed = msgspec.structs.replace(link.with_terms(terms), inode_id=successor.id)
+        effects += (RemoveLink(link.token_hash), AddLink(passed))
         if link.used_at is not None:
             effects.append(UseLink(link.token_hash, link.used_at))
     return effects

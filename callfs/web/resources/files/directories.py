@@ -7,14 +7,13 @@ Entries are fetched from the file system in small pages, which keeps memory use 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 
 import msgspec
 from klein import Klein
 
 from callfs.errors import BadRequest
-from callfs.fs.filesystem import Filesystem, Page
-from callfs.model import Principal
+from callfs.fs.filesystem import Filesystem
+from callfs.fs.listing import Listing
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean, integer
 from callfs.web.query import Parameter
@@ -23,70 +22,21 @@ from callfs.web.resources.parameters import parse_boolean, parse_integer, parse_
 from callfs.web.routing import route
 from callfs.web.semantics.representation import JSON, NDJSON, encode_entries, prefers
 
-PAGE_ENTRIES = 500
+
+async def json_array(listing: Listing, instance_id: str) -> AsyncIterator[bytes]:
+    """Stream all entries as one JSON array. After an error the array is unterminated, so clients notice."""
+    separator = b"["
+    async for page in listing.pages():
+        if page.entries:
+            yield separator + b",".join(encode_entries(page.entries, instance_id))
+            separator = b","
+    yield b"[]" if separator == b"[" else b"]"
 
 
-@dataclass(frozen=True, kw_only=True)
-class Listing:
-    """
-    A paginated listing of one directory.
-
-    :param max_depth: the deepest level to include, where the directory's children are level 0. ``None`` unless
-        ``recursive`` is set.
-    :param after: the continuation key of the previous page, or an empty string to start at the beginning.
-    """
-
-    filesystem: Filesystem
-    principal: Principal
-    path: str
-    instance_id: str
-    recursive: bool = False
-    max_depth: int | None = None
-    after: str = ""
-
-    async def page(self, after: str, limit: int) -> Page:
-        """Fetch one page. Raises the same errors as :meth:`callfs.fs.filesystem.Filesystem.list_page`."""
-        return await self.filesystem.list_page(
-            self.principal,
-            self.path,
-            recursive=self.recursive,
-            max_depth=self.max_depth,
-            after=after,
-            limit=limit,
-        )
-
-    async def first_page(self, limit: int | None = None) -> Page:
-        """Fetch the first page. Nothing has been sent at this point, so an error can still become the response."""
-        return await self.page(self.after, PAGE_ENTRIES if limit is None else min(limit, PAGE_ENTRIES))
-
-    async def pages(self, first: Page, limit: int | None = None) -> AsyncIterator[tuple[Page, list[bytes]]]:
-        """
-        Yield ``first`` and the following pages, each with its JSON-encoded entries.
-
-        :param limit: the maximum total number of entries, or ``None`` for no limit.
-        """
-        page, count = first, len(first.entries)
-        while True:
-            yield page, encode_entries(page.entries, self.instance_id)
-            if page.after is None or (limit is not None and count >= limit):
-                return
-            page = await self.page(page.after, PAGE_ENTRIES if limit is None else min(limit - count, PAGE_ENTRIES))
-            count += len(page.entries)
-
-    async def json_array(self, first: Page) -> AsyncIterator[bytes]:
-        """Stream all entries as one JSON array. After an error the array is unterminated, so clients notice."""
-        separator = b"["
-        async for _, entries in self.pages(first):
-            if entries:
-                yield separator + b",".join(entries)
-                separator = b","
-        yield b"[]" if separator == b"[" else b"]"
-
-    async def json_lines(self, first: Page, limit: int | None) -> AsyncIterator[bytes]:
-        """Stream the entries as newline-delimited JSON."""
-        async for _, entries in self.pages(first, limit):
-            if entries:
-                yield b"\n".join(entries) + b"\n"
+async def _json_lines(listing: Listing, instance_id: str) -> AsyncIterator[bytes]:
+    async for page in listing.pages():
+        if page.entries:
+            yield b"\n".join(encode_entries(page.entries, instance_id)) + b"\n"
 
 
 DEFAULT_DEPTH = 100
@@ -131,25 +81,25 @@ class DirectoryResource:
         cursor = request.query("cursor")
         limit = request.query("limit")
         max_entries = None if limit is None else parse_integer("limit", limit, 1, MAX_LIMIT)
-        listing = Listing(
-            filesystem=self._filesystem,
-            principal=request.principal,
-            path=request.path,
-            instance_id=self._instance_id,
-            recursive=recursive,
-            max_depth=_max_depth(request.query("max_depth")) if recursive else None,
+        max_depth = _max_depth(request.query("max_depth")) if recursive else None
+        as_lines = prefers(request.header("accept"), NDJSON, JSON)
+        listing = await self._filesystem.listing(
+            request.principal,
+            request.path,
+            recursive,
+            max_depth,
             after="" if cursor is None else decode_cursor(cursor, request.path, recursive),
+            limit=max_entries if as_lines else max_entries or MAX_LIMIT,
         )
-        first = await listing.first_page(max_entries)
         headers = {
             "X-CallFS-Type": "directory",
             "X-CallFS-Recursive": "true" if recursive else "false",
             "Vary": "Accept",
         }
-        if prefers(request.header("accept"), NDJSON, JSON):
-            lines = b"" if request.method == "HEAD" else listing.json_lines(first, max_entries)
+        if as_lines:
+            lines = b"" if request.method == "HEAD" else _json_lines(listing, self._instance_id)
             return Response(headers=headers | {"Content-Type": NDJSON}, body=lines)
-        body, count = await _page_document(listing, first, MAX_LIMIT if max_entries is None else max_entries)
+        body, count = await _page_document(listing, request.path, recursive, max_depth, self._instance_id)
         return Response(
             headers=headers | {"Content-Type": JSON, "X-CallFS-Count": str(count)},
             body=b"" if request.method == "HEAD" else body,
@@ -167,17 +117,19 @@ def _max_depth(text: str | None) -> int:
     return min(number, MAX_DEPTH)
 
 
-async def _page_document(listing: Listing, first: Page, limit: int) -> tuple[bytes, int]:
-    """Build the JSON response for up to ``limit`` entries, page by page. Return it with the number of entries."""
+async def _page_document(
+    listing: Listing, path: str, recursive: bool, max_depth: int | None, instance_id: str
+) -> tuple[bytes, int]:
+    """Build the JSON response for a limited listing, page by page. Return it with the number of entries."""
     items: list[bytes] = []
     after = None
-    async for page, entries in listing.pages(first, limit):
-        items += entries
+    async for page in listing.pages():
+        items += encode_entries(page.entries, instance_id)
         after = page.after
-    fields: dict[str, object] = {"path": listing.path, "type": "directory", "recursive": listing.recursive}
-    if listing.max_depth is not None:
-        fields["max_depth"] = listing.max_depth
+    fields: dict[str, object] = {"path": path, "type": "directory", "recursive": recursive}
+    if max_depth is not None:
+        fields["max_depth"] = max_depth
     fields |= {"count": len(items), "items": msgspec.Raw(b"[" + b",".join(items) + b"]")}
     if after is not None:
-        fields["next_cursor"] = encode_cursor(listing.path, listing.recursive, after)
+        fields["next_cursor"] = encode_cursor(path, recursive, after)
     return msgspec.json.encode(fields), len(items)

@@ -31,7 +31,7 @@ from callfs.web.query import Parameter
 from callfs.web.resources.bodies import reject_body, reject_form
 from callfs.web.resources.files import download
 from callfs.web.resources.files import patch as file_patch
-from callfs.web.resources.files.directories import Listing
+from callfs.web.resources.files.directories import json_array
 from callfs.web.resources.files.directory_archive import archive_response
 from callfs.web.resources.files.directory_archive import is_requested as is_archive_requested
 from callfs.web.resources.files.placement_options import PARAMETERS as PLACEMENT
@@ -40,7 +40,7 @@ from callfs.web.resources.files.shards import build_manifest
 from callfs.web.resources.parameters import parse_boolean, parse_integer
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import route
-from callfs.web.semantics import conditional, digests
+from callfs.web.semantics import conditional, digests, user_headers
 from callfs.web.semantics.representation import (
     JSON,
     common_headers,
@@ -132,6 +132,8 @@ class FileResource:
             if source is not None:
                 raise BadRequest("copy_from creates a file, but the path has a trailing slash")
             await reject_body(request, "a request that creates a directory must not have a body")
+            if user_headers.from_request(request.headers):
+                raise BadRequest("a directory can't have tags or user metadata")
             return await self._filesystem.create_directory(
                 request.principal, request.path, conditional.write_preconditions(request.headers)
             )
@@ -250,16 +252,14 @@ class FileResource:
         return Response(headers={"Content-Type": JSON} | common_headers(inode))
 
     async def _list(self, request: Request) -> Response:
-        listing = Listing(
-            filesystem=self._filesystem,
-            principal=request.principal,
-            path=request.path,
-            instance_id=self._instance_id,
-        )
-        first = await listing.first_page()
+        listing = await self._filesystem.listing(request.principal, request.path)
         conditional.evaluate_read(request.headers, None, None)
-        headers = {"Content-Type": JSON} | common_headers(first.directory) | download.private_cache_headers(request)
-        return Response(headers=headers, body=listing.json_array(first))
+        headers = (
+            {"Content-Type": JSON}
+            | common_headers(listing.first.directory)
+            | download.private_cache_headers(request)
+        )
+        return Response(headers=headers, body=json_array(listing, self._instance_id))
 
     async def _copy(
         self,
@@ -271,6 +271,8 @@ class FileResource:
     ) -> Written:
         path = request.audit.source = paths.canonical(source)
         await reject_body(request, "a request with copy_from must not have a body")
+        if user_headers.from_request(request.headers):
+            raise BadRequest("a copy has the tags and user metadata of its source; change them with PATCH")
         if path == paths.ROOT or paths.indicates_directory(source):
             raise NotADirectory("copy_from must be the path of a file, without a trailing slash")
         backend, coding = placement

@@ -2,7 +2,7 @@
 Downloads through a share link, ``/download/{token}``.
 
 Programs receive the file immediately. Browsers and link preview bots receive a landing page with a download button,
-and only the button consumes a use of the link. An interrupted transfer does not consume a use.
+and only the button consumes a use of the link. An interrupted transfer can be resumed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from callfs.errors import (
 from callfs.fs.filesystem import Filesystem, OpenFile
 from callfs.fs.links.use import LinkUse
 from callfs.fs.types import FoundLink
-from callfs.model import ByteRange, Inode, LinkKind
+from callfs.model import ByteRange, Delivery, Inode, LinkKind
 from callfs.telemetry.metrics import LinkConsumption, Metrics
 from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Policy, Request, Response
@@ -179,7 +179,7 @@ class DownloadResource:
         return Response(headers=self._headers(found.inode), content_length=found.inode.size, policy=Policy.STORED)
 
     async def _transfer(self, request: Request, found: FoundLink) -> Response:
-        """Send the link's target. The use counts once the client has received the last byte."""
+        """Send the link's target. An archive counts as a use once the client has received all of it."""
         _log_target(request, found)
         try:
             if found.link.terms.kind is LinkKind.FOLDER:
@@ -190,17 +190,21 @@ class DownloadResource:
                 self._metrics.link_consumed("success")
                 body = file_download.full_body(opened)
                 return Response(headers=self._headers(opened.inode), body=body, policy=Policy.STORED)
-            opened, use = await self._links.open(request.captured["token"])
+            return await self._send_file(request, found)
         except (LinkNotFound, LinkExpired, LinkUsed) as error:
             self._metrics.link_consumed(_STATUS[type(error)])
             raise
+
+    async def _send_file(self, request: Request, found: FoundLink) -> Response:
+        opened = await self._links.open(request.captured["token"])
         try:
             response = self._content(request, opened)
+            delivery = _delivery(response, opened.inode.size)
+            use = await self._links.begin_use(found, delivery)
         except BaseException:
             opened.reader.close()
-            use.end(completed=False)
             raise
-        return self._track_use(response, use, _has_last_byte(response, opened.inode.size))
+        return self._track_use(response, use, delivery.has_last_byte)
 
     async def _archive(self, request: Request, found: FoundLink) -> Response:
         """Return an archive of the files that the link's creator may read."""
@@ -213,7 +217,7 @@ class DownloadResource:
 
     def _track_use(self, response: Response, use: LinkUse, is_last_part: bool) -> Response:
         def sent(complete: bool) -> None:
-            use.end(completed=complete and is_last_part)
+            use.end(completed=complete)
             if complete and is_last_part:
                 self._metrics.link_consumed("success")
 
@@ -257,10 +261,11 @@ async def _with_masked_errors(body: AsyncGenerator[bytes, None]) -> AsyncGenerat
                 yield chunk
 
 
-def _has_last_byte(response: Response, size: int) -> bool:
+def _delivery(response: Response, size: int) -> Delivery:
     assert isinstance(response.body, BlobBody)
     parts = [part for part in response.body.parts if isinstance(part, ByteRange)]
-    return not parts or any(part.end == size for part in parts)
+    has_last_byte = not parts or any(part.end == size for part in parts)
+    return Delivery(sum(part.length for part in parts), size, has_last_byte)
 
 
 def _is_browser(request: Request) -> bool:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import suppress
-
 from klein import Klein
 
 from callfs import paths
@@ -20,7 +17,7 @@ from callfs.errors import (
 )
 from callfs.fs.filesystem import ExpectedDigest, Filesystem, Upload
 from callfs.fs.types import FoundLink
-from callfs.model import LinkKind, Principal
+from callfs.model import LinkKind, Preconditions, Principal
 from callfs.telemetry.metrics import Metrics
 from callfs.web.messages import Request, Response
 from callfs.web.openapi.schemas import boolean
@@ -102,6 +99,8 @@ class LinkUploadResource:
             raise ResourceLocked("the directory is temporarily locked", error.retry_after_seconds) from None
         except (PermissionDenied, ParentNotADirectory):
             raise PermissionDenied("a file with this name cannot be stored here") from None
+        except Conflict:
+            raise Conflict("the directory changed during the upload; send the file again") from None
         finally:
             use.end(completed=stored)
         self._metrics.link_consumed("success")
@@ -121,24 +120,16 @@ class LinkUploadResource:
             path = f"{parent}/{stem} ({number}){dot}{extension}"
         return path
 
-    async def _body(self, request: Request, found: FoundLink) -> AsyncIterator[bytes]:
-        """Yield the body, then check that the directory has not moved. It would be recreated, readable by all."""
-        async for chunk in request.body:
-            yield chunk
-        with suppress(FileNotFound):
-            if (await self._filesystem.stat(found.creator, found.inode.path)).id == found.inode.id:
-                return
-        raise Conflict("the directory was moved or deleted during the upload; send the file again")
-
     def _upload(self, request: Request, found: FoundLink) -> Upload:
         reject_form(request)
         declared = request.body.declared_length
         if declared is not None and declared > self._max_upload_bytes:
             raise PayloadTooLarge(f"the body exceeds the limit of {self._max_upload_bytes} bytes")
         return Upload(
-            body=self._body(request, found),
+            body=aiter(request.body),
             max_size=self._max_upload_bytes,
             declared_size=declared,
+            preconditions=Preconditions(inside=found.inode.id),
             content_type=content_type_to_store(request.header("content-type")),
             digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
         )

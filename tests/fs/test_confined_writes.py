@@ -1,0 +1,63 @@
+"""A write never recreates a private directory that was moved or removed while its body arrived."""
+
+from callfs.errors import Conflict
+from callfs.fs.types import MoveRequest, Replacement, Upload
+from callfs.metadata.commands import AttributeChanges
+from tests.support.engine import ALICE, EngineCase, outcome, started
+
+
+class TestConfinedWrites(EngineCase):
+    async def directory(self, path, mode):
+        await self.filesystem.create_directory(ALICE, path)
+        await self.filesystem.set_attributes(ALICE, path, AttributeChanges(mode=mode))
+
+    def move(self, source, destination):
+        return self.filesystem.move(ALICE, MoveRequest(source=source, destination=destination))
+
+    def upload(self, interfere):
+        async def body():
+            yield b"secret"
+            await interfere()
+
+        return Upload(body=body(), max_size=6)
+
+    async def test_moved_or_removed(self):
+        for write, interfere in (
+            (self.filesystem.put_file, lambda: self.move("/d", "/e")),
+            (self.filesystem.create_file, lambda: self.filesystem.remove(ALICE, "/d")),
+        ):
+            await self.directory("/d", 0o700)
+            await self.refused(Conflict, write(ALICE, "/d/new/f", self.upload(interfere)))
+            assert await self.store.get("/d") is None
+
+    async def test_replaced_by_a_public_directory(self):
+        async def swap():
+            await self.move("/d", "/e")
+            await self.directory("/d", 0o755)
+
+        await self.directory("/d", 0o700)
+        await self.refused(Conflict, self.filesystem.put_file(ALICE, "/d/f", self.upload(swap)))
+
+    async def test_public_directory_is_recreated(self):
+        await self.directory("/d", 0o700)
+        await self.directory("/d/public", 0o755)
+        upload = self.upload(lambda: self.move("/d/public", "/e"))
+        assert (await self.filesystem.put_file(ALICE, "/d/public/f", upload)).created
+
+    async def test_copy(self):
+        source = (await self.put("/f", b"x" * 100_000)).inode
+        await self.directory("/d", 0o700)
+        self.backend.steps.hold("commit")
+        storing = self.backend.steps.arrival("commit")
+        copying = started(outcome(self.filesystem.copy(ALICE, Replacement(source, "/d/f"))))
+        await storing
+        await self.move("/d", "/e")
+        self.backend.steps.release("commit")
+        assert type(await copying) is Conflict
+        assert await self.store.get("/d") is None
+
+    async def test_writes_succeed_during_a_rolling_upgrade(self):
+        self.store.inner.version = 5
+        await self.directory("/d", 0o700)
+        upload = self.upload(lambda: self.directory("/other", 0o755))
+        assert (await self.filesystem.put_file(ALICE, "/d/f", upload)).created
