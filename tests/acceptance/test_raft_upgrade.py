@@ -18,7 +18,8 @@ from tests.support.daemon import SERVER, Daemon
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.waiting import eventually
 
-OLDER = (sys.executable, "-m", "tests.support.older_daemon")
+OLDER = (sys.executable, "-m", "tests.support.older_daemon", "1")
+FORMAT_2 = (*OLDER[:-1], "5")
 SETTINGS = {
     "limits": ROOMY_LIMITS,
     "backend": {"inline_max_size": "4KiB"},
@@ -147,3 +148,64 @@ def test_no_way_back(cluster: RaftCluster) -> None:
     third.launch(launcher=OLDER)
     assert third.wait_ended() > 0
     assert "reinstall the newer version" in third.log_text()
+
+
+def lock(node: Daemon, path: str) -> str:
+    """Lock a path through WebDAV, and return the ``Lock-Token`` header."""
+    body = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
+    response = node.client().request("LOCK", f"/dav{path}", body, {"Timeout": "Second-600"})
+    assert response.status in (200, 201), response.body
+    return response["Lock-Token"]
+
+
+def internal(node: Daemon, route: str, **body: str) -> Any:
+    """Call a route that is reserved for nodes, and return the decoded response."""
+    headers = {"Authorization": f"Bearer {node.internal_secret}"}
+    data = json.dumps(body).encode() if body else None
+    response = node.client(None).request("POST" if body else "GET", f"/v1/internal/{route}", data, headers)
+    assert response.status == 200, response.body
+    return response.json()
+
+
+def feed_status(node: Daemon) -> int:
+    return node.client().request("GET", "/v1/changes/").status
+
+
+def test_locks_and_drain_marks(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    """They hold throughout the upgrade to format 3, whose features wait for the last node."""
+
+    def make(*arguments: Any) -> RaftCluster:
+        made = RaftCluster(*arguments)
+        for node in made.nodes:
+            node.launcher = FORMAT_2
+            shown_on_failure(request, node)
+        return made
+
+    def check_state(node: Daemon) -> None:
+        assert {path: node.client().put(path, b"x").status for path in tokens} == dict.fromkeys(tokens, 423)
+        assert [each["instance_id"] for each in internal(node, "nodes")["nodes"] if each["draining"]] == ["node-3"]
+
+    with running_raft_cluster(tmp_path, settings=SETTINGS, make=make) as cluster:
+        nodes, written = cluster.nodes, []
+        tokens = {"/before": lock(nodes[0], "/before")}
+        internal(nodes[0], "nodes/drain", instance_id="node-3")
+        for number, node in enumerate(nodes):
+            with written_through(nodes[number - 1]) as paths:
+                assert node.terminate() == 0
+                node.launcher = SERVER
+                node.start()
+                if node is not nodes[-1]:
+                    assert feed_status(node) == 503
+                tokens[f"/during-{number}"] = lock(node, f"/during-{number}")
+                for each in nodes:
+                    check_state(each)
+            written += paths
+        for node in nodes:
+            eventually(lambda: feed_status(node) == 200, within_seconds=20, what="the change feed")  # noqa: B023
+            check_state(node)
+        client = nodes[0].client()
+        for path, token in tokens.items():
+            assert client.request("UNLOCK", f"/dav{path}", None, {"Lock-Token": token}).status == 204
+            assert client.put(path, b"x").status == 200
+        assert internal(nodes[1], "nodes/undrain", instance_id="node-3") == {"was_draining": True}
+        assert [path for path in written if client.content(path) != path.encode()] == []

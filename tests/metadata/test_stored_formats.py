@@ -6,52 +6,44 @@ Each folder below ``tests/data`` has the stores of one format; its ``make.py`` s
 
 from __future__ import annotations
 
-import json
-import lzma
+import signal
 import sqlite3
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterable
 from contextlib import closing
+from itertools import count
 from pathlib import Path
 
 import msgspec
-import pytest
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
-from callfs.metadata.commands import Remove, TakeApart
-from callfs.metadata.export.format import Record
+from callfs.errors import ResourceLocked
+from callfs.metadata.commands import Activate, Remove, TakeApart
+from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
+from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
+from callfs.metadata.export.format import InodeRecord, Record, TableRecord
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.features import Feature
+from callfs.metadata.feed import CHANGES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.state_files import read_meta
 from callfs.metadata.sqlite import queries
 from callfs.model import Principal
+from tests import tiers
 from tests.cluster.nodes import until
+from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.raft.cluster import MetadataCluster
 from tests.metadata.redis.binding import RedisBinding
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.archives import unpack
 from tests.support.commands import Commands
-from tests.support.daemon import Daemon
+from tests.support.forking import run
 from tests.support.raft import Network
+from tests.support.stored import FILES, FORMAT_1, FORMAT_2, LOCK_TOKENS, load_postgres, load_redis
 
-FORMAT_1 = Path(__file__).parents[1] / "data" / "format-1"
-
-TREE = {
-    "/albums/2023 summer/one.jpg": ("carol", bytes(range(256)) * 8),
-    "/albums/2023 summer/two.jpg": ("carol", b"\xff\xd8two"),
-    "/docs/%2Fnot-a-slash": ("bob", b"percent"),
-    "/docs/-rf *": ("bob", b"wildcard"),
-    "/docs/Case": ("alice", b"upper"),
-    "/docs/Grüße aus 東京 🗼.txt": ("bob", "Grüße\n".encode()),
-    "/docs/case": ("alice", b"lower"),
-    '/docs/it\'s "quoted"; DROP TABLE inodes--': ("bob", b"quotes"),
-    "/docs/" + "n" * 255: ("alice", b"as long as a name may be"),
-    "/docs/report (final) 100%.txt": ("alice", b"A name with signs that mean something in URLs.\n"),
-    "/empty": ("alice", b""),
-    "/readme.txt": ("alice", b"The first file, replaced.\n"),
-}
-"""Every file: its owner, and its bytes."""
 DIRECTORIES = 7
 
 
@@ -127,7 +119,7 @@ class StoredMetadataTests(SqliteBinding, TestCase):
         assert store.rules == 1
         assert (await store.apply(make.remove("/tree", recursive=True))).count == 3
         await first.start()
-        await until(lambda: store.rules == 2, "the newer rules")
+        await until(lambda: store.rules == 3, "the newer rules")
         await store.apply(make.create("/tree/a/f", "alice"))
         assert (await store.apply(make.remove("/tree", recursive=True))).count == 2
         take_apart = TakeApart(at=make.tick(), garbage_not_before_at=make.now)
@@ -143,7 +135,9 @@ class StoredMetadataTests(SqliteBinding, TestCase):
         with closing(sqlite3.connect(path)) as old, closing(sqlite3.connect(received)) as copy:
             old.backup(copy)
             meta = read_meta(copy)
-        state = MetadataCluster(folder / "new", 1, Network(reactor)).place("n4").make_state()
+        cluster = MetadataCluster(folder / "new", 1, Network(reactor))
+        self.addCleanup(cluster.stop)
+        state = cluster.place("n4").make_state()
         await state.open()
         self.addCleanup(state.close)
         await state.install(received, meta)
@@ -158,48 +152,146 @@ class StoredMetadataTests(SqliteBinding, TestCase):
         for line in (FORMAT_1 / "export.jsonl").read_bytes().splitlines(keepends=True):
             reader.line(line)
         reader.end()
-        assert reader.tally.counts.inodes == len(TREE) + DIRECTORIES
+        assert reader.tally.counts.inodes == len(FILES[FORMAT_1]) + DIRECTORIES
+
+
+async def assert_format_2_is_whole(store: IMetadataStore) -> None:
+    """Check that a store differs from the export only by the conversion of its locks and copy markers."""
+    exported: list[Record] = []
+    await store.export(exported.extend)
+    before = map(msgspec.json.Decoder(Record).decode, (FORMAT_2 / "export.jsonl").read_bytes().splitlines()[1:-1])
+    assert comparable(exported) == comparable(before)
+    assert (await store.get("/")).headers.keys() == {"draining"}
+    assert {each.value.path: each.value.token for each in await LOCKS_BY_PATH.read_page(store)} == LOCK_TOKENS
+    assert [each.name for each in await COPY_LEASES.read_page(store)] == [(await store.get("/.unfinished-copy")).id]
+    make = Commands()
+    for path in ("/locked/file.txt", "/locked/tree/new"):
+        await failure(store.apply(make.put(path, **make.small(b"x"))), ResourceLocked)
+    assert await store.verify() == []
+    assert (await store.apply(TakeApart(at=make.tick(), garbage_not_before_at=make.now))).count == 5
+    await store.apply(make.create("/new"))
+    assert (await CHANGES.read_last(store)).value.after.path == "/new"
+    assert await store.verify() == []
+
+
+def comparable(records: Iterable[Record]) -> list[bytes]:
+    """Encode records in no order, without what the conversion changes."""
+    lines = []
+    for record in records:
+        if isinstance(record, InodeRecord) and record.inode.path in ("/", *LOCK_TOKENS):
+            inode = msgspec.structs.replace(record.inode, headers=None, generation=0)
+            lines.append(msgspec.json.encode([inode, record.content]))
+        elif not isinstance(record, TableRecord):
+            lines.append(msgspec.json.encode(record))
+    return sorted(lines)
+
+
+KILLED = """
+import os, signal, sys
+from twisted.internet import reactor, task
+from callfs.metadata.postgres.store import PostgresStore
+from callfs.metadata.redis.store import RedisStore
+from callfs.metadata.sqlite.store import SqliteStore
+from callfs.redis.access import RedisAccess
+from callfs.redis.pool import RedisPool
+
+kind, location, step = sys.argv[1:]
+options = {"reactor": reactor, "token_bytes": os.urandom, "op_timeout_seconds": 20}
+
+def failpoint(name):
+    if name == step:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+def counted(run, scripts=[]):
+    async def run_script(*arguments, **keywords):
+        reply = await run(*arguments, **keywords)
+        scripts.append(reply)
+        failpoint(str(len(scripts)))
+        return reply
+    return run_script
+
+if kind == "sqlite":
+    store = SqliteStore(location, pool=reactor.getThreadPool(), failpoint=failpoint, **options)
+elif kind == "postgres":
+    store = PostgresStore(location, pool_size=1, failpoint=failpoint, **options)
+else:
+    RedisPool.run = counted(RedisPool.run)
+    store = RedisStore(RedisAccess(location), pool_size=1, **options)
+task.react(lambda _: store.open())
+"""
+
+
+def is_killed_in_upgrade(kind: str, location: object, step: object) -> bool:
+    """Open a store in a process that gets SIGKILL at a failpoint, or after a number of Redis scripts."""
+    child = run([sys.executable, "-c", KILLED, kind, str(location), str(step)])
+    assert child.returncode in (0, -signal.SIGKILL), child.stderr
+    return child.returncode != 0
+
+
+class StoredFormat2Tests(SqliteBinding, TestCase):
+    """Databases and Raft directories of format 2."""
+
+    base_folder = TMPFS
+
+    async def test_sqlite_after_a_killed_upgrade(self) -> None:
+        folder = self.folder()
+        unpack(FORMAT_2 / "sqlite.tar.xz", folder)
+        assert is_killed_in_upgrade("sqlite", folder / "callfs.sqlite3", "metadata.activating")
+        await assert_format_2_is_whole(await self.opened(folder / "callfs.sqlite3"))
+
+    async def test_raft(self) -> None:
+        """Each node replays the old lock commands that it had not applied, and then they all convert the same."""
+        folder = self.folder()
+        unpack(FORMAT_2 / "raft.tar.xz", folder)
+        cluster = MetadataCluster(folder, 3, Network(reactor))
+        self.addCleanup(cluster.stop)
+        for place in cluster.places.values():
+            await place.start()
+        first, *others = [await place.store() for place in cluster.places.values()]
+        await until(lambda: first.supports(Feature.FORMAT_3), "format 3")
+        await first.apply(Activate(at=0))
+        assert [await held(store) for store in others] == [await held(first)] * 2
+        await assert_format_2_is_whole(first)
 
 
 class StoredPostgresTests(PostgresBinding, TestCase):
-    """A dump of the tables."""
+    """Dumps of the tables."""
 
-    async def test_postgres(self) -> None:
-        """The dump is restored, and opened."""
-        server = self.server()
-        self.addCleanup(server.execute, "DROP SCHEMA callfs CASCADE")
-        server.execute(lzma.decompress((FORMAT_1 / "postgres.sql.xz").read_bytes()).decode())
-        store = await self.opened(server.dsn(options="-csearch_path=callfs"))
+    async def test_format_1(self) -> None:
+        store = await self.opened(load_postgres(self.server(), FORMAT_1))
         assert await held(store) == expected()
         assert await store.verify() == []
 
+    async def test_format_2_after_a_killed_upgrade(self) -> None:
+        """The process is killed after the migration, at each step of the conversion."""
+        dsn = load_postgres(self.server(), FORMAT_2)
+        for step in ("metadata.decided", "metadata.before_commit", "metadata.after_commit"):
+            assert is_killed_in_upgrade("postgres", dsn, step)
+        await assert_format_2_is_whole(await self.opened(dsn))
+
+    async def test_format_2_on_two_nodes_at_once(self) -> None:
+        dsn = load_postgres(self.server(), FORMAT_2)
+        stores = await gatherResults([Deferred.fromCoroutine(self.opened(dsn)) for _ in range(2)])
+        await assert_format_2_is_whole(stores[0])
+
 
 class StoredRedisTests(RedisBinding, TestCase):
-    """The keys of a store."""
+    """The keys of stores."""
 
-    async def test_redis(self) -> None:
-        """The keys are made again, and the store opened."""
-        for line in lzma.decompress((FORMAT_1 / "redis.json.xz").read_bytes()).splitlines():
-            self.server.command(*(word.encode("latin-1") for word in json.loads(line)))
+    async def test_format_1(self) -> None:
+        load_redis(self.server, FORMAT_1)
         store = await self.opened("callfs:")
         assert await held(store) == expected()
         assert await store.verify() == []
 
-
-@pytest.fixture
-def daemon(tmp_path: Path) -> Iterator[Daemon]:
-    """A node on the stored database and root folder."""
-    unpacked("sqlite.tar.xz", tmp_path)
-    node = Daemon(tmp_path)
-    yield node.start()
-    node.close()
-
-
-def test_a_node_serves_every_file(daemon: Daemon) -> None:
-    """All names are listed with their owners, and all bytes are what they were."""
-    client = daemon.client("alice")
-    listed = client.directory("/", recursive="true", limit=1000).json()["items"]
-    owners = {entry["path"]: entry["owner"] for entry in listed if entry["type"] == "file"}
-    assert owners == {path: owner for path, (owner, _) in TREE.items()}
-    for path, (_, content) in TREE.items():
-        assert client.content(path) == content
+    async def test_format_2_after_a_killed_upgrade(self) -> None:
+        """The process is killed after each script, until it gets through."""
+        for step in count(1, tiers.sized(2, 1)):
+            load_redis(self.server, FORMAT_2)
+            is_killed = is_killed_in_upgrade("redis", self.server.address, step)
+            store = await self.opened("callfs:")
+            await assert_format_2_is_whole(store)
+            await store.close()
+            if not is_killed:
+                break
+        assert step > 5

@@ -1,5 +1,5 @@
 """
-A node that knows the first version of replicated commands: ``python -m tests.support.older_daemon -c CONFIG``.
+A node with an older version of replicated commands: ``python -m tests.support.older_daemon VERSION -c CONFIG``.
 
 It is the ordinary server, but announces that version and stops, as the released one does, at whatever is newer.
 """
@@ -29,11 +29,12 @@ def decoded(data: bytes) -> Command[Any]:
 
 def main() -> None:
     """Run the server."""
-    flag, config = sys.argv[1:]
+    version, flag, config = sys.argv[1:]
     if flag != "-c":
-        raise SystemExit("usage: older_daemon -c CONFIG")
-    MetadataState.command_version = 1
-    execute.decode_command = decoded
+        raise SystemExit("usage: older_daemon VERSION -c CONFIG")
+    MetadataState.command_version = int(version)
+    if version == "1":
+        execute.decode_command = decoded
     sys.exit(run_server(Path(config)))
 
 

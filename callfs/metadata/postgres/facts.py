@@ -26,7 +26,8 @@ ANY_CONDEMNED = "SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s) LIMIT 1"
 CHAIN_AND_CONDEMNED = lookup.CHAIN.replace(
     ", i.number FROM way", ", EXISTS (SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s)) FROM way", 1
 )
-LOCKED_LINKS_OF = adapt_sql(f"{sql.LINKS_OF_INODE} FOR UPDATE")
+# With ORDER BY, stale statistics can make the planner scan all links in hash order.
+LOCKED_LINKS_OF = adapt_sql(sql.LINKS_OF_INODE.replace("ORDER BY token_hash", "FOR UPDATE"))
 LOCKED_LINK = f"{queries.LINK} FOR UPDATE"
 COPIES_ON = "SELECT 1 FROM callfs_blobs WHERE instance_id = %s LIMIT 1"
 REPLICATION = adapt_sql(sql.REPLICATION)
@@ -129,7 +130,8 @@ class PostgresFacts:
 
     def links_of(self, inode_id: str) -> Sequence[Link]:
         """Return all links to an inode, and lock them until this transaction ends."""
-        return [link_from_row(row) for row in self._connection.execute(LOCKED_LINKS_OF, (inode_id,)).fetchall()]
+        rows = self._connection.execute(LOCKED_LINKS_OF, (inode_id,)).fetchall()
+        return sorted(map(link_from_row, rows), key=lambda link: link.token_hash)
 
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""

@@ -45,7 +45,13 @@ from callfs.ids import TokenBytes
 from callfs.metadata.commands import Command
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.table import DECISIONS
-from callfs.metadata.redis.effects import ScriptArgs, encode_effects, encode_maintenance, maintenance_result
+from callfs.metadata.redis.effects import (
+    ScriptArgs,
+    encode_effects,
+    encode_maintenance,
+    maintenance_result,
+    script_options,
+)
 from callfs.metadata.redis.facts import FactQuery, MissingFact, PrefetchedFacts, initial_queries
 from callfs.metadata.redis.lua import APPLY, END_TURN, FACTS, OUTCOME
 from callfs.metadata.redis.records import decode_reply
@@ -126,11 +132,10 @@ class CommandExecutor:
 
     async def _attempt(self, command: Command[Any], token: str, deadline: float) -> tuple[Any] | None:
         """Decide and apply the command once. Return the result in a 1-tuple, or ``None`` after a conflict."""
-        start: tuple[ScriptArgs, ...] = () if command.needs_space else (("ignore_memory_limit",),)
         maintenance = encode_maintenance(command)
         if maintenance is not None:
             view = await self._view((), token, deadline)
-            effects = (*start, maintenance)
+            effects = (*script_options(command, ()), maintenance)
             results = None if view is None else await self._apply_effects(view, (), effects, token, deadline)
             return None if results is None else (maintenance_result(command, results),)
         decided = await self._decide(command, token, deadline)
@@ -140,7 +145,7 @@ class CommandExecutor:
         if not decision.effects:
             await self._end_turn(token, deadline)
             return (decision.result,)
-        effects = (*start, *encode_effects(decision.effects))
+        effects = (*script_options(command, decision.effects), *encode_effects(decision.effects))
         results = await self._apply_effects(view, used, effects, token, deadline)
         return None if results is None else (decision.result,)
 

@@ -44,7 +44,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
     UseLink,
 )
-from callfs.metadata.records import DropRecords, SetRecord, key_range
+from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, key_range
 from callfs.metadata.redis.records import (
     blob_record,
     decode_reply,
@@ -67,6 +67,24 @@ ScriptArgs = tuple[str | bytes | int, ...]
 def encode_effects(effects: Sequence[Effect]) -> tuple[ScriptArgs, ...]:
     """Encode each effect as its name and arguments. ``MoveTree`` is skipped: a tree moves with its top inode."""
     return tuple(args for effect in effects if not isinstance(effect, MoveTree) for args in _encode_effect(effect))
+
+
+def script_options(command: Command[Any], effects: Sequence[Effect]) -> Iterator[ScriptArgs]:
+    """Yield the effects that precede a command's own and change how the script behaves."""
+    # A server at maxmemory still accepts deletions and upkeep. With attribute changes, clients could add any amount
+    # of data.
+    if not (command.needs_space or any(isinstance(effect, ChangeInode) for effect in effects)):
+        yield ("ignore_memory_limit",)
+    # Jobs renew their leases every few seconds, which must not make an export fail.
+    if effects and not any(map(_affects_export, effects)):
+        yield ("spare_exports",)
+
+
+def _affects_export(effect: Effect) -> bool:
+    if not isinstance(effect, SetRecord | DropRecords):
+        return True
+    start, end = key_range(effect.key) if isinstance(effect, SetRecord) else (effect.start, effect.end)
+    return any(start < last and first < end for first, last in EXPORTED_RANGES)
 
 
 def _encode_effect(effect: Effect) -> Iterator[ScriptArgs]:

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import InsufficientStorage
+from callfs.metadata.feed import CHANGES
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.commands import Commands
 from tests.support.mounts import SmallDisk
@@ -54,6 +55,7 @@ class FullDiskTests(PostgresBinding, TestCase):
         store = await self.opened(self.server().dsn(options="-csearch_path=full_disk -cdefault_tablespace=small"))
         make = Commands()
         await store.apply(make.create("/d/before"))
+        positioned = await CHANGES.read_page(store)
         self.disk.fill()
         numbers = iter(range(MOST_FILES))
 
@@ -68,7 +70,9 @@ class FullDiskTests(PostgresBinding, TestCase):
         assert len(await store.walk("/d", limit=MOST_FILES)) == written
         assert await store.get("/d/full-0") is None
         assert await store.verify() == []
+        assert (await CHANGES.read_page(store))[:2] == positioned
         self.disk.free()
         assert (await store.apply(make.create("/d/after"))).created
         assert (await store.statistics()).files == written + 1
         assert await store.verify() == []
+        assert len(await CHANGES.read_page(store, limit=2 * MOST_FILES)) == written + 2

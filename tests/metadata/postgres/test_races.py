@@ -14,8 +14,10 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import (
     BadRequest,
     CallFSError,
+    Conflict,
     FileNotFound,
     LinkNotFound,
+    LinkUsed,
     PermissionDenied,
     ResourceLocked,
 )
@@ -28,10 +30,16 @@ from callfs.metadata.commands import (
     QueueRepair,
     Removed,
     TakeApart,
+    UnlockPath,
+    WriteRecords,
     Written,
 )
+from callfs.metadata.feed import CHANGES
+from callfs.metadata.postgres.locks import MAX_LOCKED_DEPTH
 from callfs.metadata.postgres.store import PostgresStore
-from callfs.model import DamagedShards, Principal
+from callfs.metadata.records import SetRecord
+from callfs.model import DamagedShards, Preconditions, Principal
+from tests.contract.metadata_records import replay
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.commands import ADMIN, NODE, Commands
 
@@ -78,6 +86,8 @@ class RaceTests(PostgresBinding, TestCase):
         self.held.let_go.set()
         results = [await first, *[await result for result in outcomes]]
         assert await self.other.verify() == []
+        changes = [record.value for record in await CHANGES.read_page(self.other)]
+        assert sorted(replay(changes)) == await self.listed()
         return results
 
     async def ended_or_waits(self, result: Deferred[Any]) -> None:
@@ -105,6 +115,66 @@ class RaceTests(PostgresBinding, TestCase):
         """Files that are there before."""
         for path in paths:
             await self.other.apply(self.make.create(path))
+
+    async def test_a_write_and_a_rename_of_its_ancestor(self) -> None:
+        """The feed has the path that the file had when it was written, also below the deepest locked level."""
+        for step in STEPS:
+            for top in ("", "/deep" * (MAX_LOCKED_DEPTH + 1)):
+                await self.new_stores(step)
+                await self.create(f"{top}/a/b/old")
+                await self.race(self.make.put(f"{top}/a/b/f"), self.make.move(f"{top}/a", f"{top}/z"))
+                assert await self.other.get(f"{top}/z/b/f") is not None
+
+    async def test_a_change_that_commits_late(self) -> None:
+        """A reader that is already past a later change still gets it, at the next position."""
+        await self.new_stores("metadata.before_commit")
+        await self.create("/a/f", "/b/f")
+        late = self.holding.apply(self.make.create("/a/late"))
+        assert await deferToThread(self.held.reached.wait, SECONDS)
+        await self.create("/b/early")
+        early = await CHANGES.read_last(self.other)
+        self.held.let_go.set()
+        await late
+        found = [early, *await CHANGES.read_page(self.other, after=early.name)]
+        assert [(int(each.name), each.value.after.path) for each in found] == [(5, "/b/early"), (6, "/a/late")]
+
+    async def test_a_link_is_used_while_it_passes_to_a_successor(self) -> None:
+        """It works exactly once, whichever command is first."""
+        for step in STEPS:
+            for used_first in (True, False):
+                await self.new_stores(step)
+                old = (await self.other.apply(self.make.create("/old"))).inode
+                link = await self.other.apply(self.make.issue_link(old))
+                pair = [self.make.consume_link(link.token_hash), self.make.put("/new", succeeds=old.id)]
+                outcomes = await self.race(*(pair if used_first else reversed(pair)))
+                assert not any(isinstance(each, CallFSError) for each in outcomes)
+                assert (await self.other.get_link(link.token_hash)).inode_id == (await self.other.get("/new")).id
+                assert type(await outcome(self.other.apply(self.make.consume_link(link.token_hash)))) is LinkUsed
+
+    async def test_two_assert_that_the_other_record_is_absent(self) -> None:
+        """Only one is applied, although they have different locks."""
+        for step in STEPS:
+            await self.new_stores(step)
+            first, second = (
+                WriteRecords(at=0, lock=own, writes=(SetRecord(other, None, None), SetRecord(own, None, b"")))
+                for own, other in (("a/", "b/"), ("b/", "a/"))
+            )
+            assert {type(each) for each in await self.race(first, second)} == {type(None), Conflict}
+
+    async def test_an_unlock_through_a_descendant(self) -> None:
+        """It changes the locked directory, so it waits for the writes in that directory."""
+        await self.new_stores("metadata.decided")
+        await self.create("/d/f")
+        lock = {"at": self.make.tick(), "principal": Principal("alice"), "token": "t"}
+        await self.other.apply(LockPath(**lock, path="/d", ends_at=2**62, exclusive=True, deep=True, owner=""))
+        write = self.holding.apply(self.make.create("/d/g", preconditions=Preconditions(lock_tokens=("t",))))
+        assert await deferToThread(self.held.reached.wait, SECONDS)
+        unlock = self.other.apply(UnlockPath(**lock, path="/d/f"))
+        await self.ended_or_waits(unlock)
+        assert not unlock.called
+        self.held.let_go.set()
+        await write
+        await unlock
 
     async def test_two_moves_towards_each_other(self) -> None:
         """One folder comes into the other, and never each into the other, where no path would lead."""
@@ -157,7 +227,7 @@ class RaceTests(PostgresBinding, TestCase):
                 assert type(await outcome(self.other.apply(remove))) is PermissionDenied
 
     async def test_a_file_is_moved_out_of_a_tree_that_is_taken_apart(self) -> None:
-        """It keeps its bytes under its new name, or is gone, and its bytes are garbage."""
+        """The removal waits for the move, so the file keeps its content."""
         for step in STEPS:
             await self.new_stores(step)
             await self.create("/t/f", "/t/g")
@@ -165,11 +235,9 @@ class RaceTests(PostgresBinding, TestCase):
             move, *others = await self.race(self.make.move("/t/f", "/f"), removed, self.taking_apart())
             assert type(others[0]) is Removed
             await self.take_apart()
-            assert await self.listed() == (["/f"] if isinstance(move, Moved) else [])
-            assert isinstance(move, Moved) == (step == "metadata.before_commit")
-            assert len(await self.other.garbage(2**62, "localfs", "node-1")) == (
-                1 if isinstance(move, Moved) else 2
-            )
+            assert isinstance(move, Moved)
+            assert await self.listed() == ["/f"]
+            assert len(await self.other.garbage(2**62, "localfs", "node-1")) == 1
 
     async def test_a_file_comes_into_a_tree_that_is_taken_apart(self) -> None:
         """It goes with its folder, or the folder is made again for it: it is never without one."""
@@ -240,7 +308,7 @@ class RaceTests(PostgresBinding, TestCase):
             assert sorted(entry.order.target.ids) == sorted(damaged)
 
     async def test_who_never_waits_for_a_tree_that_is_moved(self) -> None:
-        """Files are created, replaced, read, moved and removed while a folder is on its way elsewhere."""
+        """A move blocks no read, and no write outside its source and destination."""
         for step in STEPS:
             await self.new_stores(step)
             await self.create("/x/a/f", "/y/g", "/z/1", "/z/2")
@@ -248,7 +316,7 @@ class RaceTests(PostgresBinding, TestCase):
                 self.make.create("/z/3"),
                 self.make.put("/z/1"),
                 self.make.move("/z/2", "/z/a/2", create_parents=True),
-                self.make.put("/x/a/f"),
+                self.make.put("/y/g"),
                 self.make.remove("/z/1"),
             ]
             moving = outcome(self.holding.apply(self.make.move("/x", "/y/x")))

@@ -6,6 +6,8 @@ from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
+from callfs.metadata.feed import CHANGES
+from callfs.metadata.records import prefix_range
 from tests.contract.metadata_base import failure
 from tests.metadata.postgres.test_faults import Harried
 from tests.support.waiting import eventually
@@ -41,3 +43,12 @@ class StandbyDownTests(Harried, TestCase):
         self.server().configure(synchronous_standby_names="")
         await self.eventually(self.store.check)
         await self.store.apply(self.make.create("/later"))
+
+    async def test_feed_positions_need_the_standby(self) -> None:
+        """A reader gets no positions that a failover could assign again."""
+        self.server().configure(synchronous_standby_names="")
+        await self.store.apply(self.make.create("/f"))
+        self.server().configure(synchronous_standby_names="absent")
+        outcome = failure(self.store.records(*prefix_range(CHANGES.prefix)), MetadataUnavailable)
+        await deferToThread(eventually, lambda: self.server().execute(f"SELECT pg_cancel_backend(pid) {WAITING}"))
+        assert "synchronous standby" in str(await outcome)

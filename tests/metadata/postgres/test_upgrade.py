@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psycopg
+import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -16,6 +18,7 @@ from twisted.trial.unittest import TestCase
 from callfs.metadata.postgres.migrations import migrations
 from callfs.metadata.postgres.store import PostgresStore
 from tests.metadata.postgres.binding import PostgresBinding
+from tests.support.stored import FORMAT_2, load_postgres
 from tests.support.waiting import eventually
 
 DUMP = Path(__file__).parents[2] / "data/format-1/postgres.sql.xz"
@@ -138,6 +141,23 @@ class UpgradeTests(PostgresBinding, TestCase):
             assert await (await opening).get("/late") is not None
             for (table,) in tables:
                 assert old.execute("SELECT to_regclass(%s)", (table,)).fetchone() == (None,)
+
+    async def test_a_daemon_of_format_2(self) -> None:
+        """The upgrade waits for its transaction. Afterwards it can neither look up a path nor commit a command."""
+        dsn = load_postgres(self.server(), FORMAT_2)
+        statements = ("SELECT FROM callfs_inodes", "INSERT INTO callfs_applied_commands (id) VALUES ('1')")
+        with self.server().connect(dsn) as old:
+            old.execute("BEGIN")
+            old.execute(statements[0], prepare=True)
+            opening = self.opened_soon(dsn)
+            while not self.server().execute(WAITING):
+                await deferLater(reactor, 0.01)
+            old.execute(statements[1], prepare=True)
+            old.execute("COMMIT")
+            await opening
+            for statement in statements:
+                with pytest.raises(psycopg.errors.UndefinedTable):
+                    old.execute(statement, prepare=True)
 
     async def test_a_link_that_an_old_daemon_uses(self) -> None:
         """Such a command comes to the tables in another order than the upgrade, which begins again after it."""

@@ -12,7 +12,9 @@ from twisted.logger import capturedLogs
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown
-from callfs.metadata.commands import Written
+from callfs.metadata.commands import WriteRecords, Written
+from callfs.metadata.feed import CHANGES, ChangeKind, name_of
+from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.redis.store import RedisStore
 from tests.contract.metadata_base import StoreTests, failure
 from tests.metadata.redis.binding import RedisBinding
@@ -178,6 +180,10 @@ class FaultTests(RedisBinding, StoreTests, TestCase):
         await self.apply(self.make.remove("/d/g"))
         await self.apply(self.make.remove("/d", recursive=True))
         assert await self.listed_paths() == []
+        assert await self.taken_apart() == 2
+        trim = (SetRecord("job/trim", None, b"1"), DropRecords(CHANGES.prefix, CHANGES.prefix + name_of(4)))
+        await self.apply(WriteRecords(at=self.make.tick(), lock="trim", writes=trim))
+        assert [each.value.kind for each in await CHANGES.read_page(self.store)] == [ChangeKind.DELETE] * 2
         self.server.configure(maxmemory="0")
         await self.recovers()
 

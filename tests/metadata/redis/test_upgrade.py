@@ -16,6 +16,7 @@ from callfs.errors import MetadataUnavailable
 from callfs.metadata.export.format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.redis.store import RedisStore
+from callfs.metadata.redis.upgrade import UPGRADED_MARKER
 from callfs.model import LocalPlacement, S3Placement
 from tests.contract.metadata_base import failure
 from tests.metadata.redis.binding import OwnServerBinding
@@ -23,6 +24,7 @@ from tests.metadata.redis.older import make_older
 from tests.support.commands import ADMIN, TO_S3, Commands
 from tests.support.forking import run
 from tests.support.redis import DURABLE
+from tests.support.stored import FORMAT_2, load_redis
 
 STORE = "test:{fs}:store"
 PATHS = "test:{fs}:paths"
@@ -109,6 +111,13 @@ class UpgradeTests(OwnServerBinding, TestCase):
             make = Commands(2)
             assert (await other.apply(make.move("/d", "/e", principal=ADMIN))).inode.path == "/e"
             assert await one.get("/e/3/theirs") is not None
+
+    async def test_a_daemon_of_format_3(self) -> None:
+        """Its scripts no longer find the store's identity."""
+        load_redis(self.started(), FORMAT_2)
+        store_id = self.server.command("HGET", "callfs:{fs}:store", "store_id")
+        assert (await self.opened("callfs:")).store_id == store_id
+        assert self.server.command("HMGET", "callfs:{fs}:store", "store_id", "format") == [UPGRADED_MARKER, "4"]
 
     async def test_killed_at_any_step(self) -> None:
         """Who comes after a node that was killed goes on, and meanwhile no older version is answered."""

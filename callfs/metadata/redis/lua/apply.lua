@@ -44,7 +44,9 @@ for name, change in pairs(counts) do
     redis.call('HINCRBY', STORE, name, string.format('%.0f', change))
   end
 end
-redis.call('HINCRBY', STORE, 'changes', 1)
+if affects_exports then
+  redis.call('HINCRBY', STORE, 'changes', 1)
+end
 local packed = frame(reply)
 redis.call('SET', result, packed, 'EX', 3600)
 if turn then

@@ -171,6 +171,13 @@ function effects.ignore_memory_limit()
   redis.call('DEL', base .. 'nothing')
 end
 
+local affects_exports = true
+
+-- Declare that the command changes nothing that an export contains, so that a running export can continue.
+function effects.spare_exports()
+  affects_exports = false
+end
+
 function effects.replace()
   local id, blob, local_at, remote_at = take(), take(), take(), take()
   local record = redis.call('GET', INODE .. id)
