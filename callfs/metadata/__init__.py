@@ -5,8 +5,10 @@ Metadata storage: the directory tree, ownership, links, and the mapping from pat
 - ``commands``: every mutation, as a frozen value
 - ``features``: the features that need all nodes of a Raft cluster to be upgraded
 - ``records``: the ordered record table, in which new kinds of metadata are stored
+- ``activation``: completes the upgrade of a PostgreSQL or Redis store to format 3
 - ``feed``: the records of the change feed
 - ``system_attributes``: the attributes that are stored with an inode's headers
+- ``user_attributes``: tags and user metadata
 - ``decisions/``: the semantics of each command, as pure functions
 - ``reads``: the read methods shared by all stores
 - ``sqlite/``, ``postgres/``, ``redis/``, ``raft/``: the stores

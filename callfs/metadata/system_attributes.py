@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-TAGS = ":tags"
-"""A file's tags, as a JSON object. They are replaced with the content, and copies take them."""
-
 LOCKED = ":locked"
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
 

@@ -223,7 +223,8 @@ def _parameter_owners(table: Iterable[RouteEntry]) -> dict[str, list[str]]:
     owners: dict[str, list[str]] = {}
     for method, entry in requests:
         for parameter in entry.parameters:
-            owners.setdefault(parameter.name, []).append(f"{method} {entry.pattern}")
+            if parameter.is_reserved:
+                owners.setdefault(parameter.name, []).append(f"{method} {entry.pattern}")
     return owners
 
 

@@ -19,6 +19,9 @@ _MIN_SIMILARITY = 0.85
 
 _MAX_COMPARED_NAMES = 50
 
+_LISTS = ("tag",)
+"""The parameters whose values are comma-separated lists, which can also be written by repeating the name."""
+
 
 @dataclass(frozen=True)
 class Parameter:
@@ -26,11 +29,14 @@ class Parameter:
     A query parameter of a route.
 
     :param schema: the parameter's JSON schema, for the OpenAPI description.
+    :param is_reserved: whether other routes reject the parameter. They must keep ignoring common names, such as the
+        ``name`` that upload libraries add.
     """
 
     name: str
     description: str
     schema: Mapping[str, Any] = field(default_factory=lambda: {"type": "string"}, hash=False)
+    is_reserved: bool = True
 
 
 class ParameterCheck:
@@ -75,16 +81,19 @@ def _normalize(name: str) -> str:
 
 def query_parameters(query: str) -> dict[str, str]:
     """
-    Parse a query string, percent-decoding it exactly once. For a repeated name, the last value wins.
+    Parse a query string, percent-decoding it exactly once. For a repeated name, the last value wins, except
+    in :data:`_LISTS`.
 
     :param query: the raw query from the request target, read as Latin-1.
     :raises callfs.errors.BadRequest: the query is not valid UTF-8.
     """
-    parameters = {}
+    parameters: dict[str, str] = {}
     try:
         for each in query.split("&"):
             name, _, value = each.partition("=")
-            if name:
+            if name in _LISTS and name in parameters:
+                parameters[name] += "," + _decode(value)
+            elif name:
                 parameters[_decode(name)] = _decode(value)
     except UnicodeDecodeError:
         raise BadRequest("the query isn't valid UTF-8") from None

@@ -51,6 +51,8 @@ VOCABULARY = Vocabulary(
         "X-CallFS-Erasure-Data-Shards",
         "X-CallFS-Erasure-Instances",
         "X-CallFS-Erasure-Parity-Shards",
+        "X-CallFS-Meta-",
+        "X-CallFS-Tags",
         *_LIBRARY_HEADERS,
     ),
     response_headers=(
@@ -74,8 +76,10 @@ VOCABULARY = Vocabulary(
         "X-CallFS-Path",
         "X-CallFS-Recursive",
         "X-CallFS-Size",
+        "X-CallFS-Tags",
         "X-CallFS-Type",
         "X-Request-ID",
+        "*",
     ),
 )
 

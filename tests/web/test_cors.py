@@ -62,7 +62,7 @@ def test_headers_are_complete() -> None:
     """Every header of CallFS's own in the code of the API is exposed, or may be sent; not those between nodes."""
     folder, between_nodes = Path(callfs.__file__).parent / "web", ("blobs.py", "remote.py", "local.py")
     text = "".join(path.read_text() for path in folder.rglob("*.py") if path.name not in between_nodes)
-    assert set(re.findall(r"X-CallFS-\w+(?:-\w+)*", text)) <= {*ALL.request_headers, *ALL.response_headers}
+    assert set(re.findall(r"X-CallFS-[\w-]+", text)) <= {*ALL.request_headers, *ALL.response_headers}
 
 
 class SiteTests(SiteCase):

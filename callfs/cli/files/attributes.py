@@ -1,18 +1,20 @@
-"""``callfs chmod`` and ``callfs chown``: change the mode and the owner of files on a server."""
+"""``callfs chmod``, ``callfs chown`` and ``callfs tag``: change the attributes of files on a server."""
 
 from __future__ import annotations
 
 import difflib
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from posixpath import normpath
 
 import click
 
+from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.client import Client, Entry, NotFound
+from callfs.client import Client, Entry, NotAFile, NotFound
 
 _CLAUSE = re.compile(r"([ugoa]*)([-+=])([rwxX]*)")
 _CLASSES = {"u": 0o700, "g": 0o070, "o": 0o007, "a": 0o777}
@@ -97,6 +99,47 @@ def _warn_if_unknown(client: Client, user: str, failures: Failures) -> None:
         similar = difflib.get_close_matches(user, known, 1)
         advice = f"did you mean {similar[0]}?" if similar else f"create it with 'callfs user add {user}'"
         failures.note(f"warning: the user {user} does not exist on {client.url}; {advice}")
+
+
+@click.command(epilog=STATUS_HELP)
+@click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
+@click.option("-s", "--set", "added", multiple=True, metavar="KEY[=VALUE]", help="Set a tag. Repeatable.")
+@click.option("-d", "--remove", "removed", multiple=True, metavar="KEY", help="Remove a tag. Repeatable.")
+@_recursive_option
+@json_option
+def tag(
+    paths: tuple[str, ...], added: tuple[str, ...], removed: tuple[str, ...], recursive: bool, as_json: bool
+) -> None:
+    """
+    Show, set and remove the tags of files on a server.
+
+    Without --set or --remove, the tags are printed. 'callfs find --tag' searches for them.
+    """
+    with report_failures("tag") as failures:
+        changes: dict[str, str | None] = {key: value for key, _, value in (each.partition("=") for each in added)}
+        changes |= dict.fromkeys(removed)
+        if len(changes) < len(added) + len(removed):
+            raise UsageFailure("a key is given twice; a file has one value for each key")
+        if not changes and (misplaced := next((each for each in paths if re.match(r"[^/:]+=", each)), None)):
+            raise UsageFailure(f"to set a tag, use --set {shlex.quote(misplaced)}")
+        for client, entry in _entries(paths, recursive, failures):
+            with failures.continuing(entry.path):
+                if entry.is_directory and not recursive:
+                    raise NotAFile(f"{entry.path} is a directory; use -r for the files in it")
+                if entry.is_directory:
+                    continue
+                if changes:
+                    client.change(entry.path, tags=changes)
+                else:
+                    _print_tags(client.stat(entry.path) if recursive else entry, as_json)
+
+
+def _print_tags(entry: Entry, as_json: bool) -> None:
+    if as_json:
+        print_json(path=entry.path, tags=entry.tags, metadata=entry.metadata)
+    else:
+        tags = ", ".join(f"{key}={value}" if value else key for key, value in entry.tags.items())
+        click.echo(printable(f"{entry.path}: {tags or '(no tags)'}"))
 
 
 def _entries(patterns: tuple[str, ...], recursive: bool, failures: Failures) -> Iterator[tuple[Client, Entry]]:

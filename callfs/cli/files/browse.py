@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import click
 
-from callfs.cli.files.common import implied_option, json_option, local_time, print_entry, printable
+from callfs.cli.files.common import implied_option, json_option, long_line, print_entry, printable
 from callfs.cli.files.failures import STATUS_HELP, Failures, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers, parse
 from callfs.cli.files.remote_tree import RemoteTree
@@ -43,10 +43,7 @@ def ls(
             print_entry(entry)
             return
         name = printable(path) + ("/" if entry.is_directory and not path.endswith("/") else "")
-        if as_long:
-            size = "" if entry.is_directory else size_text(entry.size)
-            name = f"{entry.mode:04o}  {printable(entry.owner):8}  {size:>10}  {local_time(entry.mtime)}  {name}"
-        click.echo(name)
+        click.echo(long_line(entry, name) if as_long else name)
 
     with report_failures("ls") as failures:
         servers = Servers()

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
+from callfs.cli.output import size_text
 from callfs.client import Entry
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -41,8 +42,8 @@ def print_json(**fields: Any) -> None:
     click.echo(json.dumps(fields, ensure_ascii=False).encode("utf-8", "backslashreplace"))
 
 
-def print_entry(entry: Entry) -> None:
-    """Print an entry as JSON, in the API's format."""
+def print_entry(entry: Entry, **more: Any) -> None:
+    """Print an entry as JSON, in the API's format, with any additional fields."""
     print_json(
         name=entry.name,
         path=entry.path,
@@ -55,7 +56,14 @@ def print_entry(entry: Entry) -> None:
         content_type=entry.content_type,
         backend=entry.backend,
         instance_id=entry.instance_id,
+        **more,
     )
+
+
+def long_line(entry: Entry, name: str) -> str:
+    """Format an entry's mode, owner, size and modification time, followed by its printable name."""
+    size = "" if entry.is_directory else size_text(entry.size)
+    return f"{entry.mode:04o}  {printable(entry.owner):8}  {size:>10}  {local_time(entry.mtime)}  {name}"
 
 
 def utc_time(when: datetime) -> str:

@@ -129,6 +129,8 @@ class RemoteCopier:
                         content_type=file.entry.content_type,
                         overwrite=self.overwrite,
                         private=private,
+                        tags=file.entry.tags,
+                        metadata=file.entry.metadata,
                         progress=progress,
                     )
                 return private

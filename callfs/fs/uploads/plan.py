@@ -40,6 +40,7 @@ class UploadPlan(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     concat: str = ""
     found: str | None = None
     content_type: str | None = None
+    headers: dict[str, str] | None = None
     digests: tuple[ExpectedDigest, ...] = ()
     preconditions: Preconditions = NO_PRECONDITIONS
     backend: str | None = None

@@ -7,6 +7,7 @@ cookies, are never accepted, so ``Access-Control-Allow-Credentials`` is never se
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -16,16 +17,17 @@ from callfs.web.messages import Policy
 ANY_ORIGIN = "*"
 
 _PREFLIGHT_MAX_AGE_SECONDS = 7200
+_HEADER_NAME = re.compile(r"[a-z0-9_.-]+")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Vocabulary:
     """
-    The methods and headers of a protocol. Each is listed by name, because browsers do not support patterns.
+    The methods and headers of a protocol.
 
     :param methods: the methods that a page may use, and that the access log and the metrics show by name.
-    :param request_headers: the headers that a page may send.
-    :param response_headers: the headers that a page may read.
+    :param request_headers: the headers that a page may send. A name that ends with ``-`` is a prefix.
+    :param response_headers: the headers that a page may read. ``*`` matches all, for those with variable names.
     """
 
     methods: tuple[str, ...] = ()
@@ -74,9 +76,14 @@ class CorsPolicy:
         """Return the headers that a preflight response carries in addition to :meth:`response_headers`."""
         if "access-control-request-method" not in headers or self._allowed_origin(headers.get("origin")) is None:
             return {}
+        # Browsers do not support prefixes, so the matching names are taken from the request.
+        prefixes = tuple(name.lower() for name in vocabulary.request_headers if name.endswith("-"))
+        requested = _HEADER_NAME.findall(headers.get("access-control-request-headers", "").lower())
+        allowed = [name for name in vocabulary.request_headers if not name.endswith("-")]
+        allowed += [name for name in requested if name.startswith(prefixes)]
         return {
             "Access-Control-Allow-Methods": ", ".join(vocabulary.methods),
-            "Access-Control-Allow-Headers": ", ".join(vocabulary.request_headers),
+            "Access-Control-Allow-Headers": ", ".join(allowed),
             "Access-Control-Max-Age": str(_PREFLIGHT_MAX_AGE_SECONDS),
         }
 

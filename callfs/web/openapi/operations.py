@@ -62,6 +62,7 @@ _PLACEMENT_HEADERS = (
     header("X-CallFS-Erasure-Parity-Shards", "Overrides the parity_shards parameter.", integer(minimum=1)),
     header("X-CallFS-Erasure-Instances", "Overrides the instances parameter."),
 )
+_TAGS = header("X-CallFS-Tags", "Tags, as a query string. X-CallFS-Meta-* headers set user metadata.")
 _READ_ERRORS = ("400", "404", "412")
 
 _FILES, _DIRECTORIES = "/v1/files/{path}", "/v1/directories/{path}"
@@ -105,7 +106,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "200": ("The directory already exists.", {}),
         },
         errors=("400", *_WRITE_ERRORS, "413", "415", "507"),
-        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS),
+        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS),
         body=BYTES_BODY,
     ),
     (_FILES, "PUT"): Operation(
@@ -118,7 +119,7 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
             "200": ("Replaced. Returns Location and ETag.", {}),
         },
         errors=("400", "403", *_WRITE_ERRORS, "413", "415", "507"),
-        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS),
+        parameters=(*_PLACEMENT_HEADERS, *_DIGESTS, *_CONDITIONS, _TAGS),
         body=BYTES_BODY,
     ),
     (_FILES, "PATCH"): Operation(
@@ -153,6 +154,14 @@ OPERATIONS: dict[tuple[str, str], Operation] = {
         summary="Get the headers that GET would send",
         results={"200": ("The directory exists.", {})},
         errors=("400", "404"),
+    ),
+    ("/v1/search/{path}", "GET"): Operation(
+        id="search",
+        tag="directories",
+        summary="Search below a directory by name, size, date and tag",
+        description="A request examines at most 10,000 entries. Follow next_cursor even if a page is empty.",
+        results={"200": ("One page of matches.", json_content(ref("SearchPage")))},
+        errors=("400", "403", "404"),
     ),
     (_SHARDS, "GET"): Operation(
         id="readShard",
@@ -218,6 +227,7 @@ UPLOAD_OPERATIONS: dict[tuple[str, str], Operation] = {
             ),
             *_PLACEMENT_HEADERS,
             *_CONDITIONS,
+            _TAGS,
         ),
         body=BYTES_BODY,
     ),

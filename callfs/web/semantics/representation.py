@@ -21,6 +21,7 @@ from callfs.model import (
     LocalPlacement,
     S3Placement,
 )
+from callfs.web.semantics import user_headers
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.digests import repr_digest
 
@@ -146,14 +147,15 @@ MAX_STORED_HEADER_CHARACTERS = 1024
 
 def stored_headers(request: Mapping[str, str]) -> dict[str, str] | None:
     """
-    Return the upload headers to store with the file.
+    Return the upload headers to store with the file, including its tags and user metadata.
 
     :raises BadRequest: see :func:`storable_header`.
     """
+    of_user = user_headers.from_request(request)
     if _STORED_HEADER_NAMES.isdisjoint(request):
-        return None
+        return of_user or None
     found = {name.lower(): storable_header(name, request.get(name.lower(), "")) for name in STORED_HEADERS}
-    return {name: value for name, value in found.items() if value} or None
+    return {name: value for name, value in found.items() if value} | of_user or None
 
 
 def storable_header(name: str, text: str) -> str:
@@ -202,6 +204,8 @@ def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     stored = inode.headers or {}
     headers |= {name: stored[name.lower()] for name in STORED_HEADERS if name.lower() in stored}
     headers |= validators(inode) | common_headers(inode)
+    if stored:
+        headers |= user_headers.for_response(stored)
     if (storage := backend_and_instance(inode, instance_id)) is not None:
         headers |= {"X-CallFS-Backend": storage[0], "X-CallFS-Instance-ID": storage[1]}
     if inode.blob is not None:

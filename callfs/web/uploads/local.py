@@ -26,7 +26,7 @@ from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import has_empty_body
 from callfs.web.resources.files.placement_options import PlacementValidator
 from callfs.web.resources.parameters import parse_boolean
-from callfs.web.semantics import conditional, digests, tus
+from callfs.web.semantics import conditional, digests, tus, user_headers
 from callfs.web.semantics.dates import http_date, rfc3339
 from callfs.web.semantics.representation import content_type_to_store
 
@@ -185,6 +185,7 @@ class LocalUploads:
             said=raw_metadata,
             concat=concat,
             content_type=content_type_to_store(metadata.get("filetype") or metadata.get("type")),
+            headers=user_headers.from_request(request.headers) or None,
             digests=tuple(ExpectedDigest(*digest) for digest in digests.expected_digests(request.headers)),
             preconditions=_preconditions(given, metadata),
             backend=backend,

@@ -1,11 +1,12 @@
 """
-Routes for the tree: ``/v1/files``, ``/v1/directories`` and ``/v1/shards``.
+Routes for the tree: ``/v1/files``, ``/v1/directories``, ``/v1/search`` and ``/v1/shards``.
 
 - ``resource``: ``/v1/files``, which reads, writes, moves and deletes
 - ``download``: preconditions, ranges and headers of a download
 - ``patch``: the JSON body of a PATCH request
 - ``placement_options``: request options that choose where content is stored
 - ``directories``, ``cursors``: listings and their pagination cursors
+- ``search``: search by name, size, date and tag
 - ``directory_archive``: directory downloads as ZIP archives
 - ``shards``: shards and manifests of erasure-coded files
 """

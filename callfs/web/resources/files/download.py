@@ -9,7 +9,7 @@ from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.fs.filesystem import OpenFile
 from callfs.model import ByteRange, Inode
 from callfs.web.messages import BlobBody, Policy, Request, Response, SharedHeaders
-from callfs.web.semantics import conditional, ranges, representation
+from callfs.web.semantics import conditional, ranges, representation, user_headers
 
 
 def head_response(request: Request, inode: Inode, instance_id: str, *, as_attachment: bool = False) -> Response:
@@ -19,7 +19,7 @@ def head_response(request: Request, inode: Inode, instance_id: str, *, as_attach
     :raises callfs.errors.PreconditionFailed: a precondition is not met.
     """
     if _is_not_modified(request, inode):
-        return _not_modified(inode, _cache_control(request, inode))
+        return _not_modified(inode, _updated_headers(request, inode))
     headers = _headers(request, inode, instance_id, as_attachment)
     return Response(headers=headers, content_length=inode.size, policy=Policy.STORED)
 
@@ -33,7 +33,7 @@ def not_modified_response(request: Request, inode: Inode, *, derived: bool = Fal
     """
     if not _is_not_modified(request, inode):
         return None
-    return _not_modified(inode, derived_cache_headers(request) if derived else _cache_control(request, inode))
+    return _not_modified(inode, derived_cache_headers(request) if derived else _updated_headers(request, inode))
 
 
 def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_attachment: bool = False) -> Response:
@@ -62,7 +62,7 @@ def full_body(opened: OpenFile) -> BlobBody:
 def _build_get_response(request: Request, opened: OpenFile, instance_id: str, as_attachment: bool) -> Response:
     inode = opened.inode
     if _is_not_modified(request, inode):
-        return _not_modified(inode, _cache_control(request, inode))
+        return _not_modified(inode, _updated_headers(request, inode))
     headers = _headers(request, inode, instance_id, as_attachment)
     range_header = request.header("range")
     if range_header and conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode)):
@@ -107,10 +107,15 @@ def _is_not_modified(request: Request, inode: Inode) -> bool:
     return reading is conditional.ReadOutcome.NOT_MODIFIED
 
 
-def _not_modified(inode: Inode, cache_control: dict[str, str]) -> Response:
+def _updated_headers(request: Request, inode: Inode) -> dict[str, str]:
+    """Return the headers that can change while the entity tag stays the same. A 304 cannot remove a header."""
+    return {user_headers.TAGS: ""} | user_headers.for_response(inode.headers or {}) | _cache_control(request, inode)
+
+
+def _not_modified(inode: Inode, headers: dict[str, str]) -> Response:
     # A cache replaces its stored headers with these (RFC 9111, section 3.2), so the sandbox policy must be
     # repeated.
-    return Response(status=304, headers=representation.validators(inode) | cache_control, policy=Policy.STORED)
+    return Response(status=304, headers=representation.validators(inode) | headers, policy=Policy.STORED)
 
 
 _MAX_CACHED_HEADERS = 2048

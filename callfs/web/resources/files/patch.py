@@ -12,6 +12,7 @@ from callfs import paths
 from callfs import permissions as access
 from callfs.errors import BadRequest, NotADirectory, PermissionDenied
 from callfs.fs.filesystem import MoveRequest
+from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Inode, Preconditions, Principal
 from callfs.web.messages import Request
@@ -39,6 +40,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     content_type: str | UnsetType = UNSET
     owner: str | UnsetType = UNSET
     headers: dict[str, str] | UnsetType = UNSET
+    tags: dict[str, str | None] = {}
+    metadata: dict[str, str | None] = {}
 
 
 async def read_change(request: Request) -> Change:
@@ -110,12 +113,13 @@ def _destination(change: Change, source: Inode) -> str:
 
 
 def _attributes(change: Change, principal: Principal) -> AttributeChanges:
+    of_user = user_attributes.to_headers(change.tags, change.metadata)
     return AttributeChanges(
         mode=None if change.mode is UNSET else _mode(change.mode),
         mtime=None if change.mtime is UNSET else _mtime(change.mtime),
         content_type=None if change.content_type is UNSET else _content_type(change.content_type),
         owner=None if change.owner is UNSET else _owner(change.owner, principal),
-        headers=None if change.headers is UNSET else _headers(change.headers),
+        headers=(of_user or None) if change.headers is UNSET else _headers(change.headers) | of_user,
     )
 
 
