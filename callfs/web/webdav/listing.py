@@ -9,6 +9,7 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
+from callfs.metadata.commands import WriteLock
 from callfs.model import ROOT_INODE, Inode
 from callfs.permissions import may_read
 from callfs.web.messages import Request, Response
@@ -70,15 +71,22 @@ async def propfind(
     :param disk_space: the free and used bytes on this node's disk, if known.
     """
     depth = headers.depth(request, headers.INFINITY, "0", "1")
-    locks = await filesystem.locks(inode.path, below=depth != "0")
+    locks: dict[str, list[WriteLock]] = {}
+    for lock in await filesystem.locks(inode.path, below=depth != "0"):
+        locks.setdefault(lock.path, []).append(lock)
+
+    def lock_discovery(entry: Inode) -> str:
+        if not locks or not may_read(request.principal, entry):
+            return ""
+        nearby = [lock for path in (*paths.ancestors(entry.path), entry.path) for lock in locks.get(path, ())]
+        return active_locks(entry, nearby, now, base_path)
+
     free, used = (None, None) if disk_space is None else map(str, disk_space)
     # Quota properties (RFC 4331) apply only to directories.
     extra: dict[str, PropertyGetter] = {
         "{DAV:}quota-available-bytes": lambda inode: free if inode.is_directory else None,
         "{DAV:}quota-used-bytes": lambda inode: used if inode.is_directory else None,
-        LOCK_DISCOVERY: lambda inode: (
-            active_locks(inode, locks, now, base_path) if locks and may_read(request.principal, inode) else ""
-        ),
+        LOCK_DISCOVERY: lock_discovery,
         SUPPORTED_LOCK: lambda _: SUPPORTED_LOCKS,
     }
     selection = await _parse_selection(request, base_path, extra)
