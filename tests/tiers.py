@@ -89,6 +89,7 @@ FULL_ONLY = (
     "acceptance/test_soak.py",
     "acceptance/test_state_machine.py::test_small_files_against_the_model[postgres]",
     "acceptance/test_state_machine.py::test_small_files_against_the_model[redis]",
+    "acceptance/test_webhooks.py::test_another_node_takes_over",
     "acceptance/test_worker_faults.py::test_killed_under_mixed_load[1]",
     "backends/s3/test_servers.py::B2Tests",
     "backends/s3/test_servers.py::GoogleTests",

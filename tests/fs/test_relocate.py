@@ -205,7 +205,7 @@ class TestRefusedBeforeBytesTravel(NodesCase):
         self.patch(namespace, "_PAGE_SIZE", 1)
         for name in ("a", "z" * 200):
             await self.put_at(NODE, f"/e/{name}")
-        self.store.version = 1
+        self.store.inner.version = 1
         destination = ("/" + "x" * 99) * 20
         await self.refused(InvalidPath, self.move_at(NODE, "/e", destination, backend="s3", create_parents=True))
         assert await self.places_of("/e/a") == [self.on(NODE)]

@@ -7,10 +7,14 @@ from collections.abc import Sequence
 import pytest
 from twisted.trial.unittest import TestCase
 
+from callfs.errors import Conflict
+from callfs.metadata.commands import WriteRecords
 from callfs.metadata.export.copy_store import Import, ImportMismatch, export_metadata
-from callfs.metadata.export.format import LinkRecord, Record
+from callfs.metadata.export.format import LinkRecord, Record, TableRecord
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.feed import CHANGES, ChangeKind
 from callfs.metadata.interfaces import IMetadataStore, UnfinishedImport
+from callfs.metadata.records import SetRecord
 from callfs.model import Link
 from tests.contract.metadata_base import failure
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
@@ -58,6 +62,22 @@ class MovingTests(SqliteBinding, TestCase):
         reading, records = await self.lines_of(self.target)
         assert records == self.records
         assert reading.tally == self.reading.tally
+
+    async def test_records(self):
+        """A repeated import discards the records of the first attempt. The feed only reports a rescan."""
+        await self.source.apply(WriteRecords(at=1, lock="a", writes=(SetRecord("hook/a", None, b"\0"),)))
+        self.reading, self.records = await self.lines_of(self.source)
+        await self.moving.add([TableRecord(key="hook/stale", value=b"")])
+        await self.moving.begin(again=True)
+        await self.test_the_whole_way()
+        assert await self.target.records("hook/", "hook0") == [("hook/a", b"\0")]
+        assert [each.value.kind for each in await CHANGES.read_page(self.target)] == [ChangeKind.RESCAN]
+
+    async def test_a_store_with_records_is_not_empty(self):
+        target = await self.open_store()
+        await target.apply(WriteRecords(at=1, lock="a", writes=(SetRecord("hook/a", None, b""),)))
+        with pytest.raises(Conflict, match="isn't empty"):
+            await Import(target, now=self.make.tick, token_bytes=self.make.token_bytes).begin(again=False)
 
     async def test_removed_trees(self) -> None:
         """Of a tree that waits to be taken apart only the blobs are exported, as garbage."""

@@ -28,6 +28,7 @@ from callfs.metadata.export.format import (
     LinkRecord,
     Record,
     ReplicationRecord,
+    TableRecord,
     Tally,
     batch_records,
 )
@@ -152,7 +153,7 @@ class TestRoundTrip:
         assert found == RECORDS
         assert reading.header == HEADER
         counts = reading.tally.counts
-        assert msgspec.structs.astuple(counts) == (4, 1, 1, 1, 1, 1)
+        assert msgspec.structs.astuple(counts) == (4, 1, 1, 1, 1, 1, 0)
         assert counts.all == len(RECORDS)
 
     @given(st.sets(NAMES))
@@ -205,9 +206,9 @@ class TestOlder:
         assert found == [ROOT, InstanceRecord(instance=Instance("node-1", None, "http://x", 9))]
         assert (reading.header.version, reading.tally.counts.replications) == (1, 0)
 
-    def test_this_version_is_the_fourth(self) -> None:
+    def test_this_version_is_the_fifth(self) -> None:
         """A program that knows only earlier ones says so, rather than that the file is damaged."""
-        assert b'"version":4' in lines(RECORDS)[0]
+        assert b'"version":5' in lines(RECORDS)[0]
 
     def test_a_file_without_bytes_is_as_it_was(self) -> None:
         """Only what has its bytes in the store says anything of them."""
@@ -311,8 +312,18 @@ class TestForeign:
 
     def test_another_version(self) -> None:
         """A newer version's export is refused, whatever is in it."""
-        line = b'{"record":"header","format":"callfs-metadata","version":5,"new":1}\n'
-        assert "version 5" in refusal([line])
+        line = b'{"record":"header","format":"callfs-metadata","version":6,"new":1}\n'
+        assert "version 6" in refusal([line])
+
+    def test_table_records(self):
+        """Their keys are valid, exportable and in ascending order."""
+        for keys, problem in (
+            (["b/", "a/"], "out of order"),
+            (["a/"] * 2, "out of order"),
+            (["a/\0"], "NUL"),
+            (["change/1"], "never exported"),
+        ):
+            assert problem in refusal(lines([ROOT, *(TableRecord(key=key, value=b"") for key in keys)]))
 
     def test_a_bad_identity(self) -> None:
         """The store's identity has its form."""

@@ -36,6 +36,7 @@ _TABLES = (
     "condemned",
     "replications",
     "instances",
+    "records",
     "store",
     "raft_clients",
 )
@@ -176,8 +177,9 @@ class Chance:
 
 
 def mixed_log(commands: Sequence[Command[Any]], seed: int) -> list[Step]:
-    """Commands of either version, each kind of rules for a while."""
+    """Commands of each version in turn. Format 3 is activated halfway, and older entries follow it."""
     version = random.Random(seed).choices((1, 2), k=len(commands) // 10 + 1)
+    version[len(version) // 2] = 6
     return [
         step(3 + n, 1 + n, command, version=max(version[n // 10], command.required_feature()))
         for n, command in enumerate(commands)
