@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from benchmarks import (
+    changes,
     cluster,
     erasure,
     http3,
@@ -43,6 +44,9 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "webdav": webdav.measure,
     "workers": workers.measure,
     "speculation": speculation.measure,
+    "feed": changes.measure_feed,
+    "bystanders": changes.measure_bystanders,
+    "feed-latency": changes.measure_latency,
     "before-large": regression.measure_large,
     "before-raft": regression.measure_raft,
 }
@@ -55,7 +59,7 @@ def main(arguments: Sequence[str]) -> int:
         require_nginx()
     if "http3" in options.only:
         http3.require_client()
-    if {"workers", "speculation", "before-raft"} & set(options.only):
+    if {"workers", "speculation", "feed", "bystanders", "before-raft"} & set(options.only):
         require_wrk()
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []

@@ -51,11 +51,11 @@ def main(kind: str = "sqlite", files: str = "30000") -> None:
     report("database bytes per file", sizes, 0.7)
 
 
-def released_code(directory: Path) -> Path:
-    """Extract the released version into a new subdirectory of ``directory`` and return its path."""
+def released_code(directory: Path, commit: str = RELEASED) -> Path:
+    """Extract a released version into a new subdirectory of ``directory`` and return its path."""
     code = directory / "released"
     code.mkdir()
-    archive = subprocess.run(["git", "archive", RELEASED], check=True, stdout=subprocess.PIPE).stdout
+    archive = subprocess.run(["git", "archive", commit], check=True, stdout=subprocess.PIPE).stdout
     subprocess.run(["tar", "-x", "-C", str(code)], input=archive, check=True)
     return code
 
