@@ -53,7 +53,7 @@ class ChangeServices:
 def build_change_services(config: Config, reactor: Any, store: IMetadataStore, metrics: Metrics) -> ChangeServices:
     """Build the components without starting anything."""
     feed = ChangeFeed(store, reactor)
-    guard = AddressGuard(reactor.nameResolver, config.webhooks.allowed_networks)
+    guard = AddressGuard(reactor, config.webhooks.allowed_networks)
     sender = Sender(reactor, guard, _master_secrets(config), wall_clock, rfc3339)
     context = DeliveryContext(
         metadata=store, feed=feed, sender=sender, now=wall_clock, clock=reactor, metrics=metrics

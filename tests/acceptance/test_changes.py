@@ -208,8 +208,9 @@ def test_long_polls(start_daemon):
         start_poll(daemon, alice, "/abandoned").close()
         eventually(lambda: requests_in_flight(daemon) == 1, what="the end of the abandoned poll")
         present = page(alice, "/")["cursor"]
-        assert daemon.terminate(within_seconds=10) == 0
+        daemon.signal(signal.SIGTERM)
         assert quiet.read_answer().json() == {"changes": [], "cursor": present, "more": False}
+    assert daemon.wait_ended(within_seconds=10) == 0
     slow = [each for each in daemon.events() if each.get("event") == "slow_request"]
     assert not [each for each in slow if "changes" in each["route"]]
 

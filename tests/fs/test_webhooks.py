@@ -238,7 +238,8 @@ class TestGuard(SynchronousTestCase):
     def setUp(self):
         self.addresses = []
         self.reactor = MemoryReactorClock()
-        self.sender = Sender(self.reactor, AddressGuard(self, []), [MASTER], lambda: 0, str)
+        self.reactor.nameResolver = self
+        self.sender = Sender(self.reactor, AddressGuard(self.reactor, []), [MASTER], lambda: 0, str)
         self.hook = Hook(id="0", url=URL, path="/", fingerprint=fingerprint(MASTER), created_by="", created_at=0)
 
     def resolveHostName(self, receiver, name):

@@ -15,9 +15,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.error import ConnectError, DNSLookupError
 from twisted.internet.interfaces import (
-    IHostnameResolver,
     IProtocol,
     IProtocolFactory,
+    IReactorPluggableNameResolver,
     IResolutionReceiver,
     IStreamClientEndpoint,
 )
@@ -90,8 +90,8 @@ class AddressGuard:
     :ivar allowed_networks: the value of ``webhooks.allowed_networks``. A reload replaces it.
     """
 
-    def __init__(self, resolver: IHostnameResolver, allowed_networks: Sequence[Network]) -> None:
-        self._resolver = resolver
+    def __init__(self, reactor: IReactorPluggableNameResolver, allowed_networks: Sequence[Network]) -> None:
+        self._reactor = reactor
         self.allowed_networks = allowed_networks
 
     @returns_deferred
@@ -106,7 +106,7 @@ class AddressGuard:
             found = [_parse(host)]
         except ValueError:
             resolution = _Resolution()
-            self._resolver.resolveHostName(resolution, host)
+            self._reactor.nameResolver.resolveHostName(resolution, host)
             found = await resolution.done
         if not found:
             raise DNSLookupError(host)

@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 from twisted.web.client import Agent, BrowserLikePolicyForHTTPS
+from twisted.web.http_headers import Headers
 
 from callfs import __version__
 from callfs.errors import BadRequest
@@ -82,7 +83,7 @@ def without_password(url: str) -> str:
 
 class _GuardedConnections(Connections):
     def __init__(self, reactor: Any, guard: AddressGuard) -> None:
-        super().__init__(reactor, BrowserLikePolicyForHTTPS(), CONNECT_SECONDS)  # type: ignore[no-untyped-call]
+        super().__init__(reactor, BrowserLikePolicyForHTTPS(), CONNECT_SECONDS)
         self._guard = guard
 
     def tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
@@ -194,7 +195,7 @@ class Sender:
         request = HTTPClient(self._agent).post(
             parts._replace(netloc=authority).geturl(),
             data=body,
-            headers=dict(headers),
+            headers=Headers({name: [value] for name, value in headers.items()}),
             allow_redirects=False,
             unbuffered=True,
             reactor=self._reactor,

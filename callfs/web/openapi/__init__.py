@@ -5,6 +5,7 @@ The OpenAPI 3.1 description of the API.
 ``document.py``    Builds the description from the route table
 ``operations.py``  The inputs and responses of each operation
 ``links.py``       The operations for share links
+``changes.py``     The operations for the change feed and webhooks
 ``schemas.py``     JSON schemas and reusable components
 =================  ===============================================
 """
