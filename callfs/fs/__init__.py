@@ -19,6 +19,8 @@ The operations are built on the metadata store, the blob backends and the lock s
 - ``copies/``: server-side copies
 - ``links/``: share links
 - ``uploads/``: resumable uploads
+- ``changes/``: the change feed
+- ``webhooks/``: webhooks
 - ``erasure/``: erasure coding
 - ``maintenance/``: background jobs and repairs
 """

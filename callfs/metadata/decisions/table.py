@@ -103,4 +103,11 @@ LEGACY_DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] 
 )
 """The decisions before rules version 3, which only Raft nodes use."""
 
-MAINTENANCE_COMMANDS = (PurgeLinks, DropGarbage, Condemn, ForgetCondemned, PostponeReplication, ClearImport)
+MAINTENANCE_COMMANDS: tuple[type[Command[Any]], ...] = (
+    PurgeLinks,
+    DropGarbage,
+    Condemn,
+    ForgetCondemned,
+    PostponeReplication,
+    ClearImport,
+)
