@@ -17,6 +17,7 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_fa
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import table
 from callfs.client import AuthenticationFailed, CallFSError, Client, NotFound, PermissionDenied, Webhook
+from callfs.client.webhooks import without_password
 from callfs.config.files import find_file
 
 
@@ -73,7 +74,11 @@ def _connected(command: str, server: str) -> Iterator[Client]:
 
 def _find(client: Client, name: str) -> Webhook:
     """Return the webhook with this ID or URL."""
-    found = [each for each in client.webhooks() if name in (each.id, each.url)]
+    try:
+        masked = without_password(name)
+    except ValueError:
+        masked = name
+    found = [each for each in client.webhooks() if name in (each.id, each.url) or masked == each.url]
     if not found:
         raise NotFound("there is no such webhook; 'callfs webhook list' shows the IDs")
     if len(found) > 1:

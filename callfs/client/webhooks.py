@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
+from urllib.parse import urlsplit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,3 +59,10 @@ def parse_webhook(item: Mapping[str, Any]) -> Webhook:
         last_error=item["last_error"],
         secret=item.get("secret"),
     )
+
+
+def without_password(url: str) -> str:
+    """Return a URL with its password masked. A user name without a password is a token, and is masked too."""
+    userinfo = urlsplit(url).netloc.rpartition("@")[0]
+    user, colon, password = userinfo.partition(":")
+    return url.replace(f"{userinfo}@", f"{user}:***@" if colon and password else "***@", 1) if userinfo else url

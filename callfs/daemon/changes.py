@@ -56,9 +56,15 @@ def build_change_services(config: Config, reactor: Any, store: IMetadataStore, m
     guard = AddressGuard(reactor, config.webhooks.allowed_networks)
     sender = Sender(reactor, guard, _master_secrets(config), wall_clock, rfc3339)
     context = DeliveryContext(
-        metadata=store, feed=feed, sender=sender, now=wall_clock, clock=reactor, metrics=metrics
+        instance_id=config.instance_discovery.instance_id,
+        metadata=store,
+        feed=feed,
+        sender=sender,
+        now=wall_clock,
+        clock=reactor,
+        metrics=metrics,
     )
-    dispatcher = Dispatcher(context, config.instance_discovery.instance_id)
+    dispatcher = Dispatcher(context)
     max_entries = MAX_REDIS_ENTRIES if config.metadata_store.type == "redis" else MAX_ENTRIES
     return ChangeServices(
         feed,

@@ -34,13 +34,13 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
     """
     A file or directory before or after a change.
 
-    :param anchor_id: the ID of the nearest ancestor that other users could not read, or ``None`` if there was none.
-        Only principals who may list that directory may see this state.
+    :param anchor_ids: the IDs of the ancestors that other users could not read. Only principals who may list all of
+        these directories may see this state.
     """
 
     path: str
     parent_id: str
-    anchor_id: str | None
+    anchor_ids: tuple[str, ...]
     size: int
     mode: int
     owner: str

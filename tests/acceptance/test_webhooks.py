@@ -125,6 +125,12 @@ def test_failing_receiver(node, admin, receiver):
     ]
 
 
+def test_an_ipv6_address(admin, receiver):
+    authority = f"[::ffff:127.0.0.1]:{receiver.port}"
+    assert admin.test_webhook(admin.add_webhook(f"http://{authority}?a=%7e").id).error is None
+    assert (receiver.requests[0].headers["host"], receiver.requests[0].target) == (authority, "/?a=%7e")
+
+
 def test_disabled_by_410(node, admin, receiver):
     receiver.status = 410
     hook = admin.add_webhook(receiver.url, "/gone")

@@ -138,22 +138,26 @@ class FeedContract(Format3Tests):
         )
         await self.taken_apart()
         changes = await self.feed()
-        anchor = changes[0].inode_id
+        anchor = (changes[0].inode_id,)
         assert [
-            (each.kind, each.user, *[(state.path, state.anchor_id) for state in (each.before, each.after) if state])
+            (
+                each.kind,
+                each.user,
+                *[(state.path, state.anchor_ids) for state in (each.before, each.after) if state],
+            )
             for each in changes
         ] == [
-            (ChangeKind.CREATE, "alice", ("/a", None)),
-            (ChangeKind.CREATE, "alice", ("/a/f", None)),
-            (ChangeKind.WRITE, "alice", ("/a/f", None), ("/a/f", None)),
-            (ChangeKind.ATTRIBUTES, "alice", ("/a", None), ("/a", None)),
+            (ChangeKind.CREATE, "alice", ("/a", ())),
+            (ChangeKind.CREATE, "alice", ("/a/f", ())),
+            (ChangeKind.WRITE, "alice", ("/a/f", ()), ("/a/f", ())),
+            (ChangeKind.ATTRIBUTES, "alice", ("/a", ()), ("/a", ())),
             (ChangeKind.CREATE, "alice", ("/a/b", anchor)),
             (ChangeKind.CREATE, "alice", ("/a/b/g", anchor)),
             (ChangeKind.DELETE, "alice", ("/a/f", anchor)),
             (ChangeKind.MOVE, "alice", ("/a/b/g", anchor), ("/a/f", anchor)),
-            (ChangeKind.CREATE, "alice", ("/c", None)),
-            (ChangeKind.MOVE, "alice", ("/a/f", anchor), ("/c/f", None)),
-            (ChangeKind.DELETE, ADMIN.user, ("/a", None)),
+            (ChangeKind.CREATE, "alice", ("/c", ())),
+            (ChangeKind.MOVE, "alice", ("/a/f", anchor), ("/c/f", ())),
+            (ChangeKind.DELETE, ADMIN.user, ("/a", ())),
         ]
 
     async def test_positions_continue_after_trimming(self):

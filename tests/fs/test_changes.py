@@ -121,6 +121,20 @@ class TestReading(FeedCase):
         self.addCleanup(setattr, feed_module, name, getattr(feed_module, name))
         setattr(feed_module, name, value)
 
+    async def test_opening_an_inner_directory_does_not_reveal_the_outer_one(self):
+        async def move(source, destination, mode):
+            request = MoveRequest(source=source, destination=destination, attributes=AttributeChanges(mode=mode))
+            await self.filesystem.move(ALICE, request)
+
+        await self.put("/outer/secret-name/inner/old")
+        for path in ("/outer", "/outer/secret-name/inner"):
+            await move(path, path, 0o700)
+        cursor = await latest_cursor(self.counted)
+        await self.put("/outer/secret-name/inner/draft")
+        await move("/outer/secret-name/inner", "/public", 0o755)
+        await move("/outer", "/renamed", None)
+        assert [each.path for each in (await self.feed.read(BOB, "/", cursor)).events] == ["/public", "/renamed"]
+
     async def test_an_anchor_that_moves_during_the_check(self):
         """A readable directory that takes the anchor's path must not stand in for it."""
         await self.put("/vault/old")

@@ -72,6 +72,7 @@ class TestDelivery(EngineCase):
     async def start(self, node):
         self.stores[node] = store = CountingStore(self.store.inner)
         context = DeliveryContext(
+            instance_id=node,
             metadata=store,
             feed=ChangeFeed(store, self.clock),
             sender=RecordingSender(self, node),
@@ -79,7 +80,7 @@ class TestDelivery(EngineCase):
             clock=self.clock,
             metrics=Metrics(),
         )
-        dispatcher = Dispatcher(context, node)
+        dispatcher = Dispatcher(context)
         dispatcher.startService()
         self.addCleanup(dispatcher.stopService)
         await self.idle()

@@ -4,7 +4,7 @@ Turns an entry of the feed into the change that one reader of one path may see.
 An entry outlives its path, so the path alone cannot decide who may see it. A reader who is not an administrator
 sees a state only if they may currently list both of these:
 
-- its anchor, the nearest ancestor that was private at the time, wherever that directory is now;
+- its anchors, the ancestors that were private at the time, wherever those directories are now;
 - the deepest existing directory on the way to its path.
 """
 
@@ -145,10 +145,10 @@ class View:
         return None
 
     async def _may_see(self, state: EntryState) -> bool:
-        if state.anchor_id is not None and not self._principal.is_admin:
-            if state.anchor_id not in self._anchors:
-                self._anchors[state.anchor_id] = await self._may_list_anchor(state.anchor_id)
-            if not self._anchors[state.anchor_id]:
+        for anchor_id in () if self._principal.is_admin else state.anchor_ids:
+            if anchor_id not in self._anchors:
+                self._anchors[anchor_id] = await self._may_list_anchor(anchor_id)
+            if not self._anchors[anchor_id]:
                 return False
         return await self.may_list(parent(state.path))
 

@@ -43,6 +43,7 @@ _log = Logger()
 class DeliveryContext:
     """The dependencies that all delivery loops share."""
 
+    instance_id: str
     metadata: IMetadataStore
     feed: ChangeFeed
     sender: Sender
@@ -151,12 +152,14 @@ class Delivery:
             progress = self._progress.value
             if outcome.error is None:
                 break
+            # A test can succeed on another node, whose settings or network differ.
+            error = f"{outcome.error} (sent by {context.instance_id})"
             if outcome.status == HTTPStatus.GONE:
-                await self._save(replace(progress, error=outcome.error), disable=True)
+                await self._save(replace(progress, error=error), disable=True)
                 _log.warn("webhook {webhook} was disabled by its receiver", event="webhook_disabled", webhook=name)
                 raise CancelledError
-            if outcome.error != progress.error:
-                await self._save(replace(progress, error=outcome.error))
+            if error != progress.error:
+                await self._save(replace(progress, error=error))
                 _log.warn(
                     "webhook {webhook} failed and will be retried: {reason}",
                     event="webhook_failed",

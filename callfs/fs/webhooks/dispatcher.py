@@ -36,7 +36,7 @@ _log = Logger()
 class Dispatcher(PeriodicService):
     """The job that delivers webhooks while this node holds the lease. It runs in a node's main process."""
 
-    def __init__(self, context: DeliveryContext, instance_id: str) -> None:
+    def __init__(self, context: DeliveryContext) -> None:
         super().__init__(
             PeriodicJob(
                 "webhooks",
@@ -48,7 +48,7 @@ class Dispatcher(PeriodicService):
             )
         )
         self._context = context
-        self._instance_id = instance_id
+        self._instance_id = context.instance_id
         self._deliveries: dict[str, Delivery] = {}
         self._idle_until = 0.0
         self._renew_after = 0.0

@@ -17,6 +17,8 @@ from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 from twisted.web.client import Agent, BrowserLikePolicyForHTTPS
 from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgent, IBodyProducer, IResponse
+from zope.interface import implementer
 
 from callfs import __version__
 from callfs.errors import BadRequest
@@ -74,13 +76,6 @@ def host_of(url: str) -> str:
     )
 
 
-def without_password(url: str) -> str:
-    """Return a URL with its password masked. A user name without a password is a token, and is masked too."""
-    userinfo = urlsplit(url).netloc.rpartition("@")[0]
-    user, colon, password = userinfo.partition(":")
-    return url.replace(f"{userinfo}@", f"{user}:***@" if colon and password else "***@", 1) if userinfo else url
-
-
 class _GuardedConnections(Connections):
     def __init__(self, reactor: Any, guard: AddressGuard) -> None:
         super().__init__(reactor, BrowserLikePolicyForHTTPS(), CONNECT_SECONDS)
@@ -88,6 +83,20 @@ class _GuardedConnections(Connections):
 
     def tcp_endpoint(self, host: str, port: int) -> IStreamClientEndpoint:
         return GuardedEndpoint(self._reactor, self._guard, host, port)
+
+
+@implementer(IAgent)
+class _FixedUrl:
+    """An agent that requests one URL exactly as given. treq rejects IPv6 addresses and host names with ``_``."""
+
+    def __init__(self, agent: Agent, url: str) -> None:
+        self._agent = agent
+        self._url = url.encode()
+
+    def request(
+        self, method: bytes, uri: bytes, headers: Headers | None = None, bodyProducer: IBodyProducer | None = None
+    ) -> Deferred[IResponse]:
+        return self._agent.request(method, self._url, headers, bodyProducer)
 
 
 class _BodyDiscarder(Protocol):
@@ -191,9 +200,10 @@ class Sender:
         if userinfo:
             credentials = unquote_to_bytes(userinfo if ":" in userinfo else f"{userinfo}:")
             headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
+        url = parts._replace(netloc=authority, path=parts.path or "/").geturl()
         # A client keeps the cookies that it receives, so each request gets a new one.
-        request = HTTPClient(self._agent).post(
-            parts._replace(netloc=authority).geturl(),
+        request = HTTPClient(_FixedUrl(self._agent, url)).post(
+            "http://unused.invalid/",
             data=body,
             headers=Headers({name: [value] for name, value in headers.items()}),
             allow_redirects=False,

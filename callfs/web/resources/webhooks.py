@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 from klein import Klein
 
+from callfs.client.webhooks import without_password
 from callfs.errors import PermissionDenied
 from callfs.fs.webhooks.registry import HookStatus, Webhooks
-from callfs.fs.webhooks.sender import without_password
 from callfs.paths import ROOT, canonical
 from callfs.web.messages import Request, Response
 from callfs.web.resources.bodies import decode, reject_body

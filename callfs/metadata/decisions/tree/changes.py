@@ -43,8 +43,5 @@ def record_created(
 
 
 def _state(inode: Inode, ancestors: Sequence[Inode]) -> EntryState:
-    anchor_id = None
-    for ancestor in ancestors:
-        if not ancestor.mode & OTHERS_MAY_READ:
-            anchor_id = ancestor.id
-    return EntryState(inode.path, inode.parent_id, anchor_id, inode.size, inode.mode, inode.owner)
+    anchor_ids = [ancestor.id for ancestor in ancestors if not ancestor.mode & OTHERS_MAY_READ]
+    return EntryState(inode.path, inode.parent_id, tuple(anchor_ids), inode.size, inode.mode, inode.owner)
