@@ -62,7 +62,8 @@ WITH_CONTENT = f"""{DOWN} SELECT {COLUMNS}, CASE b.kind WHEN '{INLINE_KIND}' THE
 CONTENT = "SELECT data FROM callfs_contents WHERE blob_id = %s"
 CHAIN = f"{DOWN} SELECT {COLUMNS}, i.others, i.number FROM way i {BLOB} ORDER BY i.number, i.depth"
 CHAINS = f"{DOWN_BOTH} SELECT {COLUMNS}, i.others, i.number FROM way i {BLOB} ORDER BY i.number, i.depth"
-BY_ID = f"{UP} SELECT {COLUMNS}, i.depth FROM way i {BLOB}"
+_WITHOUT_ANCESTOR_HEADERS = COLUMNS.replace("i.headers", "CASE i.depth WHEN 0 THEN i.headers END")
+BY_ID = f"{UP} SELECT {_WITHOUT_ANCESTOR_HEADERS}, i.depth FROM way i {BLOB}"
 BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_blobs WHERE blob_id = %s)", 1)
 # The ancestor chains are followed in parallel, and only as far as the limit consumes rows.
 ANCESTORS = f"""WITH RECURSIVE above AS (

@@ -81,13 +81,14 @@ class PrefetchedFacts:
         """Make the decision depend on the whole of each changed directory, even if it read it as an ancestor."""
         for effect in effects:
             if type(effect) is ChangeInode and effect.inode.is_directory:
-                self._result("chain", effect.inode.path)
+                by_path = ("chain", effect.inode.path)
+                self._result(*(by_path if by_path in self._results else ("inode", packed_id(effect.inode.id))))
 
     def likely_queries(self, command: Command[object]) -> Sequence[FactQuery]:
-        """Return further queries that follow from the results. Converting locks reads the path of each."""
+        """Return further queries that follow from the results. Converting locks reads the inode of each."""
         if not isinstance(command, Activate | FinishImport):
             return ()
-        return [("chain", lock.path) for lock in locks_in(self.chain(paths.ROOT)[0], command.at)]
+        return [("inode", packed_id(lock.inode_id)) for lock in locks_in(self.chain(paths.ROOT)[0], command.at)]
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
