@@ -316,8 +316,8 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     :param password: a salted hash of the password.
     :param uses: the number of counted uses, tracked while uses remain.
     :param delivered: the bytes of the partial responses that have completed since the last counted use.
-    :param surplus: all other bytes that were sent but belong to no counted use, such as those of interrupted
-        responses.
+    :param interrupted: the bytes that interrupted responses have sent since then.
+    :param resumable: the part of ``interrupted`` from responses that would have ended at the end of the file.
     :param issued_for: the inode ID in the token's signature, if the link has since passed to another file.
     """
 
@@ -328,14 +328,15 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     uses: int = 0
     claims: tuple[Claim, ...] = ()
     delivered: int = 0
-    surplus: int = 0
+    interrupted: int = 0
+    resumable: int = 0
     issued_for: str | None = None
 
     @property
     def needs_format_3(self) -> bool:
         """Whether the terms have a field that older versions would drop."""
         has_delivery = any(isinstance(claim.delivery, Delivery) for claim in self.claims)
-        return has_delivery or self.delivered > 0 or self.surplus > 0 or self.issued_for is not None
+        return has_delivery or self.delivered > 0 or self.interrupted > 0 or self.issued_for is not None
 
     @property
     def is_plain(self) -> bool:

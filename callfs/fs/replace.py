@@ -1,8 +1,8 @@
 """
 Replacement of one file by another, such that the replaced file keeps its mode, owner, links and locks.
 
-Each replacement is one command, in which the new file succeeds the old one. During a rolling upgrade, the links and
-locks stay with the old file.
+Each replacement is one command, in which the new file succeeds the old one. During a rolling upgrade, the new file
+gets neither links nor locks.
 
 Editors save in two ways. Some write a temporary file and move it over the original. Others first rename the
 original to a backup name, which is recorded so that the next file at the original path can succeed it.

@@ -114,8 +114,8 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
         The store must support inline content or shards, respectively.
     :param mode: the mode of a new file, if not the default. The store must support copy tracking.
     :param mtime: the modification time, if not ``at``. The store must support format 3.
-    :param succeeds: the ID of another file whose links pass to this one, if that file still exists. The principal
-        must be allowed to write it. The store must support format 3.
+    :param succeeds: the ID of a renamed file whose earlier links pass to this one, if it still exists. The
+        principal must be allowed to write it. The store must support format 3.
     :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     :raises callfs.errors.Conflict: the blob is condemned.
@@ -293,7 +293,8 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
 
     :param overwrite_tree: replace the destination regardless of its type, including all of its descendants.
     :param directory_expected: whether the client's source path had a trailing slash.
-    :param succeeds: see :class:`CreateFile`. If that file is the overwritten one, its locks pass too.
+    :param succeeds: see :class:`CreateFile`. If the move may overwrite, the links and locks of the file
+        that it actually overwrites pass instead.
     :param destination_if_match: entity tags, one of which the overwritten file must have.
     :raises callfs.errors.FileNotFound: the source does not exist.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is set and the source is a file.

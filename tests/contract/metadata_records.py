@@ -283,3 +283,20 @@ class Format3RulesContract(Format3Tests):
         assert (await self.store.get_link(link.token_hash)).inode_id == third.id
         await self.apply(make.put("/g", succeeds=new.id))
         assert await self.store.verify() == []
+
+    async def test_concurrent_saves_keep_the_links(self):
+        make = self.make
+        old, _, second = [each.inode for each in await self.apply_all(*map(make.put, ("/f", "/one", "/two")))]
+        link = await self.apply(make.issue_link(old))
+        await self.apply_all(
+            *(make.move(path, "/f", overwrite_tree=True, succeeds=old.id) for path in ("/one", "/two"))
+        )
+        assert (await self.store.get_link(link.token_hash)).inode_id == second.id
+
+    async def test_a_link_to_a_backup_stays_with_it(self):
+        make = self.make
+        await self.apply(make.put("/f"))
+        backup = (await self.apply(make.move("/f", "/f.old"))).inode
+        link = await self.apply(make.issue_link(backup))
+        await self.apply(make.put("/f", succeeds=backup.id))
+        assert (await self.store.get_link(link.token_hash)).inode_id == backup.id

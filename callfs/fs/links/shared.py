@@ -18,9 +18,10 @@ from callfs.fs.links.use import LinkUse
 from callfs.fs.placement.rules import backend_type
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RevokeLink
+from callfs.metadata.decisions.link_uses import is_overbooked
 from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import ANY_CREATOR
-from callfs.model import DEFAULT_LINK_TERMS, Delivery, InodeType, Link, LinkTerms, Principal
+from callfs.model import DEFAULT_LINK_TERMS, Claim, Delivery, InodeType, Link, LinkTerms, Principal
 from callfs.runtime.deferreds import returns_deferred
 
 PAGE_SIZE = 1000
@@ -120,7 +121,8 @@ class SharedLinks:
         :raises callfs.errors.LinkUsed: other transfers have claimed all remaining uses.
         """
         terms, now = found.link.terms, self._context.now()
-        if terms.uses + sum(claim.until_at > now for claim in terms.claims) >= terms.max_uses:
+        active = [claim for claim in terms.claims if claim.until_at > now]
+        if is_overbooked(terms, (*active, Claim("", "", now)), found.inode.size):
             raise LinkUsed("the link is currently in use")
 
     async def begin_use(self, found: FoundLink, delivery: Delivery | None = None) -> LinkUse:

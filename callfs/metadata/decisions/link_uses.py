@@ -2,14 +2,12 @@
 Counts the uses of a file link by the bytes that it has delivered.
 
 A completed response is known to have arrived. Of an interrupted one, the server only knows how much it sent, which
-for a small file can be everything although nothing arrived. The two are therefore added up separately, and a use
-counts in any of these cases:
+for a small file can be everything although nothing arrived. A use counts in any of these cases:
 
 - The completed responses add up to the file's size.
-- A completed response has the last byte, and all bytes add up to the file's size. This is a resumed download.
-- All bytes add up to more than twice the file's size.
-
-Each use takes only one file size off the totals, so a link with N uses sends the file at most N + 2 times.
+- A completed response ends at the end of the file, and adds up to the file's size with the other completed
+  responses and the interrupted ones that would also have ended there. This is a resumed download.
+- The interrupted responses add up to :data:`MAX_INTERRUPTED_SIZES` times the file's size.
 """
 
 from __future__ import annotations
@@ -20,13 +18,16 @@ from msgspec.structs import replace
 
 from callfs.model import Claim, Delivery, Link, LinkTerms
 
+MAX_INTERRUPTED_SIZES = 20
+"""This is generous, because each interruption of a legitimate download also counts the data in network buffers."""
+
 
 def count_use(link: Link, at: int) -> Link:
     """Return the link with one use less."""
     terms = link.terms
     if terms.uses + 1 < terms.max_uses:
         return link.with_terms(replace(terms, uses=terms.uses + 1))
-    return replace(link.with_terms(replace(terms, uses=0, delivered=0, surplus=0)), used_at=at)
+    return replace(link.with_terms(replace(terms, uses=0, delivered=0, resumable=0, interrupted=0)), used_at=at)
 
 
 def count_bytes(link: Link, delivery: Delivery, completed: bool, at: int) -> Link:
@@ -34,14 +35,19 @@ def count_bytes(link: Link, delivery: Delivery, completed: bool, at: int) -> Lin
     if link.used_at is not None:
         return link
     terms, size = link.terms, delivery.size
-    delivered = terms.delivered + (delivery.length if completed else 0)
-    surplus = terms.surplus + (0 if completed else delivery.sent)
-    total = delivered + surplus
-    is_whole = completed and (delivered >= size or (delivery.has_last_byte and total >= size))
-    if not is_whole and total <= 2 * size:
-        return link.with_terms(replace(terms, delivered=delivered, surplus=surplus))
-    # The limit matters only if the file has been replaced by a smaller one.
-    return count_use(link.with_terms(replace(terms, delivered=0, surplus=min(total - size, 2 * size))), at)
+    if completed:
+        delivered = terms.delivered + delivery.length
+        if delivered + (terms.resumable if delivery.has_last_byte else 0) < size:
+            return link.with_terms(replace(terms, delivered=delivered))
+        # The upper limit matters only if the file has been replaced by a smaller one.
+        terms = replace(terms, delivered=max(0, min(delivered - size, size - 1)), resumable=0, interrupted=0)
+    else:
+        resumable = terms.resumable + (delivery.sent if delivery.has_last_byte else 0)
+        interrupted = terms.interrupted + delivery.sent
+        if interrupted < MAX_INTERRUPTED_SIZES * max(size, 1):
+            return link.with_terms(replace(terms, resumable=resumable, interrupted=interrupted))
+        terms = replace(terms, resumable=0, interrupted=0)
+    return count_use(link.with_terms(terms), at)
 
 
 def is_overbooked(terms: LinkTerms, claims: Iterable[Claim], size: int) -> bool:

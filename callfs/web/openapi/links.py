@@ -45,7 +45,7 @@ LINK_OPERATIONS: dict[tuple[str, str], Operation] = {
         id="redeemLink",
         tag="links",
         summary="Download the target of a link",
-        description="A transfer reserves one use of the link, and consumes it when the client has the last byte. "
+        description="A use counts once the responses add up to the file's size, or an archive is complete. "
         "HTML-preferring clients get a landing page with a download button unless they send download=true. "
         "The landing page does not consume a use.",
         results={

@@ -11,6 +11,7 @@ from twisted.trial.unittest import TestCase
 from callfs.errors import PeerUnavailable
 from callfs.fs.links import passwords, shared
 from callfs.fs.types import MoveRequest
+from callfs.metadata.decisions.link_uses import MAX_INTERRUPTED_SIZES
 from callfs.model import Delivery, Principal
 from callfs.web.messages import Policy
 from callfs.web.resources.links import resource
@@ -70,6 +71,31 @@ class TestCounting(TransferCase):
             await self.interrupt(token, sent)
             assert await self.statuses(token, "3-4", "5-", "5-") == [206, 206, 410]
 
+    async def test_download_resumed_many_times(self):
+        token = await self.token()
+        for _ in range(10):
+            await self.interrupt(token, 7)
+        assert await self.statuses(token, "3-", "3-") == [206, 410]
+
+    async def test_an_interrupted_segment_can_be_repeated(self):
+        token = await self.token()
+        (await self.start(token, 4, length=4)).end(completed=False)
+        await self.filesystem.wait_for_background_tasks()
+        assert await self.statuses(token, "4-", "0-3", "0-3") == [206, 206, 410]
+
+    async def test_interleaved_downloads(self):
+        assert await self.statuses(await self.token(max_uses=2), "3-", "3-", "0-2", "0-2", "0-") == [206] * 4 + [
+            410
+        ]
+
+    async def test_head_during_a_segmented_download(self):
+        token = await self.token(max_uses=2)
+        uses = [await self.start(token, 0, length=2) for _ in range(2)]
+        assert (await self.send("HEAD", f"/download/{token}")).status == 200
+        for use in uses:
+            use.end(completed=False)
+        await self.filesystem.wait_for_background_tasks()
+
     async def test_restarted_download(self):
         token = await self.token()
         for _ in range(2):
@@ -92,15 +118,15 @@ class TestCounting(TransferCase):
         assert await self.statuses(await self.token(), *["0-5"] * 3) == [206, 206, 410]
 
     async def test_interruptions_are_limited(self):
-        token = await self.token(max_uses=3)
-        for _ in range(5):
+        token = await self.token()
+        for _ in range(MAX_INTERRUPTED_SIZES):
             await self.interrupt(token, 7)
         assert (await self.fetch(token)).code == "LINK_USED"
 
     async def test_transfers_that_are_taken_over_count(self):
         token, previous = await self.token(), None
-        for _ in range(3):
-            use = await self.start(token, 6)
+        for _ in range(MAX_INTERRUPTED_SIZES):
+            use = await self.start(token, 7)
             if previous is not None:
                 previous.end(completed=False)
             previous = use

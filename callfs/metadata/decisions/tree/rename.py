@@ -45,7 +45,7 @@ from callfs.metadata.decisions.tree.lookup import (
 )
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
-from callfs.metadata.decisions.tree.succession import pass_links
+from callfs.metadata.decisions.tree.succession import moved_links, pass_links
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.model import Inode, Preconditions
@@ -157,7 +157,10 @@ def _move_decision(
     retention = Retention(command.at, command.garbage_not_before_at)
     parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
     moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup.inode, facts)
-    effects += pass_links(facts, command.principal, command.succeeds, moved)
+    if _succeeds_replaced(command, inode, lookup.inode):
+        effects += moved_links(facts.links_of(cast(Inode, lookup.inode).id), moved)
+    elif not (command.overwrite or command.overwrite_tree):
+        effects += pass_links(facts, command.principal, command.succeeds, moved)
     if lookup.inode is not None:
         tree = lookup.inode.is_directory and facts.has_children(lookup.inode.id)
         effects.append(DetachTree(lookup.inode) if tree else RemoveInode(lookup.inode, retention))
@@ -175,6 +178,13 @@ def _move_decision(
     )
 
 
+def _succeeds_replaced(command: Move, inode: Inode, replaced: Inode | None) -> bool:
+    """The replaced file need not be the one that the command names, because another save may have come first."""
+    return (
+        command.succeeds is not None and replaced is not None and not (inode.is_directory or replaced.is_directory)
+    )
+
+
 def _move_locks(
     command: Move, inode: Inode, moved: Inode, replaced: Inode | None, facts: Facts
 ) -> tuple[Inode, list[Effect]]:
@@ -184,7 +194,7 @@ def _move_locks(
     :return: the moved inode, flagged for the locks that it gets, and the effects.
     """
     effects, passed = [*end_locks(facts, inode)], []
-    if replaced is not None and replaced.id == command.succeeds:
+    if replaced is not None and _succeeds_replaced(command, inode, replaced):
         for stored in lock_records.locks_within(facts, replaced):
             passed.append(msgspec.structs.replace(stored.value, inode_id=moved.id))
             effects += lock_records.replace(stored, passed[-1])

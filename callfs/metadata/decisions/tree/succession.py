@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from callfs import permissions as access
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.metadata.decisions.effects import AddLink, Effect, RemoveLink, UseLink
 from callfs.metadata.decisions.facts import Facts
-from callfs.model import Inode, Principal
+from callfs.model import Inode, Link, Principal
 
 
 def pass_links(facts: Facts, principal: Principal, predecessor_id: str | None, successor: Inode) -> list[Effect]:
     """
-    Return the effects that pass the links. Apply them while both files exist.
+    Return the effects that pass the links of a file that was renamed to make way for its successor.
 
-    :param predecessor_id: the file that has the links. If it is ``None`` or no longer exists, nothing is passed.
+    A link that was created after the rename was meant for the old content, and stays.
+
+    :param predecessor_id: the renamed file. If it is ``None`` or no longer exists, nothing is passed.
     """
     predecessor = None if predecessor_id in (None, successor.id) else facts.inode(str(predecessor_id))
     if predecessor is None:
@@ -24,8 +28,15 @@ def pass_links(facts: Facts, principal: Principal, predecessor_id: str | None, s
         raise PermissionDenied("the replaced file belongs to another user")
     if predecessor.is_directory or successor.is_directory:
         raise BadRequest("links can only pass from one file to another")
+    return moved_links(
+        [link for link in facts.links_of(predecessor.id) if link.created_at <= predecessor.ctime], successor
+    )
+
+
+def moved_links(links: Iterable[Link], successor: Inode) -> list[Effect]:
+    """Return the effects that give links a new target. Apply them while both files exist."""
     effects: list[Effect] = []
-    for link in facts.links_of(predecessor.id):
+    for link in links:
         terms = msgspec.structs.replace(link.terms, issued_for=link.terms.issued_for or link.inode_id)
         passed = msgspec.structs.replace(link.with_terms(terms), inode_id=successor.id)
         effects += (RemoveLink(link.token_hash), AddLink(passed))

@@ -94,7 +94,7 @@ class DownloadResource:
         parameters=(Parameter("download", "Return the file instead of the landing page, even to a browser."),),
     )
     async def download(self, request: Request) -> Response:
-        """Return the link's target, or a landing page for browsers. Only a complete transfer consumes a use."""
+        """Return the link's target, or a landing page for browsers. A use is counted by the bytes delivered."""
         return await self._handle(request, self._download)
 
     @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC)
