@@ -41,6 +41,7 @@ class TestTakingDown(SynchronousTestCase):
         return SimpleNamespace(
             processes=SimpleNamespace(stop=self.step("processes")),
             site=SimpleNamespace(stop=self.step("site")),
+            changes=SimpleNamespace(stop=self.step("changes")),
             metrics_site=SimpleNamespace(stop=self.step("metrics site")),
             transfers=SimpleNamespace(stop=self.step("transfers"), abort=self.step("transfers cut")),
             filesystem=SimpleNamespace(
@@ -72,7 +73,7 @@ class TestTakingDown(SynchronousTestCase):
     def test_nothing_hangs(self) -> None:
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
-        before = ("processes", "site", "transfers", "metrics site", "settled", "unfinished uploads")
+        before = ("processes", "site", "changes", "transfers", "metrics site", "settled", "unfinished uploads")
         care = ("presence", "shards", "replicator", "janitor")
         assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
         assert self.clock.getDelayedCalls() == []

@@ -192,6 +192,7 @@ class TestConditions(RouteCase):
                     "ETag": self.etag,
                     "Last-Modified": self.date,
                     "Cache-Control": "no-cache",
+                    "X-CallFS-Tags": "",
                 }
         assert self.backend.readers == set()
 
