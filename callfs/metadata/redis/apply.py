@@ -18,7 +18,7 @@ The decision is a function of the facts only, so step 3 does exactly what a deci
 fingerprint covers only what a decision can depend on. For an ancestor directory that is its identity and
 permissions but not its timestamps, so writers of different files in one directory do not conflict. To prevent
 starvation, a command that has conflicted too often requests an *exclusive turn*: a short period during which no
-other command's effects are applied.
+other command's effects are applied. A purge of removed trees never requests one, because no client waits for it.
 
 **Outcome**. If a reply is lost, it is looked up by command ID. If there is no stored reply, the same step revokes
 the ID, so a request that is still in flight changes nothing. Each request also carries a deadline on the server's
@@ -42,7 +42,7 @@ from twisted.logger import Logger
 
 from callfs.errors import CallFSError, MetadataUnavailable, OutcomeUnknown
 from callfs.ids import TokenBytes
-from callfs.metadata.commands import Command
+from callfs.metadata.commands import Command, TakeApart
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.redis.effects import (
@@ -125,7 +125,7 @@ class CommandExecutor:
             attempts += 1
             if attempts > _OPTIMISTIC_ATTEMPTS:
                 await self._pool.pause(_TURN_RETRY_SECONDS)
-            elif attempts == _OPTIMISTIC_ATTEMPTS:
+            elif attempts == _OPTIMISTIC_ATTEMPTS and not isinstance(command, TakeApart):
                 # Reuse this token from now on, so that a failed attempt keeps its turn instead of being blocked by
                 # it.
                 token = self._token_bytes(16).hex()

@@ -21,12 +21,14 @@ from callfs.metadata.commands import (
     Relocate,
     RevokeLink,
     SettleClaim,
+    TakeApart,
     WriteRecords,
 )
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
 from callfs.metadata.decisions.placement.relocate import new_blob_ids
 from callfs.metadata.decisions.root_values import locks_in
+from callfs.metadata.decisions.tree.purge import MAX_DEPTH
 from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.records import Row, SetRecord, key_range
 from callfs.metadata.redis.records import (
@@ -40,7 +42,7 @@ from callfs.metadata.redis.records import (
     replication_from,
     rows_from,
 )
-from callfs.model import Inode, Instance, Link, LocalPlacement, Replication
+from callfs.model import REMOVED_INODE_ID, Inode, Instance, Link, LocalPlacement, Replication
 
 FactQuery = tuple[str | bytes, ...]
 
@@ -69,6 +71,7 @@ class PrefetchedFacts:
     def __init__(self, results: Mapping[FactQuery, bytes]) -> None:
         self._results = results
         self._directories: dict[str, tuple[bool, int]] = {}
+        self._removed_pages: dict[bytes, bytes] = {}
         self.used: dict[FactQuery, None] = {}
 
     def _result(self, *query: str | bytes) -> bytes:
@@ -126,9 +129,12 @@ class PrefetchedFacts:
         raise NotImplementedError
 
     def removed_entries(self, directory_id: str, limit: int) -> Sequence[Inode]:
-        """Return the first entries of a directory in a removed tree."""
-        parts = decode_reply(self._result("removed_entries", packed_id(directory_id), str(limit)))
-        return list(inodes_from_members(parts, paths.ELLIPSIS))
+        """Return the first entries of a directory in a removed tree. One query covers a whole step of the purge."""
+        stored_id = packed_id(directory_id)
+        if stored_id not in self._removed_pages:
+            parts = decode_reply(self._result(*removed_query(directory_id, limit)))
+            self._removed_pages.update(zip(parts[::2], parts[1::2], strict=True))
+        return list(inodes_from_members(decode_reply(self._removed_pages[stored_id]), paths.ELLIPSIS))[:limit]
 
     def records(self, start: str, end: str, limit: int) -> Sequence[Row]:
         """Return the first records of a range."""
@@ -197,6 +203,8 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
             return (("import",),)
         case Activate() | FinishImport():
             return ("import",), ("chain", paths.ROOT)
+        case TakeApart():
+            return (removed_query(REMOVED_INODE_ID, command.limit),)
         case WriteRecords():
             keys = [each.key for each in command.writes if isinstance(each, SetRecord)]
             return tuple(("records", *key_range(key), "1") for key in keys)
@@ -206,6 +214,11 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
 def condemned_query(blob_ids: Sequence[str]) -> FactQuery:
     """Return the query for whether any of the blobs is condemned."""
     return ("condemned", str(len(blob_ids)), *blob_ids)
+
+
+def removed_query(directory_id: str, limit: int) -> FactQuery:
+    """Return the query for the pages that a purge of ``limit`` entries reads."""
+    return "removed_entries", packed_id(directory_id), str(limit), str(MAX_DEPTH)
 
 
 def usage_query(instance_id: str) -> FactQuery:

@@ -5,9 +5,13 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.commands import TakeApart
+from callfs.metadata.redis.lua import APPLY
+from callfs.metadata.redis.records import packed_id
+from callfs.redis.pool import RedisPool
 from tests.contract.metadata_base import StoreTests
 from tests.metadata.redis.binding import RedisBinding
 from tests.support.commands import ADMIN
@@ -55,6 +59,64 @@ class TreeTests(RedisBinding, StoreTests, TestCase):
             went += (await self.apply(command)).count
             assert self.calls() - before < 40 * command.limit
         assert await self.store.verify() == []
+
+    def intercept(self, before_script):
+        """Await a function before each script that any store runs."""
+        run = RedisPool.run
+
+        async def intercepted(pool, script, *arguments, **options):
+            await before_script(script)
+            return await run(pool, script, *arguments, **options)
+
+        patch = pytest.MonkeyPatch()
+        patch.setattr(RedisPool, "run", intercepted)
+        self.addCleanup(patch.undo)
+
+    def purge(self, limit=50):
+        return TakeApart(at=self.make.tick(), garbage_not_before_at=self.make.now, limit=limit)
+
+    async def test_a_purge_step_takes_two_round_trips(self):
+        await self.apply_all(*(self.make.create(f"/tree/{number}/d/f") for number in range(30)))
+        await self.apply(self.make.make_directory("/tree" + "/0" * 40))
+        await self.apply(self.make.remove("/tree", recursive=True))
+        scripts = []
+
+        async def record(script):
+            scripts.append(script)
+
+        self.intercept(record)
+        for _ in range(3):
+            await self.apply(self.purge())
+        assert len(scripts) == 6
+        assert (await self.apply(self.purge())).count == 0
+        assert await self.store.verify() == []
+
+    async def test_a_purge_that_keeps_conflicting_does_not_block_writers(self):
+        await self.apply_all(*(self.make.create(f"/tree/{number}") for number in range(10)))
+        await self.apply(self.make.remove("/tree", recursive=True))
+        other, turns, is_competing = await self.open_other(), [], False
+
+        async def compete(script):
+            nonlocal is_competing
+            if script is APPLY and not is_competing and len(turns) < 6:
+                turns.append(self.server.command("EXISTS", f"{self.prefix}{{fs}}:turn"))
+                is_competing = True
+                await other.apply(self.purge(limit=1))
+                is_competing = False
+
+        self.intercept(compete)
+        assert (await self.apply(self.purge())).count == 5
+        assert turns == [0] * 6
+
+    async def test_missing_records_do_not_stop_the_purge(self):
+        await self.apply_all(*map(self.make.create, ("/tree/a", "/tree/b/f", "/tree/c", "/other/f")))
+        for inode in [await self.store.get(path) for path in ("/tree/a", "/tree/b")]:
+            assert self.server.command("DEL", f"{self.prefix}{{fs}}:i:".encode() + packed_id(inode.id)) == 1
+        await self.apply_all(
+            *(self.make.remove(path, recursive=True, principal=ADMIN) for path in ("/tree", "/other"))
+        )
+        assert (await self.apply(self.purge())).count == 7
+        assert (await self.apply(self.purge())).count == 0
 
     async def test_blobs_in_many_deep_directories(self) -> None:
         """Their paths are found with one look at each directory above them."""

@@ -7,7 +7,7 @@ from callfs.metadata.decisions.effects import Decision, DetachTree, Effect, Remo
 from callfs.metadata.decisions.facts import Facts
 from callfs.model import REMOVED_INODE_ID
 
-_MAX_DEPTH = 32
+MAX_DEPTH = 32
 """A deeper directory becomes a removed tree of its own, which bounds the facts that one command reads."""
 
 
@@ -19,7 +19,7 @@ def take_apart(command: TakeApart, facts: Facts) -> Decision:
     def empty(directory_id: str, depth: int) -> None:
         """Empty a directory. It is certain to be empty only if the limit has not been reached afterwards."""
         for entry in facts.removed_entries(directory_id, command.limit - len(effects)):
-            if entry.is_directory and depth == _MAX_DEPTH:
+            if entry.is_directory and depth == MAX_DEPTH:
                 effects.append(DetachTree(entry))
             else:
                 if entry.is_directory:

@@ -98,6 +98,13 @@ local function parse(record)
   }
 end
 
+-- Return a record with another parent and name.
+local function reparented(record, parent, name)
+  local inode = parse(record)
+  local rest = string.sub(record, 32 + #inode.parent + #inode.name)
+  return string.sub(record, 1, 29) .. struct.pack('>Bc0Bc0', #parent, parent, #name, name) .. rest
+end
+
 local function is_directory(record)
   return string.byte(record, 29) == 1
 end

@@ -93,16 +93,36 @@ function questions.records()
   return answer, answer
 end
 
--- Return the first entries of a directory in a removed tree: alternating members and records.
+-- Give an entry of a removed tree that has lost its record a directory's, so that it can be purged like any other.
+local function restore_record(dir, member, id)
+  local record = reparented(redis.call('GET', INODE .. ROOT), dir, string.sub(member, 1, -#id - 2))
+  redis.call('DEL', INODE .. id) -- a script that starts with a deletion may write at maxmemory
+  redis.call('SET', INODE .. id, record)
+  redis.call('HINCRBY', STORE, 'directories', 1)
+  return record
+end
+
+-- Return the first entries of a directory in a removed tree, and of each descendant that a purge of `limit` entries
+-- visits: alternating directory IDs and pages. A page has alternating members and records.
 function questions.removed_entries()
-  local id, limit = take(), take()
-  local members, parts = page_after(CHILDREN .. id, '', limit), {}
-  for i, record in ipairs(records(ids_of(members))) do
-    if not record then
-      return error('an entry of the removed directory ' .. hex(id) .. ' has no record')
+  local top, left, max_depth = take(), tonumber(take()), tonumber(take())
+  local parts = {}
+  local function visit(dir, depth)
+    local members, page = page_after(CHILDREN .. dir, '', left), {}
+    local ids = ids_of(members)
+    for i, record in ipairs(records(ids)) do
+      page[2 * i - 1], page[2 * i] = members[i], record or restore_record(dir, members[i], ids[i])
     end
-    parts[2 * i - 1], parts[2 * i] = members[i], record
+    parts[#parts + 1] = dir
+    parts[#parts + 1] = frame(page)
+    for i, id in ipairs(ids) do
+      if left > 0 and depth < max_depth and is_directory(page[2 * i]) then
+        visit(id, depth + 1)
+      end
+      left = left - 1
+    end
   end
+  visit(top, 0)
   local answer = frame(parts)
   return answer, answer
 end

@@ -69,9 +69,7 @@ local function lift(top, dir, member, id, record)
   redis.call('ZREM', CHILDREN .. dir, member)
   redis.call('ZADD', CHILDREN .. top, 0, name .. '\0' .. id)
   if record then
-    local inode = parse(record)
-    local rest = string.sub(record, 32 + #inode.parent + #inode.name)
-    redis.call('SET', INODE .. id, string.sub(record, 1, 29) .. struct.pack('>Bc0Bc0', #top, top, #name, name) .. rest)
+    redis.call('SET', INODE .. id, reparented(record, top, name))
   end
 end
 
