@@ -53,7 +53,7 @@ class CommandExecutor:
     The executor of metadata commands. All methods must be called on the reactor thread.
 
     :param scheduler: decides when each command may run.
-    :param lock_key: the key of this store's advisory locks.
+    :param lock_key: distinguishes this store's advisory locks from those of other stores.
     :param token_bytes: generates attempt IDs.
     :param failpoint: called on a pool thread at the named steps of a commit.
     """
@@ -65,7 +65,7 @@ class CommandExecutor:
         attempts: AttemptRunner,
         scheduler: CommandScheduler,
         *,
-        lock_key: int,
+        lock_key: str,
         token_bytes: TokenBytes,
         observer: Metrics,
         failpoint: Failpoint,

@@ -55,7 +55,7 @@ class CommandAttempt(msgspec.Struct, frozen=True):
     The parameters of one attempt.
 
     :param command_id: a random ID that is unique to this attempt.
-    :param lock_key: the key of this store's advisory locks.
+    :param lock_key: distinguishes this store's advisory locks from those of other stores.
     :param seconds_left: the timeout for each statement.
     :param failpoint: called at the named steps of the commit.
     :param after_doubt: whether the latest commit was in doubt. If it is still waiting for a standby, this attempt
@@ -64,7 +64,7 @@ class CommandAttempt(msgspec.Struct, frozen=True):
 
     command: Command[Any]
     command_id: bytes
-    lock_key: int
+    lock_key: str
     seconds_left: float
     failpoint: Failpoint
     after_doubt: bool = False

@@ -21,7 +21,7 @@ MAX_LOCKED_DEPTH = 32
 """A deeper path locks its ancestor at this depth instead, because the server's lock table has a fixed size."""
 
 
-def lock_calls(store_key: int, resources: Iterable[str]) -> str:
+def lock_calls(store_key: str, resources: Iterable[str]) -> str:
     """
     Return the SQL function calls that take the locks until the transaction ends, separated by commas.
 
@@ -43,6 +43,6 @@ def lock_calls(store_key: int, resources: Iterable[str]) -> str:
 
 
 @functools.lru_cache(256)
-def _key(store_key: int, resource: str) -> int:
+def _key(store_key: str, resource: str) -> int:
     """Return a resource's lock key, a non-negative ``bigint``. Nodes of all versions must compute the same key."""
     return int.from_bytes(hashlib.blake2b(f"{store_key} {resource}".encode(), digest_size=8).digest()) >> 1

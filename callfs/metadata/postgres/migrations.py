@@ -63,13 +63,14 @@ class Opened(msgspec.Struct, frozen=True):
     """
     Information about an open store, which the main process shares with its workers.
 
-    :param names_key: the advisory lock key that distinguishes this store from others in the same database.
+    :param schema: the name of the store's schema, from which advisory lock keys are derived. Unlike an OID, it
+        survives a dump and restore.
     :param is_whole: whether the store has no unfinished import.
     """
 
     store_id: str
     was_empty: bool
-    names_key: int
+    schema: str
     is_whole: bool
 
 
@@ -113,8 +114,10 @@ def prepare(
     if version != latest:
         _upgrade(connection, token_bytes, scripts, expected_id)
     store_id, import_id = connection.execute("SELECT id, import_id FROM callfs_store").fetchall()[0]
-    (names_key,) = connection.execute("SELECT 'callfs_tree'::regclass::oid::integer").fetchall()[0]
-    return Opened(store_id, is_empty(connection), names_key, import_id is None)
+    (schema,) = connection.execute(
+        "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'callfs_tree'::regclass"
+    ).fetchall()[0]
+    return Opened(store_id, is_empty(connection), schema, import_id is None)
 
 
 def _check_server(connection: Connection) -> None:

@@ -147,7 +147,7 @@ class PostgresStore(StoreReads):
         self._executor = CommandExecutor(
             attempts,
             CommandScheduler(max(1, self._pool_size - max(1, self._pool_size // 4))),
-            lock_key=opened.names_key,
+            lock_key=opened.schema,
             token_bytes=self._token_bytes,
             observer=self._observer,
             failpoint=self._failpoint,

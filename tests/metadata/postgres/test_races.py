@@ -125,6 +125,16 @@ class RaceTests(PostgresBinding, TestCase):
                 await self.race(self.make.put(f"{top}/a/b/f"), self.make.move(f"{top}/a", f"{top}/z"))
                 assert await self.other.get(f"{top}/z/b/f") is not None
 
+    async def test_nodes_started_before_and_after_a_restore(self) -> None:
+        """They still exclude each other, although the restored tables have new OIDs."""
+        await self.new_stores("metadata.decided")
+        with self.server().connect(self.dsn) as connection:
+            (schema,) = connection.execute("SELECT current_schema()").fetchone()
+            connection.execute(f"DROP SCHEMA {schema} CASCADE; CREATE SCHEMA {schema}")
+        self.other = await self.opened(self.dsn)
+        await self.create("/a/b/old")
+        await self.race(self.make.put("/a/b/f"), self.make.move("/a", "/z"))
+
     async def test_a_change_that_commits_late(self) -> None:
         """A reader that is already past a later change still gets it, at the next position."""
         await self.new_stores("metadata.before_commit")
@@ -145,6 +155,7 @@ class RaceTests(PostgresBinding, TestCase):
                 await self.new_stores(step)
                 old = (await self.other.apply(self.make.create("/old"))).inode
                 link = await self.other.apply(self.make.issue_link(old))
+                await self.other.apply(self.make.move("/old", "/old~"))
                 pair = [self.make.consume_link(link.token_hash), self.make.put("/new", succeeds=old.id)]
                 outcomes = await self.race(*(pair if used_first else reversed(pair)))
                 assert not any(isinstance(each, CallFSError) for each in outcomes)
