@@ -12,7 +12,7 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.settings import encode_secrets
 from callfs.fs.changes.feed import ChangeFeed
-from callfs.fs.changes.trimming import MAX_ENTRIES, MAX_REDIS_ENTRIES, FeedTrimmer
+from callfs.fs.changes.trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.fs.webhooks.addresses import AddressGuard
 from callfs.fs.webhooks.delivery import DeliveryContext
 from callfs.fs.webhooks.dispatcher import Dispatcher
@@ -65,13 +65,14 @@ def build_change_services(config: Config, reactor: Any, store: IMetadataStore, m
         metrics=metrics,
     )
     dispatcher = Dispatcher(context)
-    max_entries = MAX_REDIS_ENTRIES if config.metadata_store.type == "redis" else MAX_ENTRIES
+    is_redis = config.metadata_store.type == "redis"
+    max_entries, max_bytes = (MAX_REDIS_ENTRIES, MAX_REDIS_BYTES) if is_redis else (MAX_ENTRIES, MAX_BYTES)
     return ChangeServices(
         feed,
         Webhooks(store, feed, sender, wall_clock, secrets.token_bytes, dispatcher.kick),
         sender,
         dispatcher,
-        FeedTrimmer(store, max_entries, wall_clock, reactor, metrics),
+        FeedTrimmer(store, max_entries, max_bytes, wall_clock, reactor, metrics),
     )
 
 

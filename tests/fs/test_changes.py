@@ -32,8 +32,8 @@ class FeedCase(EngineCase):
     async def paths(self, cursor):
         return [each.path for each in (await self.feed.read(ADMIN, "/", cursor)).events]
 
-    async def trim(self, max_entries=100):
-        trimmer = FeedTrimmer(self.counted, max_entries, self.now, self.clock, Metrics())
+    async def trim(self, max_entries=100, max_bytes=10**9):
+        trimmer = FeedTrimmer(self.counted, max_entries, max_bytes, self.now, self.clock, Metrics())
         trimmer.startService()
         await self.idle()
         await trimmer.stopService()
@@ -173,6 +173,17 @@ class TestTrimming(FeedCase):
         for cursor in (self.start, cursors[0]):
             with pytest.raises(CursorExpired):
                 await self.paths(cursor)
+
+    async def test_by_size(self):
+        """Large entries count in full, although the oldest and the newest entries are small."""
+        for path in ["/a"] * 40 + ["/" + "x" * 250] * 40 + ["/a"] * 40:
+            await self.put(path)
+        await self.trim(max_entries=1000, max_bytes=100_000)
+        assert len(await CHANGES.read_page(self.counted)) == 120
+        await self.trim(max_entries=1000, max_bytes=20_000)
+        assert 16_000 < sum(len(each.data) for each in await CHANGES.read_page(self.counted)) < 24_000
+        await self.trim(max_bytes=1)
+        assert [int(each.name) for each in await CHANGES.read_page(self.counted)] == [120]
 
     async def test_by_age(self):
         """The cursor of a reader who has missed nothing old stays valid, however old its own entry is."""

@@ -112,7 +112,7 @@ class TestDelivery(EngineCase):
         assert self.sent() == ["one: created /inbox"]
 
     async def trim(self):
-        trimmer = FeedTrimmer(self.store.inner, 1, self.now, self.clock, Metrics())
+        trimmer = FeedTrimmer(self.store.inner, 1, 10**9, self.now, self.clock, Metrics())
         trimmer.startService()
         await self.idle()
         await trimmer.stopService()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from statistics import fmean
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -10,7 +11,7 @@ from twisted.logger import Logger
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
-from callfs.metadata.feed import CHANGES
+from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords
 from callfs.runtime.failure_log import log_failed
@@ -19,19 +20,23 @@ from callfs.telemetry.metrics import Metrics
 
 MAX_AGE_SECONDS = 7 * 86_400
 MAX_ENTRIES = 1_000_000
+MAX_BYTES = 1_000_000_000
 MAX_REDIS_ENTRIES = 100_000
+MAX_REDIS_BYTES = 64_000_000
 
 INTERVAL_SECONDS = 30.0
 """Every run reads the feed, which PostgreSQL needs in order to give new entries their positions."""
 
 _BATCH_ENTRIES = 1000
+_SAMPLES = 32
+_SAMPLE_ENTRIES = 10
 
 _log = Logger()
 
 
 class FeedTrimmer(PeriodicService):
     """
-    The job that limits the feed by age and by length. Any number of nodes can run it concurrently.
+    The job that limits the feed by age, length and size. Any number of nodes can run it concurrently.
 
     An entry is needed for as long as its successor is, because a cursor refers to it. The newest entry therefore
     always stays.
@@ -41,6 +46,7 @@ class FeedTrimmer(PeriodicService):
         self,
         metadata: IMetadataStore,
         max_entries: int,
+        max_bytes: int,
         now: Callable[[], int],
         clock: IReactorTime,
         metrics: Metrics,
@@ -57,6 +63,7 @@ class FeedTrimmer(PeriodicService):
         )
         self._metadata = metadata
         self._max_entries = max_entries
+        self._max_bytes = max_bytes
         self._now = now
         self._metrics = metrics
 
@@ -64,7 +71,7 @@ class FeedTrimmer(PeriodicService):
         metadata = self._metadata
         if not metadata.supports(Feature.FORMAT_3) or (newest := await CHANGES.read_last(metadata)) is None:
             return
-        first_position = int(newest.name) - self._max_entries + 1
+        first_position = await self._first_position(int(newest.name))
         oldest_at = self._now() - MAX_AGE_SECONDS * 1_000_000
         limit = 2  # enough to find that there is nothing to do
         while not self.job.should_stop():
@@ -80,6 +87,21 @@ class FeedTrimmer(PeriodicService):
             if keep + 1 < limit:
                 return
             limit = _BATCH_ENTRIES
+
+    async def _first_position(self, newest: int) -> int:
+        """Return the oldest position within the length and size limits. Evenly spaced samples estimate the size."""
+        (oldest,) = await CHANGES.read_page(self._metadata, limit=1)
+        first = max(int(oldest.name), newest - self._max_entries + 1)
+        stride = max(_SAMPLE_ENTRIES, (newest - first) // _SAMPLES + 1)
+        bytes_left = float(self._max_bytes)
+        for end in range(newest + 1, first, -stride):
+            start = max(first, end - stride)
+            sample = await CHANGES.read_page(self._metadata, after=name_of(start - 1), limit=_SAMPLE_ENTRIES)
+            mean_bytes = fmean(len(entry.data) for entry in sample)
+            if mean_bytes * (end - start) > bytes_left:
+                return end - int(bytes_left / mean_bytes)
+            bytes_left -= mean_bytes * (end - start)
+        return first
 
     def _failed(self, error: Exception) -> None:
         self._metrics.error("feed", type(error).__name__)
