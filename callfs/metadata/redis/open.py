@@ -91,8 +91,8 @@ def _open_error(error: Refused) -> Exception:
         return StoreUnusable("the Redis server has no database with this number: check metadata_store.redis_db")
     if error.code == "OOM":
         return MetadataUnavailable(
-            "the memory of the Redis server is full, and an upgrade temporarily needs twice the size of the "
-            "metadata: raise the limit with redis-cli CONFIG SET maxmemory"
+            "the memory of the Redis server is full: raise the limit with redis-cli CONFIG SET maxmemory (an "
+            "upgrade from CallFS 0.1.0 temporarily needs twice the size of the metadata)"
         )
     if error.is_server_state:
         return MetadataUnavailable(
