@@ -9,6 +9,7 @@ import pytest
 
 from tests import tiers
 from tests.support.examples import use_profile
+from tests.support.postgres import end_shared_servers
 
 use_profile()
 
@@ -64,3 +65,10 @@ def _no_servers_in_the_fast_tier(request):
             for name in ("postgres.PostgresServer", "redis.RedisServer", "s3.S3Server", "mounts.SmallDisk"):
                 patch.setattr(f"tests.support.{name}.__init__", refuse)
         yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _stop_postgres():
+    """Stop the shared PostgreSQL servers, which tests in any directory can start."""
+    yield
+    end_shared_servers()

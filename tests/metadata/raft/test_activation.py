@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import signal
 import sqlite3
+import sys
 from contextlib import closing
 
 import msgspec
@@ -16,7 +18,33 @@ from callfs.metadata.sqlite.activation import FORMAT_2, FORMAT_3
 from callfs.model import Preconditions, Principal
 from tests.metadata.raft.test_state_machine import StateCase, beginning, step
 from tests.support.commands import HOUR, Commands
+from tests.support.forking import run
 from tests.support.single_log import SingleLog
+
+KILLED = """
+import os, signal, sys
+from pathlib import Path
+from twisted.internet import reactor, task
+from callfs.metadata.commands import Activate
+from callfs.metadata.raft.state_machine import MetadataState
+from callfs.telemetry.metrics import Metrics
+from tests.metadata.raft.test_state_machine import step
+
+def failpoint(name):
+    if name == sys.argv[2]:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+async def main(reactor):
+    pool = reactor.getThreadPool()
+    state = MetadataState(
+        Path(sys.argv[1]), reactor=reactor, pool=pool, query_pool=pool, token_bytes=os.urandom,
+        op_timeout_seconds=20, observer=Metrics(), failpoint=failpoint,
+    )
+    await state.open()
+    await state.apply([step(5, 3, Activate(at=0), version=6)])
+
+task.react(main)
+"""
 
 
 class TestActivation(StateCase):
@@ -73,6 +101,19 @@ class TestActivation(StateCase):
             assert self.stored(folder) == (FORMAT_3, keys)
         await state.close()
         assert len(self.flushLoggedErrors()) == 1
+
+    async def test_kill_during_activation(self):
+        """The conversion, the format number and the applied index commit together."""
+        before = [self.make.put("/locked"), self.lock(self.make, "/locked", "kept")]
+        await self.current.apply([step(3 + n, 1 + n, command, version=5) for n, command in enumerate(before)])
+        await self.current.close()
+        activated = (FORMAT_3, ["lock//locked\x01kept", "locks-of/alice\x01kept"])
+        for failpoint, stored, index in (("before_commit", (FORMAT_2, []), 4), ("after_commit", activated, 5)):
+            child = run([sys.executable, "-c", KILLED, str(self.place), f"metadata.{failpoint}"])
+            assert child.returncode == -signal.SIGKILL, child.stderr
+            assert (await self.current.open()).index == index
+            await self.current.close()
+            assert self.stored(self.place) == stored
 
     async def test_reading_records_activates(self):
         """Otherwise an older entry could change the tree after a reader has taken its cursor."""
