@@ -1,6 +1,5 @@
 """An export from Redis, which has no snapshots, while records change."""
 
-
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
