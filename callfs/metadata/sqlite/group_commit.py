@@ -15,15 +15,9 @@ from twisted.python.failure import Failure
 
 from callfs.errors import CallFSError, InternalError, OutcomeUnknown
 from callfs.metadata.commands import (
-    BeginImport,
     Command,
-    CreateDirectory,
-    CreateFile,
-    ImportRecords,
-    IssueLink,
     LockPath,
     Move,
-    PutFile,
 )
 from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.sqlite.disk import DatabaseDisk, has_free_pages
@@ -35,17 +29,8 @@ _CHECKPOINT_AFTER_CHANGES = 2000
 _RESTART_AFTER_FRAMES = 16_384
 _OVERWRITE_ATTEMPTS = 3
 _INCREMENT_COMMIT_COUNTER = "UPDATE store SET settled = settled + 1"
-_SPACE_CONSUMING_COMMANDS = (
-    CreateFile,
-    PutFile,
-    CreateDirectory,
-    Move,
-    IssueLink,
-    LockPath,
-    BeginImport,
-    ImportRecords,
-)
-"""The commands that are rejected while the disk is full, which preserves the reserve for all others."""
+_FREEING_NOTHING = (Move, LockPath)
+"""These are rejected while the disk is full, like the commands that need space, to preserve the reserve."""
 
 Outcome = Any
 """A command's result, or a ``Failure``."""
@@ -169,7 +154,11 @@ class GroupCommit:
         self, commands: Sequence[Command[Any]], indexes: list[int], outcomes: list[Outcome]
     ) -> list[int]:
         """Reject the commands that would consume the reserve, and return the indexes of the others."""
-        rejected = [index for index in indexes if isinstance(commands[index], _SPACE_CONSUMING_COMMANDS)]
+        rejected = [
+            index
+            for index in indexes
+            if commands[index].needs_space or isinstance(commands[index], _FREEING_NOTHING)
+        ]
         if not rejected:
             return indexes
         error = self._disk.disk_full_error()

@@ -201,7 +201,8 @@ class SqliteStore(StoreReads):
             connection.execute("BEGIN IMMEDIATE")
             activate(connection)
             connection.execute("UPDATE store SET settled = settled + 1")
-            self._failpoint("metadata.activating")
+            if not self.was_empty:
+                self._failpoint("metadata.activating")
             connection.execute("COMMIT")
 
     @returns_deferred

@@ -91,6 +91,14 @@ def fill():
     except OSError:
         pass
 
+# The write-ahead log can have reusable space, depending on when it was last checkpointed.
+fill()
+try:
+    for number in range(10_000):
+        await store.apply(make.create(f"/filler/{number}"))
+except Exception as error:
+    assert type(error).__name__ == "InsufficientStorage", error
+
 for number in range(300):
     if number == 100:
         fill()
@@ -106,7 +114,7 @@ for number in range(300):
     except Exception as error:
         assert type(error).__name__ == "InsufficientStorage" and "full (0 bytes free)" in error.message, error
     else:
-        raise AssertionError("there was room")
+        raise AssertionError(f"there was room after removal {number}")
 assert len(await store.walk("/d")) == 100
 await store.check()
 os.ftruncate(ballast, 0)
