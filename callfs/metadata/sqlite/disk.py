@@ -12,6 +12,11 @@ from callfs.runtime.disk_space import DiskState, SpaceReserve, describe_free_spa
 READ_ONLY_MESSAGE = "the disk of the metadata store is read-only; nothing was changed"
 _MIN_FREE_BYTES = 1 << 20
 """The free space at which new files are accepted again, even if the reserve is not fully restored."""
+_RESERVE_STEP_BYTES = 64 << 10
+"""
+A removal can grow the database by a page, because it appends to the change feed. Another program may take the rest of
+each step, so the steps are small.
+"""
 
 
 def has_free_pages(connection: sqlite3.Connection) -> bool:
@@ -35,7 +40,7 @@ class DatabaseDisk:
 
     def __init__(self, database: Path) -> None:
         self.directory = database.absolute().parent
-        self.reserve = SpaceReserve(database.with_name(database.name + "-reserve"))
+        self.reserve = SpaceReserve(database.with_name(database.name + "-reserve"), step_bytes=_RESERVE_STEP_BYTES)
 
     def is_full(self, error: sqlite3.Error) -> bool:
         """Return whether an operation failed for lack of space. SQLite reports an exceeded quota as "I/O error"."""

@@ -91,13 +91,9 @@ def fill():
     except OSError:
         pass
 
-# The write-ahead log can have reusable space, depending on when it was last checkpointed.
-fill()
-try:
-    for number in range(10_000):
-        await store.apply(make.create(f"/filler/{number}"))
-except Exception as error:
-    assert type(error).__name__ == "InsufficientStorage", error
+# A restart removes the write-ahead log, which can have reusable space after a checkpoint.
+await store.close()
+await store.open()
 
 for number in range(300):
     if number == 100:
@@ -109,6 +105,7 @@ for number in range(300):
     await store.apply(make.remove(f"/d/{number}"))
     fill()
     await store.apply(DropGarbage(at=1, ids=(number + 1,)))
+    fill()
     try:
         await store.apply(make.create("/new"))
     except Exception as error:
