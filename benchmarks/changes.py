@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import resource
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ from pathlib import Path
 from benchmarks.clients import send_request
 from benchmarks.datasets import store_factory
 from benchmarks.figures import Figure, Scale, compare, interleave
+from benchmarks.raft_cluster import raft_cluster
 from benchmarks.released import released_code
 from benchmarks.servers import Server, daemon, server_of
 from benchmarks.wrk import LoadGenerator, Run
@@ -26,8 +27,11 @@ from tests.support.daemon import Daemon
 from tests.support.raftcluster import running_raft_cluster
 
 BEFORE_THE_FEED = "0828737"
+_STORES = ("sqlite", "postgres", "redis", "raft")
 _MAX_COST = 1.1
 _SECONDS = 1
+_ROUNDS_FACTOR = 3
+"""Single rounds vary by much more than the 10% that is to be detected."""
 _LOCKERS = {f"locker{number}": f"key-of-locker-{number}-0123456789abcdef" for number in range(10)}
 _LOCKS_PER_USER = 100
 _LOCK = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
@@ -37,26 +41,33 @@ _WATCHERS = 1000
 def _cpu_ratio(
     name: str, ours: Callable[[], Run], theirs: Callable[[], Run], baseline: str, scale: Scale
 ) -> Figure:
-    runs = interleave(scale.load_rounds, {"ours": ours, "theirs": theirs})
+    runs = interleave(_ROUNDS_FACTOR * scale.load_rounds, {"ours": ours, "theirs": theirs})
     times = [run.server_microseconds for run in runs["ours"]], [run.server_microseconds for run in runs["theirs"]]
     return compare(name, _MAX_COST, times, "us", baseline, at_most=True)
 
 
-def measure_feed(directory: Path, scale: Scale) -> Iterator[Figure]:
+def measure_feed(directory: Path, scale: Scale, kinds: Sequence[str] = _STORES) -> Iterator[Figure]:
     """Compare the CPU time of small requests with that of the last release without a feed, on each store."""
     released = {"PYTHONPATH": str(released_code(directory, BEFORE_THE_FEED))}
-    for kind in ("sqlite", "postgres", "redis"):
+    for kind in kinds:
         with contextlib.ExitStack() as stack:
-            stores = stack.enter_context(store_factory(kind, directory))
             new, old = (
-                LoadGenerator(
-                    stack.enter_context(daemon(directory / name, {"metadata_store": stores.new()}, code))[0]
-                )
-                for name, code in ((f"new-{kind}", None), (f"old-{kind}", released))
+                _start(kind, directory / f"{name}-{kind}", code, stack)
+                for name, code in (("new", {}), ("old", released))
             )
             for method, send in (("GET", LoadGenerator.get), ("PUT", LoadGenerator.put)):
                 loads = partial(send, new, _SECONDS), partial(send, old, _SECONDS)
                 yield _cpu_ratio(f"CPU per {method} of 1 KiB, {kind}", *loads, BEFORE_THE_FEED, scale)
+
+
+def _start(kind: str, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack) -> LoadGenerator:
+    """Start a node with a new store, or a Raft cluster, of which the leader is measured."""
+    if kind == "raft":
+        cluster, loads = stack.enter_context(raft_cluster(directory, {}, environment))
+        return loads[cluster.leader().host]
+    directory.mkdir()
+    settings = {"metadata_store": stack.enter_context(store_factory(kind, directory)).new()}
+    return LoadGenerator(stack.enter_context(daemon(directory / "node", settings, environment))[0])
 
 
 def measure_bystanders(directory: Path, scale: Scale) -> Iterator[Figure]:

@@ -87,6 +87,8 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
     if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
         return Feature.FORMAT_3
+    if command.mode is None and command.headers is None:
+        return _feature_of_blob(command.blob)
     of_mode = Feature.BASIC if command.mode is None else Feature.COPY_TRACKING
     return max(of_mode, _feature_of_headers(command.headers), _feature_of_blob(command.blob))
 

@@ -34,14 +34,16 @@ def record_created(
     facts: Facts, at: int, user: str, effects: Iterable[Effect], ancestors: Sequence[Inode]
 ) -> list[Effect]:
     """Return the effects that append a creation for each inode that ``effects`` add below ``ancestors``."""
-    return [
-        append
-        for effect in effects
-        if isinstance(effect, AddInode)
-        for append in record(facts, ChangeKind.CREATE, at, user, None, (effect.inode, ancestors))
-    ]
+    appends: list[Effect] = []
+    for effect in effects:
+        if type(effect) is AddInode:
+            appends += record(facts, ChangeKind.CREATE, at, user, None, (effect.inode, ancestors))
+    return appends
 
 
 def _state(inode: Inode, ancestors: Sequence[Inode]) -> EntryState:
-    anchor_ids = [ancestor.id for ancestor in ancestors if not ancestor.mode & OTHERS_MAY_READ]
-    return EntryState(inode.path, inode.parent_id, tuple(anchor_ids), inode.size, inode.mode, inode.owner)
+    anchor_ids: tuple[str, ...] = ()
+    for ancestor in ancestors:
+        if not ancestor.mode & OTHERS_MAY_READ:
+            anchor_ids += (ancestor.id,)
+    return EntryState(inode.path, inode.parent_id, anchor_ids, inode.size, inode.mode, inode.owner)

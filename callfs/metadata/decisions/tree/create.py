@@ -128,7 +128,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
         blob=command.blob,
     )
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
-    links = pass_links(facts, command.principal, command.succeeds, inode)
+    links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
     return _creation(
         command, inode, (*effects, AddInode(inode, command.content), *replication, *links), lookup, facts
     )
@@ -149,7 +149,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     retention = Retention(command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content)
-    links = pass_links(facts, command.principal, command.succeeds, inode)
+    links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
     return Decision(Written(inode, created=False), (ChangeInode(inode), replaced, *replication, *links, *appends))

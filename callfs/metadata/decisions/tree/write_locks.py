@@ -8,6 +8,7 @@ is moved or removed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
 import msgspec
 
@@ -27,6 +28,7 @@ MAX_LOCKS_PER_USER = 100
 MAX_LOCK_CHARACTERS_PER_USER = 64 * 1024
 """The maximum total length of the paths and owners of one user's locks."""
 _SECOND = 1_000_000
+_HEADERS = attrgetter("headers")
 
 
 def lock_path(command: LockPath, facts: Facts) -> Decision:
@@ -125,7 +127,7 @@ def check_locks(
     locks: Sequence[WriteLock]
     if facts.rules < 3:
         locks = locks_in(chain[0], at)
-    elif below or any([inode.headers for inode in chain]):  # noqa: C419 - faster than a generator on this hot path
+    elif below or any(map(_HEADERS, chain)):
         locks = [stored.value for stored in active_locks(facts, chain, at, below)]
     else:
         return
