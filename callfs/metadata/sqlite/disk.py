@@ -14,8 +14,8 @@ _MIN_FREE_BYTES = 1 << 20
 """The free space at which new files are accepted again, even if the reserve is not fully restored."""
 _RESERVE_STEP_BYTES = 64 << 10
 """
-A removal can grow the database by a page, because it appends to the change feed. Another program may take the rest of
-each step, so the steps are small.
+A removal can grow the database by a page, because it appends to the change feed. Another program may take the
+rest of each step, so the steps are small.
 """
 
 
