@@ -177,6 +177,23 @@ class IMetadataStore(Interface):
         :param reverse: return the last records of the range instead, in descending order.
         """
 
+    def record_groups(prefix: str) -> Deferred[Sequence[str]]:
+        """
+        Return the distinct groups of the keys that start with ``prefix``, in key order, from one snapshot.
+
+        A key's *group* is the key up to and including its last slash. The cost depends on the number of groups, not
+        on the number of records.
+
+        :param prefix: must contain a slash. All keys that start with it must have the same number of slashes.
+        """
+
+    def count_records(start: str, end: str) -> Deferred[int]:
+        """
+        Return the number of records from ``start`` (inclusive) to ``end`` (exclusive).
+
+        The read timeout does not apply. The newest entries of the change feed may not be counted.
+        """
+
     def get_link(token_hash: bytes) -> Deferred[Link | None]:
         """Return the link with this token hash, even if it is used or expired."""
 

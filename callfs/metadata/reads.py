@@ -6,11 +6,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 
 from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
 from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
-from callfs.metadata.records import Row
+from callfs.metadata.records import Row, prefix_range
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
 from callfs.paths import ELLIPSIS
 from callfs.permissions import visible
@@ -120,6 +120,16 @@ class StoreReads(ABC):
     def records(self, start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
         """Return a page of the record table."""
         return self._page(limit, self.queries.records, start, end, reverse)
+
+    def record_groups(self, prefix: str) -> Deferred[Sequence[str]]:
+        """Return the groups of the keys that start with ``prefix``."""
+        if "/" not in prefix:
+            return fail(ValueError(f"the prefix {prefix!r} must contain a slash"))
+        return self._threaded(self.queries.record_groups, *prefix_range(prefix))
+
+    def count_records(self, start: str, end: str) -> Deferred[int]:
+        """Return the number of records in a range. The read timeout does not apply."""
+        return self._threaded(self.queries.count_records, start, end, limited=False)
 
     def get_link(self, token_hash: bytes) -> Deferred[Link | None]:
         """Return the link with this token hash."""

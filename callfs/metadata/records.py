@@ -52,6 +52,11 @@ class DropRecords(msgspec.Struct, frozen=True, array_like=True, tag="drop"):
     start: str
     end: str
 
+    @property
+    def key(self) -> str | None:
+        """The only key in the range, if it is a :func:`key_range`. Stores have a fast path for this case."""
+        return self.start if self.end == self.start + SEPARATOR else None
+
 
 def prefix_range(prefix: str) -> tuple[str, str]:
     """Return the range of the keys that start with ``prefix``."""
@@ -84,8 +89,8 @@ def key_problem(key: str) -> str | None:
     return f"a record's key is longer than {MAX_KEY_BYTES} bytes" if len(key.encode()) > MAX_KEY_BYTES else None
 
 
-_NOT_EXPORTED = ("change/", "job/")
-"""The kinds that describe one store's own progress and would be wrong in another store, in key order."""
+_NOT_EXPORTED = ("change/", "job/", "layout/")
+"""The kinds that describe one store's own progress, or that an import derives from the inodes, in key order."""
 
 _BOUNDS = ("a", *(bound for prefix in _NOT_EXPORTED for bound in prefix_range(prefix)), "{")
 EXPORTED_RANGES = tuple(zip(_BOUNDS[::2], _BOUNDS[1::2], strict=True))

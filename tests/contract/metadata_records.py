@@ -12,7 +12,7 @@ from callfs.fs.write_locks import delete_expired
 from callfs.metadata.commands import LockPath, UnlockPath, WriteRecords
 from callfs.metadata.export.format import TableRecord
 from callfs.metadata.feed import CHANGES, ChangeKind, name_of
-from callfs.metadata.records import MAX_VALUE_BYTES, DropRecords, RecordKind, SetRecord, prefix_range
+from callfs.metadata.records import MAX_VALUE_BYTES, DropRecords, RecordKind, SetRecord, key_range, prefix_range
 from callfs.model import Preconditions, Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN, HOUR
@@ -92,9 +92,44 @@ class RecordContract(Format3Tests):
         await self.apply(self.writing(SetRecord(row[0], None, row[1])))
         assert list(await self.store.records("note/", "note0")) == [row]
 
-    async def test_export_omits_the_feed_and_jobs(self):
+    async def test_groups_and_counts(self):
+        groups = ["n/a b/1/", "n/a.b/1/", "n/a//", "n/a/1,2/", "n/a/1/", "n/a/10/", "n/a0/1/", "n/é\n/%/"]
+        rows = [SetRecord(group + name, None, b"/") for group in groups for name in ("", "a1", "é")]
+        await self.apply(self.writing(*rows, SetRecord("n./a/1/x", None, b""), SetRecord("n0/a/1/x", None, b"")))
+        assert list(await self.store.record_groups("n/")) == groups
+        assert list(await self.store.record_groups("n/a/")) == groups[2:6]
+        assert list(await self.store.record_groups("n/a/1/a")) == ["n/a/1/"]
+        assert list(await self.store.record_groups("n/b")) == []
+        assert await self.store.count_records(*prefix_range("n/")) == len(rows)
+        assert await self.store.count_records("n/a/1/", "n/a/1/é") == 2
+        await self.apply(self.writing(DropRecords(*prefix_range("n/a/1/"))))
+        assert list(await self.store.record_groups("n/a/1")) == ["n/a/1,2/", "n/a/10/"]
+        assert await self.store.count_records(*prefix_range("n/a/1/")) == 0
+        await self.assertFailure(self.store.record_groups("n"), ValueError)
+
+    async def test_drops_and_writes_of_one_key_apply_in_order(self):
+        def drop(name):
+            return DropRecords(*key_range("note/" + name))
+
+        def add(name, value):
+            return SetRecord("note/" + name, None, value)
+
+        steps = [
+            ((drop("a"), drop("b"), add("a", b"1"), add("ab", b"1")), {"a": b"1", "ab": b"1"}),
+            ((drop("a"), drop("c"), add("a", b"2"), add("b", b"")), {"a": b"2", "ab": b"1", "b": b""}),
+            ((drop("b"), add("b", b""), drop("a"), add("a", b"3"), drop("a")), {"ab": b"1", "b": b""}),
+            ((add("c", b"4"), drop("c"), add("d", b"4"), drop("b")), {"ab": b"1", "d": b"4"}),
+            ((add("e", b"5"), DropRecords("note/b", "note/z"), add("f", b"5")), {"ab": b"1", "f": b"5"}),
+        ]
+        for writes, expected in steps:
+            await self.apply(self.writing(*writes))
+            assert {key[5:]: value for key, value in await self.store.records("note/", "note0")} == expected
+
+    async def test_export_omits_the_feed_jobs_and_layouts(self):
         await self.apply(self.make.create("/f"))
-        await self.apply(self.writing(*(SetRecord(key, None, b"\1") for key in ("z/", "job/a", "hook/a", "a/"))))
+        await self.apply(
+            self.writing(*(SetRecord(key, None, b"\1") for key in ("z/", "job/a", "layout/a", "hook/a", "a/")))
+        )
         exported = []
         await self.store.export(exported.extend)
         rows = [(record.key, record.value) for record in exported if isinstance(record, TableRecord)]

@@ -7,7 +7,7 @@ from callfs.metadata.commands import MAX_RECORD_WRITES, WriteRecords
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.feed import CHANGES
-from callfs.metadata.records import MAX_VALUE_BYTES, SetRecord, key_problem, key_range
+from callfs.metadata.records import MAX_VALUE_BYTES, DropRecords, SetRecord, key_problem, key_range
 
 
 def write_records(command: WriteRecords, facts: Facts) -> Decision:
@@ -24,8 +24,13 @@ def write_records(command: WriteRecords, facts: Facts) -> Decision:
             raise BadRequest("the change feed can only be trimmed")
         if write.new is not None and len(write.new) > MAX_VALUE_BYTES:
             raise BadRequest(f"a record's value is longer than {MAX_VALUE_BYTES} bytes")
-    for write in sets:
-        rows = facts.records(*key_range(write.key), 1)
-        if (rows[0][1] if rows else None) != write.old:
+    drops: list[DropRecords] = []
+    for change in command.writes:
+        if isinstance(change, DropRecords):
+            drops.append(change)
+            continue
+        is_dropped = any(drop.start <= change.key < drop.end for drop in drops)
+        rows = () if is_dropped else facts.records(*key_range(change.key), 1)
+        if (rows[0][1] if rows else None) != change.old:
             raise Conflict("a record was changed concurrently")
     return Decision(None, command.writes)

@@ -42,6 +42,7 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.postgres import feed
 from callfs.metadata.postgres.connection import adapt_sql
 from callfs.metadata.postgres.directories import directory_statements
+from callfs.metadata.postgres.records import record_statements
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
@@ -80,9 +81,6 @@ LOCK_INODES = """SELECT 1 FROM unnest(%s::uuid[], %s::bigint[]) seen (id, genera
 _CHANGE_INODE = adapt_sql(f"{sql.CHANGE_INODE} AND generation = ?")
 _DETACH = "UPDATE callfs_tree SET parent_id = %s, name = %s, generation = generation + 1 WHERE id = %s"
 _MOVE_LINK = "UPDATE callfs_links SET inode_id = %s, used_at = %s, terms = %s WHERE token_hash = %s"
-_ADD_RECORD = "INSERT INTO callfs_records (key, value) VALUES (%s, %s)"
-_REPLACE_RECORD = "UPDATE callfs_records SET value = %s WHERE key = %s AND value = %s"
-_DELETE_RECORD = "DELETE FROM callfs_records WHERE key = %s AND value = %s"
 _ADD_INODE = adapt_sql(sql.ADD_INODE)
 _ADD_BLOB = """INSERT INTO callfs_blobs (inode_id, role, blob_id, kind, instance_id, size, sha256, layout)
     VALUES (%s, %s, %s, %s, %s, %s, %s, %s)"""
@@ -124,11 +122,16 @@ def statements_for(effects: Sequence[Effect], seen_counts: Mapping[str, int]) ->
     :param seen_counts: the foreign entry counts that the decision read, by directory ID.
     """
     changes: list[bytes] = []
+    writes = [effect for effect in effects if isinstance(effect, SetRecord | DropRecords)]
     for kind, run in groupby(_with_passed_links(effects), type):
         if kind is RemoveInode:
             yield from _remove_inodes(cast("Iterator[RemoveInode]", run))
         elif kind is Append:
             changes += [effect.value for effect in cast("Iterator[Append]", run)]
+        elif kind is SetRecord or kind is DropRecords:
+            # No other table depends on the records, so all of them are written in the place of the first.
+            yield from record_statements(writes)
+            writes = []
         elif kind not in _WRITTEN_ELSEWHERE:
             for effect in run:
                 yield from _EFFECTS[kind](effect)
@@ -292,20 +295,6 @@ def _add_condemned(effect: AddCondemned) -> Iterator[Statement]:
     yield Statement(adapt_sql(sql.ADD_CONDEMNED), (effect.blob_id, effect.condemned_at))
 
 
-def _set_record(effect: SetRecord) -> Iterator[Statement]:
-    if effect.old is None:
-        # An assertion that the record is absent inserts it too, because that makes a concurrent insert wait.
-        yield Statement(_ADD_RECORD, (effect.key, effect.new or b""))
-    if effect.new is None:
-        yield Statement(_DELETE_RECORD, (effect.key, effect.old or b""), rows=1)
-    elif effect.old is not None:
-        yield Statement(_REPLACE_RECORD, (effect.new, effect.key, effect.old), rows=1)
-
-
-def _drop_records(effect: DropRecords) -> Iterator[Statement]:
-    yield Statement(adapt_sql(sql.DROP_RECORDS), (effect.start, effect.end))
-
-
 _EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = MappingProxyType(
     {
         AddInode: _add_inode,
@@ -328,8 +317,6 @@ _EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = MappingProxyType
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: iter([Statement(adapt_sql(sql.MARK_IMPORT), (effect.import_id,))]),
         SetStoreId: _take_identity,
-        SetRecord: _set_record,
-        DropRecords: _drop_records,
     }
 )
 """The function that yields each effect type's statements, in execution order."""

@@ -66,6 +66,27 @@ get, get_by_id, get_by_blob, get_chain = lookup.get, lookup.get_by_id, lookup.ge
 get_with_content, get_content = lookup.get_with_content, lookup.get_content
 records = feed.records
 
+# A group's keys sort before its name with "0" in place of the last slash. Each step is one index scan that stops at
+# the first live row. It marks the dead entries that it passes, so later scans skip them without reading the table.
+_FIRST_GROUP = """SELECT substring(key FROM '^.*/') FROM callfs_records
+    WHERE key >= {} AND key < %(end)s ORDER BY key LIMIT 1"""
+RECORD_GROUPS = f"""WITH RECURSIVE found (name) AS (SELECT ({_FIRST_GROUP.format("%(start)s")}) UNION ALL
+    SELECT ({_FIRST_GROUP.format("left(name, -1) || '0'")}) FROM found WHERE name IS NOT NULL)
+    SELECT name FROM found WHERE name IS NOT NULL ORDER BY name"""
+COUNT_RECORDS = adapt_sql(sql.COUNT_RECORDS)
+
+
+def record_groups(connection: Connection, start: str, end: str) -> Sequence[str]:
+    """Return the groups of the keys in a range."""
+    return [row[0] for row in connection.execute(RECORD_GROUPS, {"start": start, "end": end}).fetchall()]
+
+
+def count_records(connection: Connection, start: str, end: str) -> int:
+    """Return the number of records in a range."""
+    with snapshot(connection):
+        connection.execute("SET LOCAL statement_timeout = 0")
+        return int(connection.execute(COUNT_RECORDS, (start, end)).fetchall()[0][0])
+
 
 def probe(connection: Connection) -> None:
     """

@@ -75,6 +75,8 @@ def script_options(command: Command[Any], effects: Sequence[Effect]) -> Iterator
     # of data.
     if not (command.needs_space or any(isinstance(effect, ChangeInode) for effect in effects)):
         yield ("ignore_memory_limit",)
+    elif effects and isinstance(effects[0], DropRecords):
+        yield ("check_memory_limit",)
     # Jobs renew their leases every few seconds, which must not make an export fail.
     if effects and not any(map(_affects_export, effects)):
         yield ("spare_exports",)

@@ -119,6 +119,14 @@ class RedisQueries:
         """Return a page of the record table."""
         return rows_from(await self._run_script(POINT, "records", start, end, limit, "reverse" if reverse else ""))
 
+    async def record_groups(self, start: str, end: str) -> Sequence[str]:
+        """Return the groups of the keys in a range."""
+        return [name.decode() for name in decode_reply(await self._run_script(POINT, "record_groups", start, end))]
+
+    async def count_records(self, start: str, end: str) -> int:
+        """Return the number of records in a range."""
+        return int(decode_reply(await self._run_script(POINT, "count_records", start, end))[0])
+
     async def get_link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
         (record,) = decode_reply(await self._run_script(POINT, "link", token_hash))

@@ -20,6 +20,7 @@ LINKS_OF_INODE = """SELECT token_hash, inode_id, created_by, created_at, expires
     WHERE inode_id = ? ORDER BY token_hash"""
 RECORDS = "SELECT key, value FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 LAST_RECORDS = "SELECT key, value FROM records WHERE key >= ? AND key < ? ORDER BY key DESC LIMIT ?"
+COUNT_RECORDS = "SELECT count(*) FROM records WHERE key >= ? AND key < ?"
 DROP_RECORDS = "DELETE FROM records WHERE key >= ? AND key < ?"
 CONDEMNED = """SELECT blob_id FROM condemned
     WHERE blob_id > ? AND condemned_at < ? ORDER BY blob_id LIMIT ?"""

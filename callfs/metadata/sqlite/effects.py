@@ -35,6 +35,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
     UseLink,
 )
+from callfs.metadata.feed import CHANGES
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
@@ -302,13 +303,14 @@ def _set_store_id(cache: TransactionCache, effect: SetStoreId) -> None:
 
 def _set_record(cache: TransactionCache, effect: SetRecord) -> None:
     """Write without comparing, because the decision read the old value in this transaction."""
-    if effect.new is None:
-        cache.connection.execute(statements.DELETE_RECORD, (effect.key,))
-    else:
-        cache.connection.execute(statements.SET_RECORD, (effect.key, effect.new))
+    cache.set_record(effect.key, effect.new)
 
 
 def _drop_records(cache: TransactionCache, effect: DropRecords) -> None:
+    key = effect.key
+    if key is not None and not key.startswith(CHANGES.prefix):
+        cache.set_record(key, None)
+        return
     cache.flush()  # so that the result does not depend on how commands were batched
     cache.connection.execute(sql.DROP_RECORDS, (effect.start, effect.end))
 

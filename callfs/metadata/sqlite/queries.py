@@ -229,6 +229,17 @@ def records(connection: sqlite3.Connection, start: str, end: str, reverse: bool,
     return connection.execute(sql.LAST_RECORDS if reverse else sql.RECORDS, (start, end, limit)).fetchall()
 
 
+def record_groups(connection: sqlite3.Connection, start: str, end: str) -> Sequence[str]:
+    """Return the groups of the keys in a range, with one index lookup for each."""
+    rows = connection.execute(statements.RECORD_GROUPS, {"start": start, "end": end}).fetchall()
+    return [row[0] for row in rows]
+
+
+def count_records(connection: sqlite3.Connection, start: str, end: str) -> int:
+    """Return the number of records in a range."""
+    return int(connection.execute(sql.COUNT_RECORDS, (start, end)).fetchall()[0][0])
+
+
 def get_link(connection: sqlite3.Connection, token_hash: bytes) -> Link | None:
     """Return the link with this token hash."""
     rows = connection.execute(LINK, (token_hash,)).fetchall()

@@ -112,6 +112,12 @@ REPLACE_ONLY_COPY = """UPDATE blobs SET blob_id = ?, place = ?, size = ?, sha256
     WHERE inode_id = ? AND role = 0"""
 
 SET_RECORD = "INSERT OR REPLACE INTO records (key, value) VALUES (?, ?)"
+# Trimming all characters but the slash leaves the group. Its keys sort before its name with "0" for the last slash.
+_FIRST_GROUP = """SELECT rtrim(key, replace(key, '/', '')) FROM records
+    WHERE key >= {} AND key < :end ORDER BY key LIMIT 1"""
+RECORD_GROUPS = f"""WITH RECURSIVE found (name) AS (SELECT ({_FIRST_GROUP.format(":start")}) UNION ALL
+    SELECT ({_FIRST_GROUP.format("substr(name, 1, length(name) - 1) || '0'")}) FROM found WHERE name IS NOT NULL)
+    SELECT name FROM found WHERE name IS NOT NULL ORDER BY name"""
 DELETE_RECORD = "DELETE FROM records WHERE key = ?"
 
 CONTENT = "SELECT data FROM contents WHERE blob_id = ?"

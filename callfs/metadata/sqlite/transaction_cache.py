@@ -24,6 +24,7 @@ from callfs.metadata.sqlite.rows import pack_id
 from callfs.metadata.sqlite.statements import (
     ADD_PLACE,
     BY_ID,
+    DELETE_RECORD,
     ERASURE_PLACE,
     GET_FOREIGN_COUNT,
     PLACES,
@@ -177,6 +178,7 @@ class TransactionCache:
         self._numbers: dict[Placement, int] = {}
         self._foreign: dict[str, int] = {}
         self._changes: list[bytes] = []
+        self._records: dict[str, bytes | None] = {}
 
     @property
     def connection(self) -> sqlite3.Connection:
@@ -185,6 +187,8 @@ class TransactionCache:
         """
         if self._deferred:
             self._write_deferred()
+        if self._records:
+            self._write_records()
         return self._connection
 
     def defer_write(self, group: Group, statement: str, values: tuple[Any, ...]) -> None:
@@ -249,6 +253,19 @@ class TransactionCache:
     def set_foreign_count(self, directory_id: str, count: int) -> None:
         """Set a directory's foreign entry count."""
         self._foreign[directory_id] = count
+
+    def set_record(self, key: str, value: bytes | None) -> None:
+        """
+        Write a record, or delete it if ``value`` is ``None``, no later than the next access to :attr:`connection`.
+
+        No other statement depends on records, so this does not end the current group of deferred statements.
+        """
+        self._records[key] = value
+
+    def _write_records(self) -> None:
+        records, self._records = self._records.items(), {}
+        self._connection.executemany(DELETE_RECORD, [(key,) for key, value in records if value is None])
+        self._connection.executemany(SET_RECORD, [row for row in records if row[1] is not None])
 
     def append_change(self, value: bytes) -> None:
         """Append an entry to the change feed. The write is deferred until :meth:`flush`."""

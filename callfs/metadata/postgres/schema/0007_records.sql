@@ -6,10 +6,11 @@
 ALTER TABLE callfs_inodes RENAME TO callfs_tree;
 ALTER TABLE callfs_applied_commands RENAME TO callfs_outcomes;
 
+-- A scan for the first key of a range passes the index entries of deleted rows, so vacuum removes them early.
 CREATE TABLE callfs_records (
     key   text COLLATE "C" CONSTRAINT callfs_records_key PRIMARY KEY,
     value bytea NOT NULL
-);
+) WITH (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000);
 
 -- Rows are deleted soon after they are inserted, so vacuum does not wait for a share of the table to be dead.
 CREATE TABLE callfs_pending_changes (

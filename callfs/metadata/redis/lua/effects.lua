@@ -171,6 +171,11 @@ function effects.ignore_memory_limit()
   redis.call('DEL', base .. 'nothing')
 end
 
+-- Fail if the server is out of memory. It checks only a script's first write, and never rejects a deletion.
+function effects.check_memory_limit()
+  redis.call('SET', base .. 'nothing', '', 'XX')
+end
+
 local affects_exports = true
 
 -- Declare that the command changes nothing that an export contains, so that a running export can continue.

@@ -77,6 +77,22 @@ function reads.records(first, last, limit, reverse)
   return frame(redis.call('ZREVRANGEBYLEX', TABLE, '(' .. last, '[' .. first, 'LIMIT', 0, limit))
 end
 
+-- Return the distinct keys of a range up to their last slash, with one lookup for each.
+function reads.record_groups(first, last)
+  local groups = {}
+  local member = table_range(first, last, 1)[1]
+  while member do
+    local name = string.match((split(member)), '^(.*)/')
+    groups[#groups + 1] = name .. '/'
+    member = table_range(name .. '0', last, 1)[1]  -- '0' follows the slash
+  end
+  return frame(groups)
+end
+
+function reads.count_records(first, last)
+  return frame({string.format('%.0f', redis.call('ZLEXCOUNT', TABLE, '[' .. first, '(' .. last))})
+end
+
 function reads.instances()
   return frame(redis.call('HGETALL', INSTANCES))
 end
