@@ -41,6 +41,11 @@ class InlinePlacement(msgspec.Struct, frozen=True, tag="inline", tag_field="kind
     """Placement in the metadata store itself, used for the content of small files."""
 
 
+DEFAULT_CHUNK_BYTES = 256 * 1024
+MAX_STRIPE_BYTES = 4 * 1024 * 1024
+_CHUNK_STEP_BYTES = 4096
+
+
 class ErasurePlacement(msgspec.Struct, frozen=True, tag="erasure", tag_field="kind"):
     """
     Placement as erasure-coded shards, each of which is a blob with its own placement.
@@ -54,6 +59,19 @@ class ErasurePlacement(msgspec.Struct, frozen=True, tag="erasure", tag_field="ki
     data_shards: int
     parity_shards: int
     chunk_size: int
+
+    @classmethod
+    def fitting(
+        cls, data_shards: int, parity_shards: int, chunk_size: int = DEFAULT_CHUNK_BYTES
+    ) -> ErasurePlacement:
+        """Return the placement for new content. The chunk size is reduced if a stripe would be too large."""
+        steps = min(chunk_size, MAX_STRIPE_BYTES // data_shards) // _CHUNK_STEP_BYTES
+        return cls(data_shards, parity_shards, max(steps, 1) * _CHUNK_STEP_BYTES)
+
+    @property
+    def max_size(self) -> int:
+        """The maximum content size in bytes, which the length of the chunk checksums limits."""
+        return MAX_CHECKSUM_BYTES // (CHECKSUM_BYTES * self.total_shards) * self.data_shards * self.chunk_size
 
     @property
     def total_shards(self) -> int:

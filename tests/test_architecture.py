@@ -40,6 +40,7 @@ PURE = (
     "metadata/decisions/tree",
     "metadata/decisions/placement",
     "metadata/sql",
+    "metadata/storage",
     "web",
     "web/access",
     "web/semantics",

@@ -21,6 +21,8 @@ from callfs.metadata.export.format import (
 )
 from callfs.metadata.features import Feature
 from callfs.metadata.records import DropRecords, SetRecord
+from callfs.metadata.storage.stored import Goal
+from callfs.metadata.storage.topology import NodeReport
 from callfs.model import (
     NO_PRECONDITIONS,
     BlobRef,
@@ -85,6 +87,8 @@ def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
 
 
 def _feature_of_write(command: CreateFile | PutFile) -> Feature:
+    if command.goal is not None:
+        return Feature.FORMAT_3
     if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
         return Feature.FORMAT_3
     if command.mode is None and command.headers is None:
@@ -118,6 +122,11 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     :param mtime: the modification time, if not ``at``. The store must support format 3.
     :param succeeds: the ID of a renamed file whose earlier links pass to this one, if it still exists. The
         principal must be allowed to write it. The store must support format 3.
+    :param goal: the client's pins and the node's settings, from which the policy derives the file's goal. If it is
+        set, the blob must have the tolerance that the policy requires. The store must support format 3.
+    :param is_guess: whether the blob was stored without looking at the policy or at an existing file. It must then
+        be all that the goal asks for.
+    :raises callfs.errors.ContentMoved: the blob does not satisfy the policy, or is on a forgotten node.
     :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     :raises callfs.errors.Conflict: the blob is condemned.
@@ -137,6 +146,8 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     mode: int | None = None
     mtime: int | None = None
     succeeds: str | None = None
+    goal: Goal | None = None
+    is_guess: bool = False
 
     needs_space = True
 
@@ -151,20 +162,19 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     """
     Create a file, or replace the content of an existing file while keeping its ID, owner and mode.
 
-    The replaced blob and its replicas are queued as garbage in the same transaction. Inline content can be replaced
-    by a blob with any placement. All other content must keep its placement.
+    The replaced blob and its replicas are queued as garbage in the same transaction. A guess, or a command without
+    a goal, must keep the placement of content that is not inline. Inline content never replaces a blob.
 
     :param garbage_not_before_at: the earliest time at which replaced blobs that are not on a local disk may be
         deleted.
     :param replicate: a replication task to queue in the same transaction.
-    :param content: see :class:`CreateFile`, which also describes ``mode``, ``mtime`` and ``succeeds``.
+    :param content: see :class:`CreateFile`, which also describes the fields that follow it.
     :raises callfs.errors.PermissionDenied: the file belongs to another user.
     :raises callfs.errors.PreconditionFailed: a precondition does not hold.
     :raises callfs.errors.NotAFile: the path is a directory.
     :raises callfs.errors.ParentNotADirectory: an ancestor is a file.
     :raises callfs.errors.Conflict: the blob is condemned.
-    :raises callfs.errors.ContentMoved: the file's content has moved to a node or backend other than the new blob's,
-        so the write must be repeated there.
+    :raises callfs.errors.ContentMoved: the new blob is in the wrong locations, so the write must be repeated.
     """
 
     principal: Principal
@@ -182,6 +192,8 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     mode: int | None = None
     mtime: int | None = None
     succeeds: str | None = None
+    goal: Goal | None = None
+    is_guess: bool = False
 
     needs_space = True
 
@@ -465,10 +477,13 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
         the same coding, so old and new shards are compatible.
     :param content: the checksums of all chunks, if the content is newly erasure-coded.
     :param replicate: a replication task for ``blob`` to queue in the same transaction.
+    :param goal: new pins for the file. The store must support format 3.
+    :param gone_nodes: nodes that are lost or given up, whose pieces do not count toward the previous tolerance.
     :raises callfs.errors.FileNotFound: no file has this ID.
     :raises callfs.errors.PermissionDenied: the file belongs to another user.
     :raises callfs.errors.Conflict: the file's copies or shards have changed, a new blob is condemned, the new blobs
-        do not match the content, or a retained blob differs from its stored record.
+        do not match the content, a retained blob differs from its stored record, or the tolerance would fall below
+        both the target and its previous value.
     """
 
     principal: Principal
@@ -478,9 +493,11 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
     garbage_not_before_at: int
     replicate: ReplicationTask | None = None
     content: bytes = b""
+    goal: Goal | None = None
+    gone_nodes: tuple[str, ...] = ()
 
     def required_feature(self) -> Feature:
-        return _feature_of_blob(self.blob)
+        return Feature.FORMAT_3 if self.goal is not None or self.gone_nodes else _feature_of_blob(self.blob)
 
     def locks(self) -> tuple[str, ...]:
         return (f"inode {self.inode_id}", f"replication {self.blob.id}")
@@ -667,6 +684,8 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     """
     Register this node with its data directory and peer address. Repeated as the node's heartbeat.
 
+    :param zone: the node's zone. It adds a node with a disk to the topology. The store must support format 3.
+    :param report: the state of the node's disk and repairs. The store must support format 3.
     :raises callfs.errors.Conflict: the ID is registered with a different data directory and ``replace_root`` is
         false, or the store has an unfinished import.
     """
@@ -675,6 +694,11 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     root_id: str | None
     api_endpoint: str
     replace_root: bool = False
+    zone: str | msgspec.UnsetType = msgspec.UNSET
+    report: NodeReport | msgspec.UnsetType = msgspec.UNSET
+
+    def required_feature(self) -> Feature:
+        return Feature.BASIC if self.zone is self.report is msgspec.UNSET else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (f"instance {self.instance_id}",)

@@ -8,10 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import msgspec
+
+from callfs.model import Inode
+
 LOCKED = ":locked"
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
 
-_OF_INODE = (LOCKED,)
+STORED = ":stored"
+STORAGE_POLICY = ":storage"
+TOPOLOGY = ":topology"
+"""The attributes of :mod:`callfs.metadata.storage`, for files, directories and the root respectively."""
+
+_OF_INODE = (LOCKED, STORED, STORAGE_POLICY, TOPOLOGY)
 """The attributes that belong to an inode rather than to its content. Only decisions set them."""
 
 
@@ -30,3 +39,11 @@ def of_content(headers: dict[str, str] | None) -> dict[str, str] | None:
     if not headers or headers.keys().isdisjoint(_OF_INODE):
         return headers
     return {name: value for name, value in headers.items() if name not in _OF_INODE} or None
+
+
+def with_attribute(inode: Inode, name: str, text: str | None) -> Inode:
+    """Return the inode with an attribute set, or without it if ``text`` is ``None``."""
+    headers = dict(inode.headers or ())
+    if headers.pop(name, None) == text:
+        return inode
+    return msgspec.structs.replace(inode, headers=(headers if text is None else headers | {name: text}) or None)

@@ -42,7 +42,8 @@ from callfs.metadata.export.format import (
     TableRecord,
 )
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord
+from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, prefix_range
+from callfs.metadata.storage.layout import INDEX_PREFIX
 from callfs.model import ROOT_INODE_ID, ROOT_USER
 
 
@@ -53,7 +54,8 @@ def begin_import(command: BeginImport, facts: Facts) -> Decision:
         raise Conflict("an import into this store was started but not finished")
     if active_import is None and (not facts.is_empty() or any(facts.records(*each, 1) for each in EXPORTED_RANGES)):
         raise Conflict("the store isn't empty; an import needs a store that has never been used")
-    return Decision(None, (MarkImport(command.import_id), *(DropRecords(*each) for each in EXPORTED_RANGES)))
+    ranges = (*EXPORTED_RANGES, prefix_range(INDEX_PREFIX))
+    return Decision(None, (MarkImport(command.import_id), *(DropRecords(*each) for each in ranges)))
 
 
 def import_records(command: ImportRecords, facts: Facts) -> Decision:

@@ -7,10 +7,24 @@ import msgspec
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, Purged, RegisterInstance
-from callfs.metadata.decisions.effects import ChangeInode, Decision, PutInstance, RemoveInstance
+from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, PutInstance, RemoveInstance
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.root_values import set_root_value
+from callfs.metadata.records import DropRecords, key_range
+from callfs.metadata.storage.layout import node_tag
+from callfs.metadata.storage.policy import NEW_STORE_POLICY, own_policy, with_policy
+from callfs.metadata.storage.topology import (
+    NO_TOPOLOGY,
+    NODE_REPORTS,
+    NodeReport,
+    Topology,
+    topology_of,
+    with_topology,
+)
+from callfs.metadata.storage.walks import WALKS, restart
 from callfs.model import Inode, Instance
+
+_MAX_FORGOTTEN = 16
 
 
 def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
@@ -27,7 +41,39 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
         if root_id is not None and root_id != existing.root_id:
             raise Conflict(f"instance {command.instance_id} is registered with a different data directory")
         root_id = existing.root_id
-    return Decision(None, (PutInstance(Instance(command.instance_id, root_id, command.api_endpoint, command.at)),))
+    effects: list[Effect] = [PutInstance(Instance(command.instance_id, root_id, command.api_endpoint, command.at))]
+    if isinstance(command.zone, str):
+        effects += _topology_effects(command, command.zone, facts)
+    if isinstance(command.report, NodeReport):
+        effects += (_drop_report(command.instance_id), NODE_REPORTS.create(command.instance_id, command.report))
+    return Decision(None, tuple(effects))
+
+
+def _drop_report(instance_id: str) -> DropRecords:
+    return DropRecords(*key_range(NODE_REPORTS.prefix + instance_id))
+
+
+def _topology_effects(command: RegisterInstance, zone: str, facts: Facts) -> tuple[Effect, ...]:
+    """
+    Add a node to the topology or change its zone.
+
+    The first registration gives a new store its policy. In an upgraded store it starts the walk that indexes the
+    files, and so does the registration of a second disk, because a single node indexes few of them.
+    """
+    root, node = facts.chain(paths.ROOT)[0], command.instance_id
+    old = topology_of(root)
+    zones = old.zones if command.root_id is None else old.zones | {node: zone}
+    new = Topology(zones, tuple(other for other in old.forgotten if other != node))
+    if new == old and old is not NO_TOPOLOGY:
+        return ()
+    if len(set(map(node_tag, zones))) < len(zones):
+        raise Conflict(f"the hash of the ID {node} collides with another node's; choose a different ID")
+    changed = with_topology(root, new)
+    if old is NO_TOPOLOGY and facts.is_empty():
+        changed = with_policy(changed, own_policy(root).over(NEW_STORE_POLICY))
+    is_unindexed = old is NO_TOPOLOGY or old.is_single_node != new.is_single_node
+    walk = restart(WALKS, root.id, command.at) if is_unindexed and facts.has_children(root.id) else ()
+    return ChangeInode(msgspec.structs.replace(changed, generation=root.generation + 1)), *walk
 
 
 def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
@@ -38,7 +84,17 @@ def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
     if usage.replications:
         raise Conflict(f"pending replications are assigned to or target {command.instance_id}; drain it first")
     clear_drain_flag = drain_flag_effects(facts, command.instance_id, False, command.at)
-    return Decision(Purged(usage.garbage), (RemoveInstance(command.instance_id), *clear_drain_flag))
+    root, node = facts.chain(paths.ROOT)[0], command.instance_id
+    topology = topology_of(root)
+    if node not in topology.zones:
+        return Decision(Purged(usage.garbage), (RemoveInstance(node), *clear_drain_flag))
+    zones = {other: zone for other, zone in topology.zones.items() if other != node}
+    changed = with_topology(
+        clear_drain_flag[0].inode if clear_drain_flag else root,
+        Topology(zones, (*topology.forgotten, node)[-_MAX_FORGOTTEN:]),
+    )
+    changed = msgspec.structs.replace(changed, generation=root.generation + 1)
+    return Decision(Purged(usage.garbage), (RemoveInstance(node), ChangeInode(changed), _drop_report(node)))
 
 
 DRAINING = "draining"

@@ -52,6 +52,9 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
 from callfs.metadata.decisions.instances import forget_instance, mark_draining, register_instance
 from callfs.metadata.decisions.links import claim_link, consume_link, issue_link, revoke_link, settle_claim
+from callfs.metadata.decisions.placement.goals import set_directory, update_goal
+from callfs.metadata.decisions.placement.index import indexing
+from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged
 from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.placement.repair import queue_repair
 from callfs.metadata.decisions.records import write_records
@@ -61,8 +64,9 @@ from callfs.metadata.decisions.tree.remove import remove
 from callfs.metadata.decisions.tree.rename import move
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
 from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
+from callfs.metadata.storage.commands import AbandonBlobs, MarkDamaged, SetDirectory, UpdateGoal
 
-DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
+_UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
     {
         CreateFile: create_file,
         PutFile: put_file,
@@ -89,7 +93,15 @@ DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mappi
         FinishImport: finish_import,
         Activate: activate,
         WriteRecords: write_records,
+        SetDirectory: set_directory,
+        UpdateGoal: update_goal,
+        MarkDamaged: mark_damaged,
+        AbandonBlobs: abandon_blobs,
     }
+)
+
+DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
+    {kind: indexing(decide) for kind, decide in _UNINDEXED.items()}
 )
 
 LEGACY_DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(

@@ -196,7 +196,7 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
         case ConsumeLink() | ClaimLink() | SettleClaim() | RevokeLink():
             return (("link", command.token_hash),)
         case RegisterInstance():
-            return ("import",), ("instance", command.instance_id)
+            return ("import",), ("instance", command.instance_id), ("chain", paths.ROOT)
         case BeginImport():
             return ("import",), ("empty",)
         case ImportRecords():

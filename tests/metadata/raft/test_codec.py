@@ -46,7 +46,7 @@ from callfs.model import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "29601e6ba95bfa80c03c0acf75d8706f0492cba5a2c7d1bcd23a2c9d6f42f1fc"
+WIRE_FORMAT = "728d3095b646c357a8ebfda741522a14802e25b29d51c86f5a66c9e5b21a5e7b"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by

@@ -20,8 +20,14 @@ from callfs.metadata.decisions.effects import (
     Retention,
 )
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.placement.goals import chain_of
+from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.same_content import check_same_content
-from callfs.model import BlobRef, DamagedShards, Replication, ReplicationTask
+from callfs.metadata.storage.layout import Layout
+from callfs.metadata.storage.policy import policy_of
+from callfs.metadata.storage.stored import Stored, recorded, shard_counts, stored_of, with_stored, written_at
+from callfs.metadata.storage.topology import topology_of
+from callfs.model import BlobRef, DamagedShards, Inode, Replication, ReplicationTask
 
 
 def relocate(command: Relocate, facts: Facts) -> Decision:
@@ -42,14 +48,43 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
     if facts.any_condemned(new_blob_ids(command)):
         raise Conflict("the copy stayed unfinished for too long and its data was discarded; copy it again")
     changed = msgspec.structs.replace(inode, generation=inode.generation + 1, blob=command.blob)
+    if command.goal is not None or recorded(inode) is not None:
+        changed = _with_relocated_goal(command, inode, changed, facts)
     is_new = command.blob.metadata_bytes is not None and command.blob.id != old.id
     effects = (
         ChangeInode(changed),
         ReplaceCopies(changed.id, command.blob, command.content if is_new else None),
         *_garbage(command, old),
+        *reindex(inode, changed),
         *replication_effects(command.blob.id, changed.id, _replication_task(command, old, facts), command.at),
     )
     return Decision(Relocated(changed), effects)
+
+
+def _with_relocated_goal(command: Relocate, old: Inode, new: Inode, facts: Facts) -> Inode:
+    """
+    Return the relocated file with its ``:stored`` attribute.
+
+    :raises callfs.errors.Conflict: the tolerance would fall, for example because a retained copy was marked as
+        damaged after the relocation was planned.
+    """
+    assert old.blob is not None
+    chain, before = chain_of(facts, old), stored_of(old)
+    topology, policy = topology_of(chain[0]), policy_of(chain)
+    damaged = tuple(each for each in before.damaged if each in command.blob.ids())
+    layout = Layout.of(command.blob, damaged)
+    goal = policy.goal(command.goal or before.goal, old.size)
+    if layout.intact.keys().isdisjoint(goal.nodes):
+        goal = msgspec.structs.replace(goal, nodes=())  # the chosen nodes were drained or lost
+    if not (layout.intact.keys() - Layout.of(old.blob).intact.keys()).isdisjoint(topology.forgotten):
+        raise Conflict("the target of the relocation has been forgotten")
+    previous = Layout.of(old.blob, before.damaged).tolerance(topology.zone_of, command.gone_nodes)
+    is_chosen = command.goal is not None and shard_counts(goal.form) is not None  # as for a write of pinned shards
+    floor = min(0 if is_chosen else topology.target(goal.survive), previous)
+    if layout.tolerance(topology.zone_of) < floor:
+        raise Conflict(f"the relocation would leave {old.path} with less redundancy")
+    saved_at = before.written_at if command.blob.id == old.blob.id else written_at(old)
+    return with_stored(new, Stored(goal, damaged, saved_at))
 
 
 def _replication_task(command: Relocate, old: BlobRef, facts: Facts) -> ReplicationTask | None:

@@ -16,6 +16,8 @@ from callfs.metadata import system_attributes
 from callfs.metadata.commands import CreateDirectory, CreateFile, PutFile, Written
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, ReplaceBlob, Retention
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.placement.goals import with_written_goal
+from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.relocate import replication_effects
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
@@ -54,7 +56,8 @@ def put_file(command: PutFile, facts: Facts) -> Decision:
         raise PermissionDenied(f"{command.path} belongs to another user")
     check_preconditions(lookup.inode, command.preconditions)
     check_locks(facts, lookup.chain, command.path, command.at, command.principal, command.preconditions)
-    if lookup.inode.blob.placement not in (INLINE, command.blob.placement):
+    may_move = command.goal is not None and not command.is_guess and command.blob.placement != INLINE
+    if not may_move and lookup.inode.blob.placement not in (INLINE, command.blob.placement):
         raise ContentMoved(f"the content of {command.path} was relocated during the write; try again")
     _check_not_condemned(command.blob, facts)
     return _replace_content(command, lookup.inode, lookup.inode.blob, lookup, facts)
@@ -127,6 +130,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
         content_id=command.content_id,
         blob=command.blob,
     )
+    inode = with_written_goal(command, inode, None, lookup.ancestors)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
     return _creation(
@@ -146,13 +150,15 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
         content_id=command.content_id,
         blob=command.blob,
     )
+    inode = with_written_goal(command, inode, old, lookup.ancestors)
     retention = Retention(command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content)
     links = () if command.succeeds is None else pass_links(facts, command.principal, command.succeeds, inode)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
-    return Decision(Written(inode, created=False), (ChangeInode(inode), replaced, *replication, *links, *appends))
+    effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends)
+    return Decision(Written(inode, created=False), effects)
 
 
 def _check_may_create(command: CreateFile | PutFile | CreateDirectory, lookup: PathLookup, facts: Facts) -> None:

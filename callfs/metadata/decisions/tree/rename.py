@@ -33,6 +33,7 @@ from callfs.metadata.decisions.effects import (
     TouchDirectory,
 )
 from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.placement.goals import moved_goals
 from callfs.metadata.decisions.tree import changes, lock_records
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
@@ -157,6 +158,7 @@ def _move_decision(
     retention = Retention(command.at, command.garbage_not_before_at)
     parents, parent_id = new_parents(lookup, command.parent_ids, command.principal.user, command.at)
     moved, effects = _move_locks(command, inode, _updated_inode(command, inode, parent_id), lookup.inode, facts)
+    moved, goal_effects = moved_goals(facts, moved, ancestors, lookup.ancestors, command.at)
     if _succeeds_replaced(command, inode, lookup.inode):
         effects += moved_links(facts.links_of(cast(Inode, lookup.inode).id), moved)
     elif not (command.overwrite or command.overwrite_tree):
@@ -169,7 +171,7 @@ def _move_decision(
     effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
     if inode.is_directory:
         effects.append(MoveTree(inode.path, command.destination))
-    effects.append(ChangeInode(moved))
+    effects += (ChangeInode(moved), *goal_effects)
     effects += _record(command, facts, ChangeKind.MOVE, (inode, ancestors), (moved, lookup.ancestors))
     if ancestors[-1].id != lookup.nearest_ancestor.id:
         effects.append(TouchDirectory(ancestors[-1].id, command.at))

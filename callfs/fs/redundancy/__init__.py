@@ -1,0 +1,5 @@
+"""
+Redundancy: assessing it, detecting damage, and restoring it.
+
+- ``marks``: records which copies and shards are damaged
+"""

@@ -1,0 +1,10 @@
+"""
+What the metadata records about redundancy, as pure values.
+
+- ``policy``: the storage policy of a directory, and its inheritance
+- ``stored``: a file's goal and damage marks
+- ``topology``: the nodes' zones and free space
+- ``layout``: where a file's pieces are, their tolerance, and the index of all layouts
+- ``walks``: the pending walks that bring goals up to date
+- ``commands``: the commands that change these values
+"""
