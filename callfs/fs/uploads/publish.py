@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+
 from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
@@ -27,7 +29,7 @@ from callfs.runtime.written_file import set_written_path
 def upload_of(plan: UploadPlan) -> Upload:
     """Convert a plan to the :class:`Upload` that the write path expects, without its body."""
     return Upload(
-        body=b"",
+        body=_no_body(),  # not bytes, whose length would be taken for the size
         max_size=plan.length,
         declared_size=None if plan.deferred else plan.length,
         content_type=plan.content_type,
@@ -38,6 +40,12 @@ def upload_of(plan: UploadPlan) -> Upload:
         coding=plan.coding,
         mtime=plan.mtime,
     )
+
+
+async def _no_body() -> AsyncIterator[bytes]:
+    chunks: tuple[bytes, ...] = ()
+    for chunk in chunks:
+        yield chunk
 
 
 async def check_upload(context: FileContext, principal: Principal, plan: UploadPlan) -> UploadPlan:
