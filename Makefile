@@ -74,7 +74,7 @@ docs: $(VENV)/.test-installed ## build the HTML manual in docs/_build
 hooks: $(VENV)/.test-installed ## run ruff and mypy before each commit
 	$(BIN)/pre-commit install
 
-# The servers and clients that the integration tests use.
+# The servers, clients and libraries that the integration tests use.
 servers:
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || command -v initdb >/dev/null || etc/dev/apt-install postgresql
 	@PATH="$$PATH:/usr/sbin" command -v pgbouncer >/dev/null || etc/dev/apt-install pgbouncer
@@ -87,11 +87,13 @@ servers:
 	@command -v rsync >/dev/null && command -v sqlite3 >/dev/null || etc/dev/apt-install rsync sqlite3
 	@for each in litmus rclone cadaver; do command -v $$each; done >/dev/null || etc/dev/apt-install litmus rclone cadaver
 	@export PATH="$$PATH:/usr/sbin"; command -v mkfs.exfat >/dev/null && command -v mount.exfat-fuse >/dev/null || etc/dev/apt-install exfatprogs exfat-fuse
+	@PATH="$$PATH:/sbin" ldconfig -p | grep -q libisal.so.2 || etc/dev/apt-install libisal2
 	@command -v systemd-analyze >/dev/null || etc/dev/apt-install systemd
 
 bench: $(VENV)/.test-installed ## run the benchmarks, which print ratios; installs nginx and wrk if missing
 	@ls /usr/lib/nginx/modules/*dav_ext* >/dev/null 2>&1 || etc/dev/apt-install nginx-light libnginx-mod-http-dav-ext
 	@command -v gtlsclient >/dev/null || etc/dev/apt-install ngtcp2-client
+	@PATH="$$PATH:/sbin" ldconfig -p | grep -q libisal.so.2 || etc/dev/apt-install libisal2
 	@command -v wrk >/dev/null || etc/dev/apt-install wrk
 	$(BIN)/python -m benchmarks
 

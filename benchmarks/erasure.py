@@ -40,7 +40,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 
 def _encoding(scale: Scale) -> Figure:
-    """Compare the CPU time to compute a stripe's parity with that of calling zfec directly."""
+    """Compare the CPU time to compute a stripe's parity with that of zfec. Five times its rate needs ISA-L."""
     chunks = tuple(os.urandom(_CHUNK_BYTES) for _ in range(K))
     bare = zfec.Encoder(K, K + M)
 
@@ -56,7 +56,7 @@ def _encoding(scale: Scale) -> Figure:
         lambda: rate(lambda: encode(chunks, K + M, range(K, K + M))),
         lambda: rate(lambda: bare.encode(chunks, range(K, K + M))),
     )
-    return compare("erasure coding, vs. bare zfec", 0.8, rates, "GiB/s", "zfec")
+    return compare("erasure coding, vs. bare zfec", 5.0, rates, "GiB/s", "zfec")
 
 
 def _memory(node: Daemon, server: Server, source: Path, concurrency: int, target: float) -> Figure:

@@ -3,6 +3,7 @@ Erasure coding: content is stored as k data shards and m parity shards, any k of
 
 - ``stripes``: the division of content into stripes and chunks, and the chunk checksums
 - ``codec``: encoding and decoding; the only module that uses zfec
+- ``isal``: the optional library that accelerates the codec
 - ``placement``: the assignment of shards to nodes, and the number of node failures tolerated
 - ``interfaces``: the services that this package needs from the file system layer
 - ``content``: reads and writes erasure-coded content for the file system layer
