@@ -7,7 +7,8 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from callfs.backends.interfaces import IBlobBackend, ICopyingBackend, IStagedBlob
+from callfs.backends.interfaces import IBlobBackend, ICopyingBackend, ISidecarBackend, IStagedBlob
+from callfs.backends.labels import ILabelingBackend
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.interface_proxies import make_proxy
 
@@ -18,8 +19,8 @@ Observe = Callable[[str, str, float], None]
 _OPERATIONS = {"list_blobs": "list", "store": "commit"}
 """Metric labels for the methods that are not reported under their own name."""
 
-# Individual writes are too small and too frequent to be worth measuring.
-_NOT_COUNTED = ("write", "close")
+# Individual writes are too small and too frequent to be worth measuring. Sidecars belong to other operations.
+_NOT_COUNTED = ("write", "close", "read_sidecar", "write_sidecar")
 
 
 def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: Callable[[], float]) -> IBlobBackend:
@@ -50,4 +51,4 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
     def instrumented_blob(staged: T) -> T:
         return make_proxy(staged, call, IStagedBlob)
 
-    return make_proxy(backend, call, IBlobBackend, ICopyingBackend)
+    return make_proxy(backend, call, IBlobBackend, ICopyingBackend, ILabelingBackend, ISidecarBackend)

@@ -14,6 +14,9 @@ import msgspec
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import Attribute, Interface, implementer
 
+from callfs.backends.sidecars import Checksums
+from callfs.errors import PeerUnavailable
+
 
 class Hasher(Protocol):
     """A hash object, as created by ``hashlib``."""
@@ -88,6 +91,8 @@ class IBlobReader(Interface):
     def fileno() -> int | None:
         """
         Return a file descriptor for ``sendfile`` that is valid until :meth:`close`, or ``None`` if there is none.
+
+        If the reader is an :class:`IVerifyingReader`, the caller must verify the data that it sends.
         """
 
     def close() -> None:
@@ -131,6 +136,18 @@ class ILazyReader(IBlobReader):
 
         :raises callfs.errors.CallFSError: the error that the first read would raise.
         """
+
+
+async def prepare_read(reader: IBlobReader, offset: int, length: int) -> None:
+    """Announce the range that will be read from any reader. See :meth:`ILazyReader.prepare`."""
+    if ILazyReader.providedBy(reader):
+        await reader.prepare(offset, length)
+
+
+class IVerifyingReader(IBlobReader):
+    """A reader that verifies the data that it returns."""
+
+    checksums: Checksums | None = Attribute("The checksums that the data in :meth:`fileno` must match, if any.")
 
 
 class DetachedSocket(msgspec.Struct, frozen=True):
@@ -255,6 +272,37 @@ class ICopyingBackend(Interface):
         :return: the metadata of the new blob. The caller should verify its size.
         :raises BlobMissing: the source blob does not exist.
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
+        :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
+        """
+
+
+class ISidecarBackend(Interface):
+    """
+    A backend that stores a sidecar with each new blob, and deletes it with the blob.
+
+    See :mod:`callfs.backends.sidecars`.
+    """
+
+    def read_sidecar(blob_id: str) -> Deferred[bytes | None]:
+        """
+        Return a blob's sidecar, which may be damaged, or ``None`` if it has none.
+
+        :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
+        """
+
+    def write_sidecar(blob_id: str, sidecar: bytes) -> Deferred[None]:
+        """Store or replace a blob's sidecar, unless the blob has been deleted. A failure is only logged."""
+
+
+class IVerifyingBackend(Interface):
+    """A backend on another node, which verifies the content that it sends."""
+
+    def open_verified(blob_id: str, size: int, sha256: bytes) -> Deferred[tuple[IBlobReader, bool]]:
+        """
+        Open a blob whose size and digest are known. Reads of a damaged chunk fail with :class:`BlobDamaged`.
+
+        :return: the reader, and whether it is verified. It is not if the node has no checksums for the blob.
+        :raises BlobMissing: the blob does not exist.
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
 
@@ -393,8 +441,26 @@ class IPeers(Interface):
         :raises callfs.errors.MetadataUnavailable: the metadata store, which holds the node list, is unavailable.
         """
 
+    def probe(instance_id: str) -> Deferred[bool]:
+        """
+        Return whether another node responds within a second and has its disk. This never fails.
+
+        Failure makes the node suspected. Success ends the suspicion and closes the node's circuit breaker, which
+        the probe itself ignores. Concurrent probes of one node share a request.
+        """
+
+    def suspect(instance_id: str) -> None:
+        """
+        Mark another node as suspected until a probe succeeds. It is probed about once a second in the meantime.
+
+        Connection failures and timeouts have the same effect. Suspicion is only advice: :meth:`blobs` ignores it.
+        """
+
+    def is_suspected(instance_id: str) -> bool:
+        """Return whether any process of this node suspects another node."""
+
     def close() -> Deferred[None]:
-        """Close all connections."""
+        """Stop probing and close all connections."""
 
 
 class ForwardedResponse(msgspec.Struct, frozen=True):
@@ -434,3 +500,10 @@ class IRequestForwarder(Interface):
 
 class BlobMissing(Exception):
     """The backend has no blob with the requested ID."""
+
+
+class BlobDamaged(PeerUnavailable):
+    """The requested part of a blob does not match its checksum or is cut off. Another copy may be intact."""
+
+    def __init__(self, message: str = "this copy of the content is damaged") -> None:
+        super().__init__(message)

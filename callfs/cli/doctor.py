@@ -16,10 +16,14 @@ from typing import Any
 
 import click
 from cryptography import x509
+from twisted.internet.defer import succeed
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent, globalLogPublisher
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
+from callfs.backends.localfs.fsync import DirectoryFsync
+from callfs.backends.localfs.layout import BlobLayout
+from callfs.backends.localfs.sidecar_files import read_sidecar
 from callfs.cli.connect import connect
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import size_text
@@ -30,8 +34,9 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.errors import CallFSError, StartupError
+from callfs.fs.maintenance.sidecar_census import ReadSidecar, count_without_sidecar
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import Instance
+from callfs.model import Instance, LocalPlacement, Placement, S3Placement
 from callfs.runtime.copy_on_write import has_copy_on_write
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.telemetry.metrics import Metrics
@@ -40,6 +45,7 @@ _MIN_OPEN_FILES = 4096
 _MAX_SKEW_SECONDS = 5.0
 _PROBE_TIMEOUT_SECONDS = 5.0
 _EXPIRY_WARNING_DAYS = 30
+_CENSUS_SECONDS = 5
 _HEARTBEAT_TIMEOUT_SECONDS = 60
 
 
@@ -91,11 +97,13 @@ def doctor() -> None:
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         nodes: list[Instance] = []
+        checksums: list[Finding] = []
         with _capture_warnings() as warnings:
             try:
                 await store.open()
                 await store.check()
                 nodes += await store.instances()
+                checksums += await check_local_checksums(config, store)
             except (CallFSError, StartupError) as error:
                 warnings.append(str(error))
         show(_to_findings(f"metadata store ({config.metadata_store.type})", warnings))
@@ -103,10 +111,13 @@ def doctor() -> None:
             if bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock):
                 try:
                     await bucket.bucket.check()
+                    if nodes:
+                        checksums += await check_checksums(config, store, S3Placement(), bucket.bucket.read_sidecar)
                 except (CallFSError, StartupError) as error:
                     warnings.append(str(error))
                 await bucket.blobs.close()
                 show(_to_findings("S3", warnings))
+        show(checksums)
         show(check_nodes(config, nodes))
         if problems:
             raise CommandFailed(f"{problems} finding{'s' if problems > 1 else ''}")
@@ -181,6 +192,33 @@ def check_open_files(config: Config) -> Finding:
             return Finding("open files")
     problem = f"the daemon's limit is {limit}, including connections; set LimitNOFILE=65536 in its systemd unit"
     return Finding("open files", problem if 0 <= limit < _MIN_OPEN_FILES else "")
+
+
+async def check_local_checksums(config: Config, store: IMetadataStore) -> list[Finding]:
+    """Count the blobs on this node's disk that have no checksums."""
+    if (root := config.backend.localfs_root_path) is None:
+        return []
+    layout, disk = BlobLayout(root, DirectoryFsync()), LocalPlacement(config.instance_discovery.instance_id)
+    return await check_checksums(config, store, disk, lambda blob_id: succeed(read_sidecar(layout, blob_id)))
+
+
+async def check_checksums(
+    config: Config, store: IMetadataStore, placement: Placement, read: ReadSidecar
+) -> list[Finding]:
+    """Count the blobs in one location that have no checksums. They are a problem only with ``integrity.strict``."""
+    if not config.integrity.verify_reads:
+        return []
+    deadline = time.monotonic() + _CENSUS_SECONDS
+    census = await count_without_sidecar(store, placement, read, lambda: time.monotonic() < deadline)
+    is_local = isinstance(placement, LocalPlacement)
+    subject = f"blobs without checksums {'on this disk' if is_local else 'in S3'}: {census.count}"
+    if not census.is_complete:
+        subject += f" found in {_CENSUS_SECONDS} s, not all were examined"
+    remedy = "wait for the scrubber to add them" if is_local else "download each file once in full to add them"
+    problem = f"integrity.strict refuses ranges that cannot be verified; {remedy}"
+    if census.count and config.integrity.strict:
+        return [Finding(subject, problem)]
+    return [Finding(subject)] if census.count or not census.is_complete else []
 
 
 def check_nodes(config: Config, nodes: list[Instance]) -> Iterator[Finding]:

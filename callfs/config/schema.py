@@ -241,6 +241,14 @@ class ErasureConfig:
 
 
 @dataclass(frozen=True, kw_only=True)
+class IntegrityConfig:
+    """The ``integrity`` section: verification of content as it is read."""
+
+    verify_reads: Flag = True
+    strict: Flag = False
+
+
+@dataclass(frozen=True, kw_only=True)
 class LimitsConfig:
     """The ``limits`` section. Rates are per client address per second."""
 
@@ -274,6 +282,7 @@ class Config:
     ha: HaConfig = field(default_factory=HaConfig)
     instance_discovery: InstanceDiscoveryConfig = field(default_factory=InstanceDiscoveryConfig)
     erasure: ErasureConfig = field(default_factory=ErasureConfig)
+    integrity: IntegrityConfig = field(default_factory=IntegrityConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     webhooks: WebhooksConfig = field(default_factory=WebhooksConfig)
 

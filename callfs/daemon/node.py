@@ -33,6 +33,7 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.uploads import upload_resources
 from callfs.daemon.workers.processes import ProcessModel
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, StorageContext
+from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.maintenance.janitor import Janitor
 from callfs.fs.maintenance.replication import Replicator
@@ -221,7 +222,7 @@ def build(
         activity = processes.writer_activity
         raw_store = membership.store() if membership else build_store(*store_args, failpoint, activity=activity)
     store = instrumented_store(raw_store, metrics.metadata_query, reactor.seconds)
-    peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances)
+    peer_clients = build_peer_clients(config, reactor, pools.disk, metrics, store.instances, processes.suspected)
     raft_tls = None if membership is None else membership.tls
     certificates = Certificates(config, peer_clients, raft_tls, metrics.registry, reactor)
     locks = build_locks(config, reactor, metrics, membership, processes.locks(config))
@@ -313,6 +314,7 @@ def build(
         render,
         changes,
         authenticator,
+        storage.jobs,
     )
     resources.append(
         ClusterResource(membership.raft, membership.tick_seconds) if membership else ClusterResource(None)
@@ -382,6 +384,7 @@ def _resources(
     render: Render,
     changes: ChangeServices,
     authenticator: Authenticator,
+    jobs: JobRunner,
 ) -> list[object]:
     instance_id = config.instance_discovery.instance_id
     base_path = urlsplit(config.external_url).path
@@ -402,7 +405,9 @@ def _resources(
         WebhookResource(changes.webhooks),
         HealthResource(readiness),
         MetricsResource(render),
-        InternalBlobResource(None if disk is None else disk.blobs, instance_id),
+        InternalBlobResource(
+            None if disk is None else disk.blobs, instance_id, jobs, config.integrity.verify_reads
+        ),
         NodeResource(
             filesystem,
             store,

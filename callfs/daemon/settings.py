@@ -22,6 +22,8 @@ def engine_settings(config: Config) -> EngineSettings:
         require_replica_success=ha.require_replica_success,
         erasure=_erasure_settings(config),
         has_one_writer=config.raft_metadata or config.metadata_store.type == "sqlite",
+        verify_reads=config.integrity.verify_reads,
+        strict_integrity=config.integrity.strict,
     )
 
 

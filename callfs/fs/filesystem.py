@@ -12,10 +12,10 @@ from callfs.backends.interfaces import IBlobBackend, IBlobReader, IPartialUpload
 from callfs.errors import PeerUnavailable
 from callfs.fs import namespace, write_locks
 from callfs.fs.content import read, write
+from callfs.fs.content.shard import open_shard
 from callfs.fs.context import MAX_S3_CODED_UPLOADS, FileContext, Semaphore, always_true, do_nothing
 from callfs.fs.copies import copy_file
 from callfs.fs.copies.copy_tree import Copy
-from callfs.fs.erasure import shard_storage
 from callfs.fs.erasure.interfaces import JobRunner
 from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
@@ -62,6 +62,16 @@ class NoPeers:
     def known(self) -> Deferred[Mapping[str, str]]:
         """Return only this node. See :meth:`IPeers.known`."""
         return succeed(self._known)
+
+    def probe(self, instance_id: str) -> Deferred[bool]:
+        """Return false, because there are no peers. See :meth:`IPeers.probe`."""
+        return succeed(False)
+
+    def suspect(self, instance_id: str) -> None:
+        """Do nothing, because there are no peers. See :meth:`IPeers.suspect`."""
+
+    def is_suspected(self, instance_id: str) -> bool:
+        return False
 
     def close(self) -> Deferred[None]:
         return succeed(None)
@@ -219,13 +229,13 @@ class Filesystem:
         """
         return await read.open_file(self._context, principal, path, directory_expected)
 
-    async def open_shard(self, shard: Shard) -> IBlobReader:
+    async def open_shard(self, inode: Inode, shard: Shard) -> IBlobReader:
         """
-        Open one shard in any location. The caller must have checked read access to the file.
+        Open one shard of a file. The caller must have checked read access to the file.
 
         :raises callfs.errors.PeerUnavailable: the shard is temporarily unreadable, or is missing and awaits repair.
         """
-        return await shard_storage.open_shard(self._context, shard)
+        return await open_shard(self._context, inode, shard)
 
     async def create_file(self, principal: Principal, path: str, upload: Upload) -> Written:
         """

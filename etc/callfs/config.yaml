@@ -194,6 +194,12 @@ erasure:
   #scrub_rate: 32MiB
   #scrub_interval: 24h
 
+integrity:
+  # Verify content against its checksums as it is read
+  #verify_reads: true
+  # Return 503 for ranges of large files that have no checksums yet
+  #strict: false
+
 # Rates are in requests per second per client address
 limits:
   #link_generate_rate: 100

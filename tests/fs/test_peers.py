@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError
 
 from callfs.backends.interfaces import BlobMissing
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import (
     Conflict,
     ContentLost,
@@ -31,6 +32,8 @@ from tests.support.engine import (
     upload,
 )
 from tests.support.nodes import NODES, S3, SECOND, THIRD, NodesCase
+
+CHUNKED = b"content" * CHUNK_BYTES
 
 
 class TestReading(NodesCase):
@@ -71,7 +74,7 @@ class TestReading(NodesCase):
 
     async def test_holder_breaks_off(self) -> None:
         """Bytes that stop in mid-stream are an error, never a short file."""
-        await self.put_at(SECOND, "/f", b"content")
+        await self.put_at(SECOND, "/f", CHUNKED)
         opened = await self.filesystem.open(ALICE, "/f")
         assert await opened.reader.read(0, 3) == b"con"
         self.network.down.add(SECOND)
@@ -132,10 +135,10 @@ class TestCopies(NodesCase):
         assert self.metrics.of["error", "engine", "blob_missing"] == 0
 
     async def test_replica_when_the_holder_is_silent(self) -> None:
-        """A silent holder is given up early enough that the second copy comes within file_op_timeout."""
+        """A silent holder delays the read by only 300 ms."""
         self.disks[SECOND].steps.hold("open")
         opening = started(self.filesystem.open(ALICE, "/f"))
-        await self.advance(5.1)
+        await self.advance(0.31)
         assert await read_all(await opening) == b"content"
         self.disks[SECOND].steps.release("open")
         await settled(lambda: not self.disks[SECOND].readers)
@@ -167,33 +170,38 @@ class TestCopies(NodesCase):
         await self.advance(5.0)
         await self.refused(PeerUnavailable, opening)
 
+    async def open_chunked(self) -> OpenFile:
+        """Open a file that is too large to be read when it is opened."""
+        await self.put_at(SECOND, "/large", CHUNKED)
+        return await self.filesystem.open(ALICE, "/large")
+
     async def test_before_the_first_byte_and_after(self) -> None:
         """A holder that dies before the first byte, or in mid-stream: the second copy takes over at that byte."""
         for already in (0, 3):
-            opened = await self.filesystem.open(ALICE, "/f")
+            opened = await self.open_chunked()
             assert await opened.reader.read(0, already) == b"content"[:already]
             self.network.down.add(SECOND)
-            assert await opened.reader.read(already, 10) == b"content"[already:]
+            assert await opened.reader.read(already, 10) == CHUNKED[already : already + 10]
             opened.reader.close()
             self.network.down.clear()
         assert self.metrics.of["error", "engine", "copy_changed"] == 2
         await self.all_named()
 
     async def test_silence_in_mid_stream(self) -> None:
-        """A holder that falls silent in mid-stream is waited for no longer than file_op_timeout; a copy serves."""
-        opened = await self.filesystem.open(ALICE, "/f")
+        """A holder that falls silent in mid-stream is waited for 300 ms; then another copy serves."""
+        opened = await self.open_chunked()
         self.disks[SECOND].steps.hold("read")
         reading = opened.reader.read(2, 10)
-        await self.advance(9.9)
+        await self.advance(0.2)
         assert not reading.called
         await self.advance(0.2)
-        assert await reading == b"ntent"
+        assert await reading == CHUNKED[2:12]
         self.disks[SECOND].steps.release("read")
         opened.reader.close()
 
     async def test_all_fail_in_mid_stream(self) -> None:
         """When the last copy fails, too, the read fails."""
-        opened = await self.filesystem.open(ALICE, "/f")
+        opened = await self.open_chunked()
         self.network.down.add(SECOND)
         self.s3.steps.fail("open", PeerUnavailable("s3 is down"))
         await self.refused(PeerUnavailable, opened.reader.read(0, 10))
@@ -202,7 +210,7 @@ class TestCopies(NodesCase):
 
     async def test_reads_side_by_side_fail_over_once(self) -> None:
         """Reads under way at once go over to one and the same copy."""
-        opened = await self.filesystem.open(ALICE, "/f")
+        opened = await self.open_chunked()
         self.network.down.add(SECOND)
         self.s3.steps.hold("open")
         reads = [opened.reader.read(offset, 2) for offset in (0, 2, 4)]
@@ -214,7 +222,7 @@ class TestCopies(NodesCase):
 
     async def test_closed_while_going_over(self) -> None:
         """A reader that is closed meanwhile leaves nothing open."""
-        opened = await self.filesystem.open(ALICE, "/f")
+        opened = await self.open_chunked()
         self.network.down.add(SECOND)
         self.s3.steps.hold("open")
         reading = opened.reader.read(0, 2)

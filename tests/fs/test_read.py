@@ -100,7 +100,7 @@ class TestOpen(EngineCase):
         """A blob of another size than the file's is refused, never served short or long."""
         for error in (-1, 1):
             self.backend.size_error = error
-            await self.refused(PeerUnavailable, self.filesystem.open(ALICE, "/f"))
+            await self.refused(ContentLost, self.filesystem.open(ALICE, "/f"))
         assert self.metrics.of["error", "engine", "blob_size_mismatch"] >= 2
         assert self.backend.readers == set()
 

@@ -12,12 +12,20 @@ from typing import Any, TypeVar
 
 import pytest
 from twisted.internet import reactor, task
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.threadpool import ThreadPool
 from twisted.trial.unittest import TestCase
 from zope.interface import implementer
 
-from callfs.backends.interfaces import BlobStat, CommittedBlob, Hasher, IBlobBackend, IBlobReader, IStagedBlob
+from callfs.backends.interfaces import (
+    BlobStat,
+    CommittedBlob,
+    Hasher,
+    IBlobBackend,
+    IBlobReader,
+    ISidecarBackend,
+    IStagedBlob,
+)
 from callfs.fs.filesystem import Filesystem, OpenFile, Upload
 from callfs.fs.settings import EngineSettings
 from callfs.locks.interfaces import ILease, ILockService
@@ -148,7 +156,7 @@ class SteppedReader:
         self._inner.close()
 
 
-@implementer(IBlobBackend)
+@implementer(IBlobBackend, ISidecarBackend)
 class SteppedBackend:
     """Another backend, with steps; ``stages`` and ``readers`` are those that nobody has ended yet."""
 
@@ -185,6 +193,15 @@ class SteppedBackend:
         reader = SteppedReader(await self.inner.open(blob_id), self)
         self.readers.add(reader)
         return reader
+
+    def read_sidecar(self, blob_id: str) -> Deferred[bytes | None]:
+        """See :meth:`ISidecarBackend.read_sidecar`."""
+        return self.inner.read_sidecar(blob_id) if ISidecarBackend.providedBy(self.inner) else succeed(None)
+
+    def write_sidecar(self, blob_id: str, sidecar: bytes) -> Deferred[None]:
+        """See :meth:`ISidecarBackend.write_sidecar`."""
+        inner = self.inner
+        return inner.write_sidecar(blob_id, sidecar) if ISidecarBackend.providedBy(inner) else succeed(None)
 
     @returns_deferred
     async def delete(self, blob_id: str) -> None:

@@ -14,6 +14,7 @@ The backend that stores blobs on the local disk.
 ``cache.py``            A cache of small, recently read blobs
 ``layout.py``           The layout of the data directory, and blob listings
 ``labels.py``           Extended attributes that record which file a blob belongs to
+``sidecar_files.py``    The files that hold the checksums of blobs
 ``backup_hold.py``      Retains deleted blobs while a backup runs
 ``fsync.py``            Directory fsync, shared by concurrent writers
 ``disk.py``             Free space accounting and translation of disk errors

@@ -24,16 +24,20 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    ISidecarBackend,
     IStagedBlob,
 )
+from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.localfs.backup_hold import hold_for_backup
 from callfs.backends.localfs.cache import MAX_CACHED_BLOB_BYTES, BlobCache
 from callfs.backends.localfs.commits import GroupCommitter
 from callfs.backends.localfs.disk import FreeSpace, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
+from callfs.backends.localfs.labels import write_shard_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.partial_uploads import LocalPartialUploadStore
-from callfs.backends.localfs.reader import LocalBlobReader
+from callfs.backends.localfs.reader import INLINE_BYTES, LocalBlobReader
+from callfs.backends.localfs.sidecar_files import delete_sidecar, read_sidecar, write_sidecar
 from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
@@ -53,7 +57,8 @@ _MIN_FLUSH_BYTES = 128 * 1024
 T = TypeVar("T")
 
 
-@implementer(IBlobBackend)
+@implementer(ILabelingBackend)
+@implementer(IBlobBackend, ISidecarBackend)
 class LocalBackend:
     """
     A backend that stores blobs in a data directory locked by :class:`callfs.backends.localfs.root.DataDirectory`.
@@ -142,6 +147,25 @@ class LocalBackend:
             return fail(error)
         return release_if_cancelled(self._open(path), lambda reader: reader.close())
 
+    def read_sidecar(self, blob_id: str) -> Deferred[bytes | None]:
+        """See :meth:`ISidecarBackend.read_sidecar`. A sidecar in the page cache is returned immediately."""
+        if not is_blob_id(blob_id):
+            return succeed(None)
+        path = self._layout.sidecar_path(blob_id)
+        with contextlib.suppress(OSError):
+            if (fd := self._opener.open(path)) is not None:
+                reader = LocalBlobReader(path, fd, os.fstat(fd).st_size, self._jobs, self._linux_calls)
+                with contextlib.closing(reader):
+                    if reader.size <= INLINE_BYTES and (sidecar := reader.cached()) is not None:
+                        return succeed(sidecar)
+        return self._jobs.run(read_sidecar, self._layout, blob_id)
+
+    def write_sidecar(self, blob_id: str, sidecar: bytes) -> Deferred[None]:
+        """See :meth:`ISidecarBackend.write_sidecar`."""
+        if not is_blob_id(blob_id):
+            return succeed(None)
+        return self._jobs.run(write_sidecar, self._layout, blob_id, sidecar)
+
     def delete(self, blob_id: str) -> Deferred[None]:
         return self._change("delete", self._layout.blob_path, blob_id, self._delete)
 
@@ -161,6 +185,12 @@ class LocalBackend:
     def purge_set_aside(self, before_at: int) -> Deferred[int]:
         directory = self._layout.quarantine
         return shielded(self._remove_old("purge_set_aside", directory, before_at))
+
+    def label_shard(self, blob_id: str, label: ShardLabel) -> Deferred[None]:
+        if not is_blob_id(blob_id):
+            return fail(BlobMissing(blob_id))
+        path = self._layout.blob_path(blob_id)
+        return self._read_job("label", path, write_shard_label, path, label)
 
     def stat(self, blob_id: str) -> Deferred[BlobStat]:
         if not is_blob_id(blob_id):
@@ -260,6 +290,8 @@ class LocalBackend:
                 os.unlink(path)
         except FileNotFoundError:
             return
+        finally:
+            delete_sidecar(self._layout, blob_id)
         self._directory_sync.sync(self._layout.shard_path(blob_id))
 
     def _set_aside(self, blob_id: str) -> None:
@@ -313,6 +345,8 @@ class LocalBackend:
         for blob_id in old:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(f"{directory}/{blob_id}")
+                if directory == self._layout.quarantine:
+                    delete_sidecar(self._layout, blob_id)
         if old:
             self._directory_sync.sync(directory)
         return len(old)

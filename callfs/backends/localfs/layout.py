@@ -2,7 +2,7 @@
 Locates and lists blobs in a data directory: ``blobs/<2>/<id>``, ``staging/<id>`` and ``aside/<id>``.
 
 ``<2>`` is the last two characters of the ID, which spreads blobs over 1,024 shard directories. ``aside`` is the
-quarantine. File operations in this module block and raise ``OSError``.
+quarantine, and ``sums/<2>/<id>`` is a blob's sidecar. File operations in this module block and raise ``OSError``.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ class BlobLayout:
         self.blobs = str(root / "blobs")
         self.staging = str(root / "staging")
         self.quarantine = str(root / "aside")
+        self.sidecars = str(root / "sums")
         self.uploads = str(root / "uploads")
         self._sync = directory_sync
         self._lock = threading.Lock()
@@ -83,6 +84,10 @@ class BlobLayout:
     def shard_path(self, blob_id: str) -> str:
         """Return the shard directory of a committed blob."""
         return f"{self.blobs}/{blob_id[-2:]}"
+
+    def sidecar_path(self, blob_id: str) -> str:
+        """Return the path of a blob's sidecar. It stays there while the blob is quarantined."""
+        return f"{self.sidecars}/{blob_id[-2:]}/{blob_id}"
 
     def quarantine_path(self, blob_id: str) -> str:
         """Return the path of a blob that the orphan sweep has quarantined."""

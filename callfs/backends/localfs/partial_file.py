@@ -9,7 +9,6 @@ beyond that size is ignored. Everything in this module blocks and must run in a 
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 import threading
 from collections.abc import Iterator, Sequence
@@ -17,9 +16,12 @@ from pathlib import Path
 
 from callfs.backends.interfaces import CommittedBlob, Hasher
 from callfs.backends.localfs.labels import write_label
+from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.staged_file import Disk
+from callfs.backends.sidecars import BlobHasher
 from callfs.errors import InternalError
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.written_file import WrittenFile
 
 _CREATE_FLAGS = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
 _OPEN_FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -52,9 +54,9 @@ class PartialFile:
         self._written = 0
         self._reserved_bytes = 0
         self._hash_lock = threading.Lock()
-        self._sha256 = hashlib.sha256()
+        self._hasher = BlobHasher()
         self._hashed = 0
-        self._durable_sha256 = self._sha256.copy()
+        self._durable_hasher = self._hasher.copy()
 
     def create(self, note: bytes, length: int | None) -> None:
         """
@@ -152,7 +154,7 @@ class PartialFile:
             hasher.update(data)
         with self._hash_lock:
             if self._hashed == self._written:
-                self._sha256.update(data)
+                self._hasher.update(data)
                 self._hashed += len(data)
             self._written += len(data)
 
@@ -189,7 +191,7 @@ class PartialFile:
             with self._hash_lock:
                 self.durable_bytes = self._written
                 if self._hashed == self.durable_bytes:
-                    self._durable_sha256 = self._sha256.copy()
+                    self._durable_hasher = self._hasher.copy()
         self._release_unused()
         return self.durable_bytes
 
@@ -199,7 +201,7 @@ class PartialFile:
         with self._hash_lock:
             self._written = self.durable_bytes
             if self._hashed > self.durable_bytes:
-                self._sha256, self._hashed = self._durable_sha256.copy(), self.durable_bytes
+                self._hasher, self._hashed = self._durable_hasher.copy(), self.durable_bytes
 
     def read(self, offset: int, length: int) -> bytes:
         """Read durable data."""
@@ -216,17 +218,17 @@ class PartialFile:
                     chunk = os.pread(fd, min(_CHUNK_BYTES, end - self._hashed), self._hashed)
                     if not chunk:
                         return False
-                    self._sha256.update(chunk)
+                    self._hasher.update(chunk)
                     self._hashed += len(chunk)
                     if self._hashed == self.durable_bytes:
-                        self._durable_sha256 = self._sha256.copy()
+                        self._durable_hasher = self._hasher.copy()
         return True
 
     def sha256(self) -> bytes:
         """Return the digest of the durable data. :meth:`hash_some` must have finished first."""
-        return self._durable_sha256.digest()
+        return self._durable_hasher.digest()
 
-    def link(self, blob_id: str, label: tuple[str, str] | None) -> CommittedBlob | None:
+    def link(self, blob_id: str, label: WrittenFile | None) -> CommittedBlob | None:
         """
         Hard-link the data as a committed blob. Return ``None`` if the file system does not support hard links.
         """
@@ -243,6 +245,7 @@ class PartialFile:
         except OSError:
             return None
         self._disk.directory_sync.sync(self._disk.layout.shard_path(blob_id))
+        write_sidecar(self._disk.layout, blob_id, self._durable_hasher.sidecar())
         return CommittedBlob(self.durable_bytes, digest)
 
     def remove(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 from collections.abc import Mapping, Sequence
 
@@ -12,7 +11,9 @@ from callfs.backends.localfs.disk import FreeSpace
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import current_file, write_label
 from callfs.backends.localfs.layout import BlobLayout
+from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.system_calls import Allocator
+from callfs.backends.sidecars import BlobHasher
 from callfs.errors import BlobTaken, InsufficientStorage
 from callfs.runtime.failpoints import Failpoint
 
@@ -58,8 +59,8 @@ class StagedFile:
         self._disk = disk
         self._blob_id = blob_id
         self._declared_size = declared_size or 0
-        self._sha256 = hashlib.sha256()
-        self._hashers: tuple[Hasher, ...] = (self._sha256, *hashers)
+        self._hasher = BlobHasher()
+        self._hashers: tuple[Hasher, ...] = (self._hasher, *hashers)
         self._digest = b""
         self.path = disk.layout.staged_path(blob_id)
         self._fd: int | None = None
@@ -135,7 +136,7 @@ class StagedFile:
     def complete(self, chunks: Sequence[bytes]) -> None:
         """Write the final chunks and the label."""
         self.append(chunks)
-        self._digest = self._sha256.digest()
+        self._digest = self._hasher.digest()
         self._disk.failpoint("blob.written")
         if self._declared_size > self._size:
             os.ftruncate(self.fd, self._size)  # frees the unused preallocated space
@@ -170,11 +171,12 @@ class StagedFile:
         self._disk.directory_sync.sync(self.directory)
 
     def finish(self) -> CommittedBlob:
-        """Close the file, which is now on stable storage, and return the committed blob."""
+        """Close the file, which is now on stable storage, write its sidecar, and return the committed blob."""
         fd, self._fd = self.fd, None
         self._release(self._reserved_bytes)
         with contextlib.suppress(OSError):
             os.close(fd)
+        write_sidecar(self._disk.layout, self._blob_id, self._hasher.sidecar())
         self._disk.failpoint("blob.committed")
         return CommittedBlob(size=self._size, sha256=self._digest)
 

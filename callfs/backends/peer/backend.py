@@ -7,11 +7,13 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
+import msgspec
 from twisted.internet.defer import Deferred, fail
 from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
 from callfs.backends.interfaces import (
+    BlobDamaged,
     BlobMissing,
     BlobStat,
     CommittedBlob,
@@ -20,14 +22,17 @@ from callfs.backends.interfaces import (
     IBlobReader,
     ISeekingBackend,
     IStagedBlob,
+    IVerifyingBackend,
 )
+from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.peer.reader import PeerReader, open_stream
-from callfs.backends.peer.requests import BlobExists, PeerSession
+from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
 from callfs.backends.peer.upload import PeerStagedBlob
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import InsufficientStorage
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.threads import ThreadRunner
 
 _ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
@@ -37,7 +42,8 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 T = TypeVar("T")
 
 
-@implementer(IBlobBackend, ISeekingBackend)
+@implementer(ILabelingBackend)
+@implementer(IBlobBackend, ISeekingBackend, IVerifyingBackend)
 class PeerBackend:
     """
     A backend that reads, writes and deletes another node's blobs through its ``/v1/internal/blobs`` API.
@@ -79,14 +85,28 @@ class PeerBackend:
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:
         path = _checked_path(blob_id)
-        response = await self._request("open", "GET", blob_id)
+        return self._reader(path, await self._request("open", "GET", blob_id))
+
+    @returns_deferred
+    async def open_verified(self, blob_id: str, size: int, sha256: bytes) -> tuple[IBlobReader, bool]:
+        """See :meth:`IVerifyingBackend.open_verified`."""
+        path, expected = _checked_path(blob_id), f"{size} {sha256.hex()}"
+        try:
+            response = await self._request("open", "GET", blob_id, {VERIFY_HEADER: expected})
+        except BlobDamaged:
+            # The chunks after the first may be intact.
+            return PeerReader(self._peer, path, size, None, expected), True
+        is_verified = header(response, VERIFIED_HEADER) is not None
+        return self._reader(path, response, expected if is_verified else None), is_verified
+
+    def _reader(self, path: str, response: IResponse, verify: str | None = None) -> PeerReader:
         size = response.length
         if response.code != 200 or not isinstance(size, int):
             self._peer.discard_body(response)
             raise self._peer.report_bad_response(
                 f"unexpected status {response.code} or length {size} in response to a read"
             )
-        return PeerReader(self._peer, path, size, open_stream(self._peer, response, 0, size))
+        return PeerReader(self._peer, path, size, open_stream(self._peer, response, 0, size), verify)
 
     @returns_deferred
     async def open_at(self, blob_id: str, size: int, offset: int) -> IBlobReader:
@@ -116,6 +136,18 @@ class PeerBackend:
         if size is None or _SIZE.fullmatch(size) is None or modified_at is None:
             raise self._peer.report_bad_response("the size or modification time of the blob is missing or invalid")
         return BlobStat(id=blob_id, size=int(size), modified_at=modified_at)
+
+    @returns_deferred
+    async def label_shard(self, blob_id: str, label: ShardLabel) -> None:
+        """See :meth:`ILabelingBackend.label_shard`. The caller must limit the time."""
+        data = msgspec.json.encode(label)
+        body = RequestBody(len(data))
+        Deferred.fromCoroutine(body.write_all([data]))
+        try:
+            response = await self._peer.request("label", "POST", f"{_checked_path(blob_id)}/label", body=body)
+        finally:
+            body.stop()
+        self._peer.discard_body(response)
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
         """Fail with ``NotImplementedError``. The peer does this itself."""

@@ -9,8 +9,9 @@ from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobMissing, DetachedSocket, ISocketReader
-from callfs.backends.peer.requests import BlobExists, PeerSession
+from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.errors import RequestFailed
@@ -77,14 +78,20 @@ class PeerReader:
     therefore succeed even if the blob is deleted in the meantime, but a backward seek may fail.
 
     :param path: the URL path of the blob.
-    :param stream: the body of the first response.
+    :param stream: the body of the first response, unless that was an error.
+    :param verify: the value of :data:`VERIFY_HEADER`, if the peer verifies this blob.
     """
 
-    def __init__(self, peer: PeerSession, path: str, size: int, stream: ResponseBody) -> None:
+    def __init__(
+        self, peer: PeerSession, path: str, size: int, stream: ResponseBody | None, verify: str | None = None
+    ) -> None:
         self.size = size
         self._peer = peer
         self._path = path
-        self._stream: ResponseBody | None = stream
+        self._verify = verify
+        self._stream = stream
+        self._stream_end = size
+        self._is_single_chunk = False
         self._detached: _DetachedBody | None = None
         self._lock = DeferredLock()
         self._closed = False
@@ -113,7 +120,7 @@ class PeerReader:
         stream = self._stream
         if self._closed or self._lock.locked or stream is None or stream.position != offset:
             return None
-        if not stream.is_arriving or stream.buffered_bytes >= length:
+        if self._stream_end < offset + length or not stream.is_arriving or stream.buffered_bytes >= length:
             return None
         descriptor = self._peer.context.client.socket_paused_by(stream.pause)
         if descriptor is None:
@@ -161,6 +168,8 @@ class PeerReader:
         chunks: list[bytes] = []
         end = offset + length
         while offset < end:
+            if offset == self._stream_end:
+                stream = await self._stream_at(offset)
             try:
                 chunk = await self._read_chunk(stream, end - offset)
             except BodyFailed as error:
@@ -173,6 +182,8 @@ class PeerReader:
     async def _stream_at(self, offset: int) -> ResponseBody:
         """Return a stream positioned at ``offset``. Reuse the current one if it is at most a short skip away."""
         stream = self._stream
+        if offset >= self._stream_end:
+            stream = None
         if stream is not None and 0 <= offset - stream.position <= _MAX_SKIP_BYTES:
             return await self._skip_to(stream, offset)
         try:
@@ -203,42 +214,53 @@ class PeerReader:
 
     async def _resume_after_disconnect(self, stream: ResponseBody, error: BodyFailed, offset: int) -> ResponseBody:
         """
-        Resume after a disconnect that this node caused. Any other disconnect is a peer failure.
+        Resume after a disconnect that this node or a damaged chunk may have caused. Others are peer failures.
 
         A slow client makes this node pause the stream, and the peer eventually times out.
+
+        A peer that finds damage in the middle of a response can only abort it, which may also drop intact data. A
+        request for the next chunk alone tells the two apart, because the peer verifies it before responding.
         """
         if self._closed:
             raise _closed_error()
-        if not stream.was_paused_long:
+        chunk_end = min(offset - offset % CHUNK_BYTES + CHUNK_BYTES, self.size)
+        is_suspect = self._verify is not None and not self._is_single_chunk
+        if not is_suspect and not stream.was_paused_long:
             raise self._peer.report_failure(RequestFailed("cut", f"{error} in the middle of a blob"))
         try:
-            return await self._reopen(offset)
+            return await self._reopen(offset, chunk_end if is_suspect else None)
         except BlobMissing:
             raise self._deleted_error() from None
 
-    async def _reopen(self, offset: int) -> ResponseBody:
+    async def _reopen(self, offset: int, chunk_end: int | None = None) -> ResponseBody:
         """
         Request the blob starting at ``offset``. The previous stream is released only after this succeeds.
 
+        :param chunk_end: the end of the chunk at ``offset``, to request only that chunk.
         :raises BlobMissing: the blob has been deleted.
+        :raises callfs.backends.interfaces.BlobDamaged: the chunk at ``offset`` is damaged.
         """
+        end = chunk_end or self.size
+        headers = {"Range": f"bytes={offset}-{end - 1 if chunk_end else ''}"}
+        if self._verify is not None:
+            headers[VERIFY_HEADER] = self._verify
         try:
-            response = await self._peer.request("read", "GET", self._path, {"Range": f"bytes={offset}-"})
+            response = await self._peer.request("read", "GET", self._path, headers)
         except BlobExists as error:
             raise self._peer.report_bad_response("unexpected conflict in response to a read") from error
-        if response.code != 206 or header(response, "Content-Range") != self._range_from(offset):
+        if response.code != 206 or header(response, "Content-Range") != f"bytes {offset}-{end - 1}/{self.size}":
             self._peer.discard_body(response)
             raise self._peer.report_bad_response("it returned a different range of the blob than requested")
-        stream = open_stream(self._peer, response, offset, self.size - offset)
+        if self._verify is not None and header(response, VERIFIED_HEADER) is None:
+            self._peer.discard_body(response)
+            raise self._peer.report_bad_response("it no longer verifies the blob")
+        stream = open_stream(self._peer, response, offset, end - offset)
         self._close_stream()
         if self._closed:
             stream.abort()
             raise _closed_error()
-        self._stream = stream
+        self._stream, self._stream_end, self._is_single_chunk = stream, end, chunk_end is not None
         return stream
-
-    def _range_from(self, offset: int) -> str:
-        return f"bytes {offset}-{self.size - 1}/{self.size}"
 
     def _deleted_error(self) -> PeerUnavailable:
         return PeerUnavailable(f"the content on node {self._peer.instance_id} was deleted during the read")

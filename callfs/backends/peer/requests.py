@@ -2,32 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
 from twisted.web.iweb import IResponse
 
-from callfs.backends.interfaces import BlobMissing
+from callfs.backends.interfaces import BlobDamaged, BlobMissing
 from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
 from callfs.backends.peer.client import PeerClient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.responses import discard_body, error_text, header, read_small
-from callfs.errors import InsufficientStorage, PayloadTooLarge, PeerUnavailable
+from callfs.errors import ContentLost, InsufficientStorage, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.request_body import RequestBody
 from callfs.runtime.http.response_body import BodyFailed
 
 INSTANCE_HEADER = "X-CallFS-Instance-ID"
+VERIFY_HEADER = "X-CallFS-Verify"
+"""Asks a node to verify the blob that it sends against this size and hex-encoded SHA-256, separated by a space."""
+VERIFIED_HEADER = "X-CallFS-Verified"
+"""Present in the response if the node verifies every chunk before sending it."""
 
 _SUCCESS_STATUSES = frozenset((200, 201, 204, 206))
 _TRANSIENT_STATUSES = frozenset((502, 503, 504))
 """Statuses sent by a node that is starting, or by a proxy whose node is down. Neither identifies the node."""
 
 _LOG_INTERVAL_SECONDS = 30.0
+_PROBE_PATH = "/v1/internal/blobs/" + "0" * 26
+"""A valid blob ID that is never generated. A node responds with 404 if it has its disk, and with 503 if not."""
+
+T = TypeVar("T")
 
 
 class BlobExists(Exception):
@@ -122,6 +130,7 @@ class PeerSession:
         :return: a successful response from the intended node, with its body unread.
         :raises PeerUnavailable: the request timed out or failed, or the response is invalid.
         :raises BlobMissing: the status is 404 or 416.
+        :raises BlobDamaged: the node found the requested data damaged.
         :raises BlobExists: the status is 409.
         :raises callfs.errors.PayloadTooLarge: the status is 413.
         :raises callfs.errors.InsufficientStorage: the status is 507.
@@ -144,20 +153,62 @@ class PeerSession:
         await self._check_identity(response)
         return response
 
+    async def put(self, operation: str, path: str, data: bytes) -> bytes:
+        """
+        Send a ``PUT`` whose body is in memory, and return the body of the successful response.
+
+        :raises Exception: as for :meth:`request`.
+        """
+        context = self.context
+        headers = {"Content-Type": "application/octet-stream", INSTANCE_HEADER: self.instance_id}
+        response = await self._call(
+            operation, context.client.put, self.endpoint, path, headers, data, context.timeout_seconds
+        )
+        found = response.headers.get(INSTANCE_HEADER.lower())
+        if response.status == 401 or found != self.instance_id:
+            raise self._identity_error(response.status, found, error_text(response.body))
+        if response.status not in _SUCCESS_STATUSES:
+            raise self._error_for_status(response.status, path, error_text(response.body))
+        return response.body
+
+    async def probe(self) -> bool:
+        """
+        Return whether the node responds and has its disk. The caller must enforce a timeout.
+
+        A probe ignores the circuit breaker. Success closes the breaker, and failure leaves it unchanged.
+        """
+        self.context.metrics.peer_request(self.instance_id, "probe")
+        url = self.endpoint + _PROBE_PATH
+        try:
+            response = await self.context.client.request("HEAD", url, {INSTANCE_HEADER: self.instance_id})
+        except RequestFailed:
+            return False
+        self.discard_body(response)
+        is_healthy = response.code == 404 and header(response, INSTANCE_HEADER) == self.instance_id
+        if is_healthy:
+            self._record_response()
+        return is_healthy
+
     async def _send(
         self, operation: str, method: str, path: str, headers: Mapping[str, str], body: RequestBody | None
     ) -> IResponse:
-        context = self.context
-        self.check_circuit()
-        self._breaker.allow_call(context.clock.seconds())
-        self._export_breaker_state()
-        context.metrics.peer_request(self.instance_id, operation)
         request_headers = {**headers, INSTANCE_HEADER: self.instance_id}
-        inactivity_seconds = None if body is not None else context.timeout_seconds
+        inactivity_seconds = None if body is not None else self.context.timeout_seconds
+        request = self.context.client.request
+        return await self._call(
+            operation, request, method, self.endpoint + path, request_headers, body, inactivity_seconds
+        )
+
+    async def _call(self, operation: str, request: Callable[..., Awaitable[T]], *args: object) -> T:
+        """Make a request if the circuit breaker allows it, and record the outcome."""
+        context = self.context
+        if self._breaker.state is not BreakerState.CLOSED:
+            self.check_circuit()
+            self._breaker.allow_call(context.clock.seconds())
+            self._export_breaker_state()
+        context.metrics.peer_request(self.instance_id, operation)
         try:
-            response = await context.client.request(
-                method, self.endpoint + path, request_headers, body, inactivity_seconds
-            )
+            response = await request(*args)
         except RequestFailed as error:
             raise self.report_failure(error) from error
         except CancelledError:
@@ -217,30 +268,33 @@ class PeerSession:
 
         :raises PeerUnavailable: the secret was rejected, or a different node responded.
         """
-        if response.code == 401:
+        found = header(response, INSTANCE_HEADER)
+        if response.code == 401 or found not in (None, self.instance_id):
             self.discard_body(response)
-            raise self._misconfigured(
+            raise self._identity_error(response.code, found, "")
+        if found is None:
+            raise self._identity_error(response.code, found, await self._error_text(response))
+
+    def _identity_error(self, status: int, found: str | None, text: str) -> PeerUnavailable:
+        """Return the error for a response that rejects the secret or does not name the intended node."""
+        if status == 401:
+            return self._misconfigured(
                 "credentials",
                 "peer_refuses_secret",
                 "node {instance_id} at {endpoint} rejects the internal secret: set auth.internal_proxy_secret to "
                 "the same value on all nodes",
             )
-        found = header(response, INSTANCE_HEADER)
-        if found == self.instance_id:
-            return
         if found is not None:
-            self.discard_body(response)
-            raise self._misconfigured(
+            return self._misconfigured(
                 "identity",
                 "peer_is_another",
                 "{endpoint} is node {found}, not {instance_id}: correct instance_discovery.peer_endpoints on "
                 "this node, or server.external_url and instance_discovery.instance_id on that node",
                 found=found[:64],
             )
-        text = await self._error_text(response)
-        if response.code in _TRANSIENT_STATUSES:
-            raise self.report_bad_response(f"status {response.code} {text}".rstrip(), LogLevel.warn)
-        raise self.report_bad_response(f"status {response.code} without a node ID header {text}".rstrip())
+        if status in _TRANSIENT_STATUSES:
+            return self.report_bad_response(f"status {status} {text}".rstrip(), LogLevel.warn)
+        return self.report_bad_response(f"status {status} without a node ID header {text}".rstrip())
 
     async def _error_text(self, response: IResponse) -> str:
         try:
@@ -258,6 +312,8 @@ class PeerSession:
     def _error_for_status(self, status: int, path: str, text: str) -> Exception:
         if status in (404, 416):  # the blob is missing or too short
             return BlobMissing(path.rpartition("/")[2])
+        if text.startswith(f"{ContentLost.code}:"):
+            return BlobDamaged(f"the copy on node {self.instance_id} is damaged")
         if status == 409:
             return BlobExists(path.rpartition("/")[2])
         if status == 413:

@@ -19,6 +19,7 @@ from callfs.backends.interfaces import (
     IBlobBackend,
     IBlobReader,
     ICopyingBackend,
+    ISidecarBackend,
     IStagedBlob,
 )
 from callfs.backends.localfs.disk import no_space_error
@@ -31,8 +32,10 @@ from callfs.backends.s3.parts import CopyLimits
 from callfs.backends.s3.quarantine import S3Quarantine
 from callfs.backends.s3.reader import FIRST_REQUEST_BYTES, S3BlobReader
 from callfs.backends.s3.settings import S3Keys, S3Settings
+from callfs.backends.s3.sidecar_objects import S3Sidecars
 from callfs.backends.s3.upload import S3StagedBlob
 from callfs.backends.s3.xml import ListedObject
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import CallFSError, InternalError, PeerUnavailable
 from callfs.ids import is_blob_id
@@ -78,7 +81,7 @@ def _log_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: st
 T = TypeVar("T")
 
 
-@implementer(IBlobBackend, ICopyingBackend)
+@implementer(IBlobBackend, ICopyingBackend, ISidecarBackend)
 class S3Backend:
     """
     A backend that stores each blob as an object, under a prefix shared by all nodes of one metadata store.
@@ -124,6 +127,7 @@ class S3Backend:
         self._multipart = S3Multipart(self._objects, settings, self._jobs)
         self._copier = S3Copier(self._objects, self._multipart, copy_limits)
         self._quarantine = S3Quarantine(self._objects, self._copier, self._keys)
+        self._sidecars = S3Sidecars(self._objects, self._keys)
         self._identity = S3Identity(self._objects, self._keys, settings)
         self._staged: dict[str, S3StagedBlob] = {}
         self._copy_targets: set[str] = set()
@@ -199,6 +203,7 @@ class S3Backend:
             multipart=self._multipart,
             jobs=self._jobs,
             translate=lambda error: translate_write_error(error, self._settings, "upload", blob_id),
+            store_sidecar=lambda sidecar: self._sidecars.write(blob_id, sidecar),
             on_done=lambda: self._unregister(blob_id),
         )
         return succeed(staged)
@@ -217,8 +222,19 @@ class S3Backend:
             return fail(BlobMissing(blob_id))
         return release_if_cancelled(self._open(blob_id), lambda reader: reader.close())
 
+    @returns_deferred
+    async def read_sidecar(self, blob_id: str) -> bytes | None:
+        """See :meth:`ISidecarBackend.read_sidecar`."""
+        if not is_blob_id(blob_id):
+            return None
+        return await self._translate_read("open", blob_id, self._sidecars.read(blob_id))
+
+    def write_sidecar(self, blob_id: str, sidecar: bytes) -> Deferred[None]:
+        """See :meth:`ISidecarBackend.write_sidecar`."""
+        return self._change("write_sidecar", blob_id, lambda: self._sidecars.restore(blob_id, sidecar))
+
     def delete(self, blob_id: str) -> Deferred[None]:
-        return self._change("delete", blob_id, lambda: self._objects.delete(self._keys.blob(blob_id)))
+        return self._change("delete", blob_id, lambda: self._delete(blob_id))
 
     def set_aside(self, blob_id: str) -> Deferred[None]:
         """See :meth:`IBlobBackend.set_aside`. A missing blob is not an error."""
@@ -333,10 +349,16 @@ class S3Backend:
                     removed += 1
         return removed
 
+    async def _delete(self, blob_id: str) -> None:
+        await self._objects.delete(self._keys.blob(blob_id))
+        await self._sidecars.delete(blob_id)
+
     async def _copy(self, from_blob_id: str, to_blob_id: str) -> BlobStat:
         self._copy_targets.add(to_blob_id)
         try:
             copied = await self._copier.copy(self._keys.blob(from_blob_id), self._keys.blob(to_blob_id))
+            if copied.size > CHUNK_BYTES:
+                await self._sidecars.copy(from_blob_id, to_blob_id)
             return _stat(to_blob_id, copied)
         except S3Refusal as error:
             if error.is_missing:

@@ -9,6 +9,7 @@ from callfs.backends.s3.errors import S3Refusal
 from callfs.backends.s3.multipart_requests import S3Copier
 from callfs.backends.s3.objects import LIST_PAGE_SIZE, S3Objects
 from callfs.backends.s3.settings import S3Keys
+from callfs.backends.s3.sidecar_objects import S3Sidecars
 
 _LAST = "~"
 """Sorts after every timestamp in a key."""
@@ -27,6 +28,7 @@ class S3Quarantine:
         self._objects = objects
         self._copier = copier
         self._keys = keys
+        self._sidecars = S3Sidecars(objects, keys)
 
     async def add(self, blob_id: str, at: int) -> None:
         """Move a blob into quarantine. A missing blob is not an error."""
@@ -74,6 +76,7 @@ class S3Quarantine:
         """Delete all copies of one blob, oldest first, if the latest is old enough."""
         if not copies or copies[-1][0].modified_at >= before_at:
             return 0
+        await self._sidecars.delete(copies[0][0].id)
         for _, key in copies:
             await self._objects.delete(key)
         return 1

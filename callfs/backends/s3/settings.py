@@ -90,11 +90,16 @@ class S3Keys:
         self.probe = f"{prefix}callfs-probe"
         self.blobs = f"{prefix}blobs/"
         self.quarantine = f"{prefix}aside/"
+        self.sidecars = f"{prefix}sums/"
 
     def blob(self, blob_id: str) -> str:
         """Return the key of a blob."""
         # The end of the ID is random, so using it as a prefix spreads the load over the bucket.
         return f"{self.blobs}{blob_id[-2:]}/{blob_id}"
+
+    def sidecar(self, blob_id: str) -> str:
+        """Return the key of a blob's sidecar. It stays there while the blob is quarantined."""
+        return f"{self.sidecars}{blob_id[-2:]}/{blob_id}"
 
     def blob_id(self, key: str) -> str | None:
         """Return the ID of the blob with this key, or ``None`` if it is not a blob key."""

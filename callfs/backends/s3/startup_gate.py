@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, fail
 
-from callfs.backends.interfaces import IBlobBackend, ICopyingBackend
+from callfs.backends.interfaces import IBlobBackend, ICopyingBackend, ISidecarBackend
 from callfs.errors import PeerUnavailable
 from callfs.runtime.interface_proxies import make_proxy
 
@@ -32,7 +32,7 @@ class StartupGate:
     def __init__(self, backend: IBlobBackend) -> None:
         self.is_open = False
         self.on_opened: Callable[[], None] = lambda: None
-        self.blobs = make_proxy(backend, self._call, IBlobBackend, ICopyingBackend)
+        self.blobs = make_proxy(backend, self._call, IBlobBackend, ICopyingBackend, ISidecarBackend)
 
     def open_gate(self) -> None:
         """Allow operations from now on. Call this when the bucket's identity has been verified."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from twisted.internet.defer import Deferred, succeed
@@ -16,6 +16,7 @@ from callfs.backends.s3.objects import S3Objects
 from callfs.backends.s3.part_uploader import HashQueue, PartUploader
 from callfs.backends.s3.parts import MAX_PARTS, PartBuffer, memory_bytes, part_bytes
 from callfs.backends.s3.request import content_of
+from callfs.backends.sidecars import ChunkHasher
 from callfs.errors import PayloadTooLarge
 from callfs.runtime.deferreds import Signal, returns_deferred, shielded
 from callfs.runtime.threads import ThreadRunner
@@ -29,6 +30,7 @@ class S3StagedBlob:
     Content that fits into one part is sent in a single request at the commit.
 
     :param translate: logs an S3 error and returns the error to raise to the caller.
+    :param store_sidecar: stores the sidecar of the committed blob. It must not fail.
     :param on_done: called once, when the blob has been committed or discarded.
     """
 
@@ -42,12 +44,15 @@ class S3StagedBlob:
         multipart: S3Multipart,
         jobs: ThreadRunner,
         translate: Callable[[S3Fault], Exception],
+        store_sidecar: Callable[[bytes | None], Awaitable[None]],
         on_done: Callable[[], None],
     ) -> None:
         self._key = key
         self._declared_size = declared_size
         self._sha256 = hashlib.sha256()
-        self._extra_hashers = tuple(hashers)
+        self._chunk_hasher = ChunkHasher()
+        self._extra_hashers = (self._chunk_hasher, *hashers)
+        self._store_sidecar = store_sidecar
         self._objects = objects
         self._jobs = jobs
         self._translate = translate
@@ -55,7 +60,7 @@ class S3StagedBlob:
         self._buffer = PartBuffer()
         self._parts = 0
         self._bytes_in_parts = 0
-        hashing = HashQueue((self._sha256, *hashers), jobs)
+        hashing = HashQueue((self._sha256, *self._extra_hashers), jobs)
         self._uploader = PartUploader(key, multipart=multipart, hashing=hashing, jobs=jobs)
         self._part_bytes = part_bytes(1, 0, declared_size)
         self._failure: Exception | None = None
@@ -119,6 +124,7 @@ class S3StagedBlob:
         try:
             self._raise_if_failed()
             committed = await (self._complete_multipart() if self._parts else self._put())
+            await self._store_sidecar(self._chunk_hasher.sidecar(committed.sha256))
         except S3Fault as error:
             await self._uploader.abort()
             if error.is_transient:

@@ -26,7 +26,7 @@ from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry import tracing
 from callfs.web.errors import error_response, internal_error
 from callfs.web.http.request_body import BodyStream
-from callfs.web.http.response_body import CHUNK_BYTES, release
+from callfs.web.http.response_body import CHUNK_BYTES, prepare_body, release
 from callfs.web.messages import AuditDetails, BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
 
@@ -389,6 +389,7 @@ async def _iter_chunks(body: ResponseBody) -> AsyncIterator[bytes]:
     if isinstance(body, bytes):
         yield body
     elif isinstance(body, BlobBody):
+        await prepare_body(body)
         for chunk in body.parts:
             if isinstance(chunk, bytes):
                 yield chunk

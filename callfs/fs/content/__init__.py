@@ -1,7 +1,11 @@
 """
 Reading and writing of file content: access checks, staging, commit and publication.
 
-- ``read``: looks up and reads files, with failover between copies
+- ``read``: looks up and opens files
+- ``failover``: reads from whichever copy responds with intact data
+- ``one_copy``: opens one copy, wherever it is stored, and reports its damage
+- ``verified``: verifies a copy against its checksums, and builds missing ones
+- ``shard``: reads a single shard of an erasure-coded file
 - ``write``: stores a body and publishes it with one command
 - ``mtime``: sets the mtime of an upload during a rolling upgrade
 - ``write_checks``: the checks that run before the body is read

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from callfs.backends.interfaces import BlobMissing, ICopyingBackend
+from callfs.backends.interfaces import BlobMissing, ICopyingBackend, prepare_read
 from callfs.errors import ChecksumMismatch, PeerUnavailable
 from callfs.fs.content.commit import publish_content, write_placements
 from callfs.fs.content.read import open_file, require_blob, stat
@@ -115,6 +115,7 @@ async def _copy_by_streaming(
 ) -> Written:
     inode, write = opened.inode, put_file if replace else create_file
     mode = await _mode_of_copy(context, inode, path)
+    await prepare_read(opened.reader, 0, inode.size)
     try:
         async with aclosing(iter_chunks(opened.reader)) as body:
             upload = _make_upload(inode, body, mode, preconditions, backend, coding)

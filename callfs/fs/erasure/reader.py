@@ -77,7 +77,7 @@ class StripeReader:
 
         :param wanted: the indexes of the chunks.
         :return: the requested chunks and possibly others, keyed by index.
-        :raises callfs.errors.ContentLost: the backends report too many shards missing.
+        :raises callfs.errors.ContentLost: the backends report too many shards missing, or their chunks are damaged.
         :raises callfs.errors.InsufficientShards: too few shards are currently readable.
         """
         try:
@@ -132,10 +132,11 @@ class StripeReader:
         return ShardSource(self._access.storage, self._access.jobs, shard, self.stripes, self._checksums)
 
     def _failure(self) -> CallFSError:
-        present = [source for source in self._sources if source.health is not ShardHealth.MISSING]
-        if len(present) < self._placement.data_shards:
+        # The sources were just refreshed, so any damage is in the stripe that failed.
+        lost = (ShardHealth.MISSING, ShardHealth.DAMAGED)
+        if sum(source.health not in lost for source in self._sources) < self._placement.data_shards:
             self._access.on_lost()
-            return ContentLost("the file's content is lost: too many shards are missing")
+            return ContentLost("the file's content is lost: too many shards are missing or damaged")
         return InsufficientShards("too few of the file's shards are currently readable")
 
 

@@ -8,7 +8,7 @@ from typing import TypeVar
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobMissing, IBlobReader, ISeekingBackend, IStagedBlob
+from callfs.backends.interfaces import IBlobReader, ISeekingBackend, IStagedBlob
 from callfs.errors import BadRequest, PeerUnavailable
 from callfs.fs.context import StorageContext, microseconds
 from callfs.fs.erasure.placement import node_order
@@ -105,19 +105,3 @@ class BackendShardStorage:
             context.clock,
             lambda: PeerUnavailable("the storage for a shard is not responding"),
         )
-
-
-async def open_shard(context: StorageContext, shard: Shard) -> IBlobReader:
-    """
-    Open a single shard.
-
-    :raises callfs.errors.PeerUnavailable: the shard is temporarily unreadable, missing or damaged.
-    """
-    try:
-        reader = await BackendShardStorage(context).open(shard, 0)
-    except BlobMissing:
-        raise PeerUnavailable("the shard is missing until it is repaired; use another shard") from None
-    if reader.size != shard.size:
-        reader.close()
-        raise PeerUnavailable("the shard is damaged until it is repaired; use another shard")
-    return reader

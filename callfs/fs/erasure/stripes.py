@@ -123,6 +123,10 @@ class ChunkChecksums:
         self._packed = packed
         self._total_shards = total_shards
 
+    def of_shard(self, index: int) -> bytes:
+        """Return the concatenated checksums of one shard's chunks."""
+        return memoryview(self._packed).cast("I")[index :: self._total_shards].tobytes()
+
     def is_intact(self, chunk: bytes, stripe: int, index: int) -> bool:
         """Return whether a chunk matches its checksum."""
         start = (stripe * self._total_shards + index) * CHECKSUM_BYTES

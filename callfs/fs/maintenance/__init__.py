@@ -14,5 +14,6 @@ Background jobs and repairs.
 - ``drain``: empties a node before it is decommissioned
 - ``fsck``: the consistency check
 - ``fsck_repair``: repairs the problems that the consistency check finds
+- ``sidecar_census``: counts the blobs that have no checksums
 - ``blob_inventory``: compares the referenced blobs with a backend's listing
 """

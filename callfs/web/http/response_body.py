@@ -8,7 +8,8 @@ from typing import Any, Protocol
 import msgspec
 from twisted.internet.defer import Deferred
 
-from callfs.backends.interfaces import DetachedSocket, IBlobReader, ILazyReader, ISocketReader
+from callfs.backends.interfaces import DetachedSocket, IBlobReader, ISocketReader, IVerifyingReader, prepare_read
+from callfs.backends.sidecars import Checksums
 from callfs.model import ByteRange
 from callfs.web.messages import BlobBody, Response, ResponseBody
 
@@ -56,12 +57,15 @@ class ResponseStream(Protocol):
     def drained(self) -> Deferred[None] | None:
         """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
 
-    def send_file(self, descriptor: int, start: int, length: int) -> Deferred[int] | None:
+    def send_file(
+        self, descriptor: int, start: int, length: int, checksums: Checksums | None
+    ) -> Deferred[int] | None:
         """
         Send a range of a file with zero-copy I/O.
 
-        :return: a Deferred that fires with the number of bytes sent, which is less than ``length`` at end of file,
-            or ``None`` if the connection does not support this.
+        :param checksums: the checksums that each chunk must match before any of it is sent.
+        :return: a Deferred that fires with the number of bytes sent, which is less than ``length`` at end of file
+            or at a damaged chunk, or ``None`` if the connection does not support this.
         :raises ClientDisconnected: the connection closed.
         """
 
@@ -138,15 +142,21 @@ async def send(stream: ResponseStream, head: ResponseHead) -> None:
     stream.end()
 
 
+async def prepare_body(body: BlobBody) -> None:
+    """Announce the first range of a body to its reader. Call this before reading the body."""
+    for part in body.parts:
+        if isinstance(part, ByteRange):
+            await prepare_read(body.reader, part.start, part.length)
+            break
+
+
 async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody) -> None:
+    # Open the source before sending the headers, so that a read failure can still set the status.
+    await prepare_body(body)
     if body.length <= SMALL_BODY_BYTES:
         parts = [part if isinstance(part, bytes) else await _read(body.reader, part) for part in body.parts]
         stream.begin(head, parts[0] if len(parts) == 1 else b"".join(parts))
         return
-    if ILazyReader.providedBy(body.reader):
-        # Open the source before sending the headers, so that a read failure can still set the status.
-        first = next(part for part in body.parts if isinstance(part, ByteRange))
-        await body.reader.prepare(first.start, first.length)
     stream.begin(head)
     for part in body.parts:
         if isinstance(part, bytes):
@@ -160,11 +170,14 @@ async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody)
 
 async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> None:
     descriptor = reader.fileno()
-    sending = None if descriptor is None else stream.send_file(descriptor, part.start, part.length)
+    checksums = reader.checksums if IVerifyingReader.providedBy(reader) else None
+    sending = None if descriptor is None else stream.send_file(descriptor, part.start, part.length, checksums)
     if sending is None:
-        await _copy_range(stream, reader, await _splice_range(stream, reader, part))
-    elif await sending != part.length:
-        raise SourceFailed("the file is shorter than its blob")
+        rest = await _splice_range(stream, reader, part)
+    else:
+        rest = ByteRange(part.start + await sending, part.end)
+    # If zero-copy I/O stopped early, the reader continues from another copy or raises the reason.
+    await _copy_range(stream, reader, rest)
 
 
 async def _splice_range(stream: ResponseStream, reader: IBlobReader, part: ByteRange) -> ByteRange:

@@ -16,6 +16,7 @@ import os
 import select
 import socket
 import threading
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -33,6 +34,7 @@ from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
+from callfs.backends.sidecars import Checksums
 from callfs.runtime.deferreds import with_timeout
 
 
@@ -154,6 +156,9 @@ SLICE_BYTES = 1024 * 1024
 
 _JOB_BYTES = 16 * SLICE_BYTES
 """A job returns after moving this many bytes, so that other jobs get a pool thread."""
+
+_VERIFIED_SECONDS = 1.0
+"""How long verified data is trusted. Later, the kernel may evict it and read it from the disk again."""
 
 _POLL_TIMEOUT_MILLISECONDS = {select.POLLIN: 8, select.POLLOUT: 2}
 """
@@ -289,38 +294,54 @@ class Sender:
         return True
 
 
-async def send_file(sender: Sender, target: int, source: int, start: int, length: int) -> int:
+async def send_file(
+    sender: Sender, target: int, source: int, start: int, length: int, checksums: Checksums | None = None
+) -> int:
     """
     Send one range of a file.
 
     :param target: a non-blocking socket with no other writers. Both it and ``source`` are duplicated immediately,
         so the caller may close them at any time.
     :param start: the byte offset of the range.
-    :return: the number of bytes sent, which is less than ``length`` if the file ends early.
+    :param checksums: the checksums that each chunk must match before any of it is sent.
+    :return: the number of bytes sent, which is less than ``length`` if the file ends early or a chunk is damaged.
     :raises OSError: the connection is closed, the file cannot be read, or file descriptors have run out.
     """
-    return await sender.send(FileFlow(target, source, start), length)
+    return await sender.send(FileFlow(target, source, start, checksums), length)
 
 
 class FileFlow:
     """
-    A transfer from a file, starting at an offset, to a socket.
+    A transfer from a file, starting at an offset, to a socket. It ends before the first damaged chunk.
 
+    :param now_seconds: a monotonic clock.
     :raises OSError: the process has run out of file descriptors.
     """
 
-    def __init__(self, target: int, source: int, start: int) -> None:
+    def __init__(
+        self,
+        target: int,
+        source: int,
+        start: int,
+        checksums: Checksums | None = None,
+        now_seconds: Callable[[], float] = time.monotonic,
+    ) -> None:
         self.fds = DuplicatedFds((target, source))
         self.target, self.source = self.fds.descriptors
         self._offset = start
+        self._checksums = checksums
+        self._now_seconds = now_seconds
+        self._verified_end = 0
+        self._verified_until_seconds = 0.0
         self.offered = 0
 
     def move(self, length: int) -> tuple[int, StopReason]:
         """Send until the socket buffer stays full for a brief poll. Only disk reads can block for longer."""
         sent = 0
         while sent < length:
+            intact = self._verify(min(SLICE_BYTES, length - sent))
             try:
-                count = offer(self, min(SLICE_BYTES, length - sent), self._send)
+                count = intact and offer(self, intact, self._send)
             except BlockingIOError:
                 if not poll_briefly(self.target, select.POLLOUT):
                     return sent, StopReason.TARGET_FULL
@@ -330,7 +351,36 @@ class FileFlow:
             sent += count
         return sent, StopReason.LIMIT_REACHED
 
+    def _verify(self, length: int) -> int:
+        """Return how many of the next ``length`` bytes are known to be intact, verifying more if necessary."""
+        checksums = self._checksums
+        if checksums is None:
+            return length
+        if self._offset >= self._verified_end or self._now_seconds() > self._verified_until_seconds:
+            start, end = checksums.covering(self._offset, self._offset + length)
+            try:
+                intact = checksums.intact_bytes(start, _read_into_buffer(self.source, start, end - start))
+            except OSError:
+                intact = 0  # the caller reads the rest itself, which reports the error and tries other copies
+            self._verified_end = start + intact
+            self._verified_until_seconds = self._now_seconds() + _VERIFIED_SECONDS
+        return max(0, min(length, self._verified_end - self._offset))
+
     def _send(self, length: int) -> int:
         count = os.sendfile(self.target, self.source, self._offset, length)
         self._offset += count
         return count
+
+
+class _ThreadBuffer(threading.local):
+    view = memoryview(bytearray())
+
+
+_buffer = _ThreadBuffer()
+
+
+def _read_into_buffer(descriptor: int, start: int, length: int) -> memoryview:
+    """Read a range of a file into this thread's buffer. Reusing the buffer saves an allocation per read."""
+    if len(_buffer.view) < length:
+        _buffer.view = memoryview(bytearray(length))
+    return _buffer.view[: os.preadv(descriptor, [_buffer.view[:length]], start)]

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from callfs.backends.interfaces import DetachedSocket
+from callfs.backends.sidecars import Checksums
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.tcp import bytes_acked, underlying_socket, wait_until_acked
 from callfs.web.http import splice
@@ -241,9 +242,13 @@ class ResponseWriter(Protocol):
             self.write_raw(LAST_CHUNK)
         self.complete = True
 
-    def send_file(self, descriptor: int, start: int, length: int) -> Deferred[int] | None:
+    def send_file(
+        self, descriptor: int, start: int, length: int, checksums: Checksums | None
+    ) -> Deferred[int] | None:
         """Send a range of a file with zero-copy I/O, if the connection is plain TCP."""
-        return self._bypass_transport(lambda sender, target: send_file(sender, target, descriptor, start, length))
+        return self._bypass_transport(
+            lambda sender, target: send_file(sender, target, descriptor, start, length, checksums)
+        )
 
     def can_splice(self) -> bool:
         """Return whether this connection supports :meth:`send_socket`."""

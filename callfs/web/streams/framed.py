@@ -7,6 +7,7 @@ from typing import NoReturn
 from twisted.internet.defer import Deferred
 
 from callfs.backends.interfaces import DetachedSocket
+from callfs.backends.sidecars import Checksums
 from callfs.web.http.front_end import Upgraded
 
 
@@ -19,7 +20,9 @@ class FramedTransport:
         """Return a counter that increases as long as the connection accepts more data."""
         return self.bytes_sent
 
-    def send_file(self, descriptor: int, start: int, length: int) -> Deferred[int] | None:
+    def send_file(
+        self, descriptor: int, start: int, length: int, checksums: Checksums | None
+    ) -> Deferred[int] | None:
         """Return ``None``, because framed output cannot use ``sendfile``."""
         return None
 

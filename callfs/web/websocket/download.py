@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from callfs.backends.interfaces import IBlobReader
+from callfs.backends.interfaces import IBlobReader, prepare_read
 from callfs.errors import CallFSError, InternalError, RangeNotSatisfiable, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
@@ -131,6 +131,7 @@ class DownloadTransfer:
 
 
 async def _send(connection: TransferConnection, reader: IBlobReader, position: int, end: int) -> None:
+    await prepare_read(reader, position, end - position)
     while position < end:
         data = await reader.read(position, min(_READ_BYTES, end - position))
         if len(data) != min(_READ_BYTES, end - position):

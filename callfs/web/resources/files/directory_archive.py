@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from callfs import paths
+from callfs.backends.interfaces import prepare_read
 from callfs.errors import BadRequest, FileNotFound, PeerUnavailable
 from callfs.fs.filesystem import Filesystem, OpenFile
 from callfs.fs.tree_reader import TreeReader
@@ -108,6 +109,7 @@ async def _file_entry(stream: ZipStream, opened: OpenFile, prefix_length: int) -
     """
     inode, size = opened.inode, opened.inode.size
     try:
+        await prepare_read(opened.reader, 0, size)
         yield stream.begin(inode.path[prefix_length:], inode.mode, inode.mtime / _SECOND, size)
         for start in range(0, size, CHUNK_BYTES):
             length = min(CHUNK_BYTES, size - start)

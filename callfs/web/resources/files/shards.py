@@ -125,7 +125,7 @@ class ShardResource:
             return Response(headers=headers, content_length=shard.size, policy=Policy.STORED)
         use_range = conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode))
         parts = ranges.select(request.header("range"), shard.size) if use_range else None
-        reader = await self._filesystem.open_shard(shard)
+        reader = await self._filesystem.open_shard(inode, shard)
         if parts is not None:
             return download.partial_response(reader, headers, parts, shard.size, f"callfs-{request.request_id}")
         body = BlobBody(reader, (ByteRange(0, shard.size),) if shard.size else ())

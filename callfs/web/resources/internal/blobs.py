@@ -4,30 +4,46 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from contextlib import closing, suppress
 
 from klein import Klein
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IBlobBackend, IBlobReader, IStagedBlob
+from callfs.backends.interfaces import (
+    BlobDamaged,
+    BlobMissing,
+    CommittedBlob,
+    Hasher,
+    IBlobBackend,
+    IBlobReader,
+    IStagedBlob,
+)
+from callfs.backends.labels import ILabelingBackend, ShardLabel
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import (
     BadRequest,
     BlobTaken,
     CallFSError,
     ChecksumMismatch,
     Conflict,
+    ContentLost,
     FileNotFound,
     ServiceUnavailable,
 )
+from callfs.fs.content.verified import CopyReader, local_checksums
+from callfs.fs.erasure.interfaces import JobRunner
 from callfs.ids import is_blob_id
-from callfs.model import DEFAULT_CONTENT_TYPE, ByteRange
+from callfs.model import DEFAULT_CONTENT_TYPE, BlobRef, ByteRange, LocalPlacement
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.failure_log import log_failed
+from callfs.runtime.threads import SynchronousRunner
 from callfs.runtime.written_file import from_headers, set_written_path
 from callfs.web.errors import error_response
+from callfs.web.http.response_body import prepare_body
 from callfs.web.messages import BlobBody, Policy, Request, Response
+from callfs.web.resources.bodies import decode
 from callfs.web.resources.files import download
 from callfs.web.resources.responses import json_response
 from callfs.web.routing import Access, route
@@ -37,10 +53,15 @@ from callfs.web.semantics.dates import http_date, rfc3339
 BLOBS = "/v1/internal/blobs/{id}"
 INSTANCE_HEADER = "X-CallFS-Instance-ID"
 DECLARED_SIZE_HEADER = "X-CallFS-Declared-Size"
+VERIFY_HEADER = "X-CallFS-Verify"
+VERIFIED_HEADER = "X-CallFS-Verified"
 
 _ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _SIZE = re.compile(r"[0-9]{1,18}")
+_EXPECTED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64})")
 _COMPARE_CHUNK_BYTES = 256 * 1024
+_MAX_WHOLE_BYTES = 256 * 1024
+_MAX_LABEL_BYTES = 64 * 1024
 _log = Logger()
 
 Handler = Callable[[IBlobBackend, str, Request], Awaitable[Response]]
@@ -55,18 +76,33 @@ class InternalBlobResource:
 
     :param backend: the local disk backend, or ``None`` if this node has none.
     :param instance_id: the ID of this node.
+    :param jobs: hashes blobs that have no sidecar yet.
+    :param verify_reads: whether to verify blobs for peers that ask for it. If not, the disk is trusted.
     """
 
     router = Klein()
 
-    def __init__(self, backend: IBlobBackend | None, instance_id: str) -> None:
+    def __init__(
+        self,
+        backend: IBlobBackend | None,
+        instance_id: str,
+        jobs: JobRunner | None = None,
+        verify_reads: bool = True,
+    ) -> None:
+        self._jobs = jobs or SynchronousRunner()
+        self._verify_reads = verify_reads
         self._backend = backend
         self._instance_id = instance_id
 
     @route(router, BLOBS, methods=("GET", "HEAD"), access=Access.INTERNAL)
     async def read(self, request: Request) -> Response:
-        """Return the content of a blob, or the part that ``Range`` selects."""
-        return await self._handle(request, _head if request.method == "HEAD" else _read)
+        """
+        Return the content of a blob, or the part that ``Range`` selects.
+
+        If ``X-CallFS-Verify`` gives the blob's size and SHA-256 and this node has its checksums, the response has
+        ``X-CallFS-Verified``. A damaged first chunk is then ``CONTENT_LOST``, and a later one aborts the response.
+        """
+        return await self._handle(request, _head if request.method == "HEAD" else self._read)
 
     @route(router, BLOBS, methods=("PUT",), access=Access.INTERNAL)
     async def store(self, request: Request) -> Response:
@@ -78,18 +114,57 @@ class InternalBlobResource:
         """Delete a blob. Deleting a missing blob succeeds."""
         return await self._handle(request, _delete)
 
+    @route(router, BLOBS + "/label", methods=("POST",), access=Access.INTERNAL)
+    async def label(self, request: Request) -> Response:
+        """Attach a label to a shard."""
+        return await self._handle(request, _label)
+
     async def _handle(self, request: Request, handler: Handler) -> Response:
         """Run ``handler`` and add this node's ID to the response."""
         try:
             response = await handler(self._local_backend(request), _blob_id(request), request)
         except BlobMissing:
             response = error_response(FileNotFound("blob not found on this node"))
+        except BlobDamaged as error:
+            response = error_response(ContentLost(error.message))
         except BlobTaken as error:
             # The peer chose the ID, so a collision is reported as a conflict.
             response = error_response(Conflict(error.message))
         except CallFSError as error:
             response = error_response(error)
         return replace(response, headers={**response.headers, INSTANCE_HEADER: self._instance_id})
+
+    async def _read(self, backend: IBlobBackend, blob_id: str, request: Request) -> Response:
+        reader = await backend.open(blob_id)
+        try:
+            modified_at = None
+            with suppress(BlobMissing):  # just deleted; an open reader can still read to the end
+                modified_at = (await backend.stat(blob_id)).modified_at
+            headers = _headers(reader.size, modified_at)
+            if (expected := request.header(VERIFY_HEADER)) is not None:
+                reader = verifying = await self._verifying(backend, self._expected_blob(blob_id, expected), reader)
+                if verifying.is_verified:
+                    headers[VERIFIED_HEADER] = "true"
+            response = _content(reader, headers, request)
+            assert isinstance(response.body, BlobBody)
+            await prepare_body(response.body)
+        except BaseException:
+            reader.close()
+            raise
+        return response
+
+    def _expected_blob(self, blob_id: str, expected: str) -> BlobRef:
+        found = _EXPECTED.fullmatch(expected)
+        if found is None or int(found[1]) <= CHUNK_BYTES:
+            raise BadRequest(f"{VERIFY_HEADER} must be a size above {CHUNK_BYTES} and a hex-encoded SHA-256")
+        return BlobRef(blob_id, int(found[1]), bytes.fromhex(found[2]), LocalPlacement(self._instance_id))
+
+    async def _verifying(self, backend: IBlobBackend, blob: BlobRef, reader: IBlobReader) -> CopyReader:
+        if reader.size != blob.size:
+            raise BlobDamaged
+        if not self._verify_reads:
+            return CopyReader(reader, None, is_trusted=True)
+        return CopyReader(reader, await local_checksums(backend, self._jobs, blob, reader))
 
     def _local_backend(self, request: Request) -> IBlobBackend:
         addressee = request.header(INSTANCE_HEADER)
@@ -112,19 +187,6 @@ async def _head(backend: IBlobBackend, blob_id: str, request: Request) -> Respon
     return Response(headers=_headers(found.size, found.modified_at), content_length=found.size)
 
 
-async def _read(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
-    reader = await backend.open(blob_id)
-    try:
-        modified_at = None
-        with suppress(BlobMissing):  # just deleted; an open reader can still read to the end
-            modified_at = (await backend.stat(blob_id)).modified_at
-        response = _content(reader, _headers(reader.size, modified_at), request)
-    except BaseException:
-        reader.close()
-        raise
-    return response
-
-
 def _content(reader: IBlobReader, headers: dict[str, str], request: Request) -> Response:
     parts = ranges.select(request.header("range"), reader.size)
     if parts is not None:
@@ -140,6 +202,12 @@ def _headers(size: int, modified_at: int | None) -> dict[str, str]:
     return headers
 
 
+async def _label(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
+    label = decode(await request.body.read(_MAX_LABEL_BYTES), ShardLabel)
+    await ILabelingBackend(backend).label_shard(blob_id, label)
+    return Response(status=204)
+
+
 async def _delete(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
     await backend.delete(blob_id)
     return Response(status=204)
@@ -149,16 +217,32 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
     if not is_blob_id(blob_id):
         raise BadRequest("this ID is not valid for a new blob")
     expected_digests = digests.expected_digests(request.headers)
-    try:
-        existing = await backend.open(blob_id)
-    except BlobMissing:
-        stored = await _store_new(backend, blob_id, request, expected_digests)
+    data = None if expected_digests else request.body.read_if_buffered(_MAX_WHOLE_BYTES)
+    if data is not None:
+        stored = await _store_whole(backend, blob_id, request, data)
     else:
         try:
-            stored = await _verify_existing(existing, request)
-        finally:
-            existing.close()
+            existing = await backend.open(blob_id)
+        except BlobMissing:
+            stored = await _store_new(backend, blob_id, request, expected_digests)
+        else:
+            stored = await _verify_existing(existing, request.body)
     return json_response(request, {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}, 201)
+
+
+async def _store_whole(backend: IBlobBackend, blob_id: str, request: Request, data: bytes) -> CommittedBlob:
+    """Store a body that has already arrived. Retries are rare, so look for an existing blob only on a collision."""
+    set_written_path(from_headers(request.headers))
+    try:
+        return await shielded(backend.store(blob_id, data))
+    except (BlobTaken, ValueError):
+        with suppress(BlobMissing):
+            return await _verify_existing(await backend.open(blob_id), _single_chunk(data))
+        raise Conflict("another request is storing a blob with this ID") from None
+
+
+async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
+    yield data
 
 
 async def _store_new(
@@ -214,9 +298,9 @@ async def _discard(backend: IBlobBackend, blob_id: str) -> None:
         log_failed(_log, text, error, event="discard_failed", blob_id=blob_id)
 
 
-async def _verify_existing(existing: IBlobReader, request: Request) -> CommittedBlob:
+async def _verify_existing(existing: IBlobReader, chunks: AsyncIterable[bytes]) -> CommittedBlob:
     """
-    Compare the body with an existing blob, so that a sender that missed the response can safely retry.
+    Compare the body with an existing blob and close it. A sender that missed the response can thus safely retry.
 
     Hashing runs on the reactor thread, because retries are rare and each chunk takes less than a millisecond.
 
@@ -224,13 +308,14 @@ async def _verify_existing(existing: IBlobReader, request: Request) -> Committed
     """
     sha256 = hashlib.sha256()
     size = 0
-    async for body in request.body:
-        for start in range(0, len(body), _COMPARE_CHUNK_BYTES):
-            chunk = body[start : start + _COMPARE_CHUNK_BYTES]
-            if await existing.read(size, len(chunk)) != chunk:
-                raise _content_conflict()
-            sha256.update(chunk)
-            size += len(chunk)
+    with closing(existing):
+        async for body in chunks:
+            for start in range(0, len(body), _COMPARE_CHUNK_BYTES):
+                chunk = body[start : start + _COMPARE_CHUNK_BYTES]
+                if await existing.read(size, len(chunk)) != chunk:
+                    raise _content_conflict()
+                sha256.update(chunk)
+                size += len(chunk)
     if size != existing.size:
         raise _content_conflict()
     return CommittedBlob(size=size, sha256=sha256.digest())

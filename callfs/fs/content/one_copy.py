@@ -1,0 +1,127 @@
+"""Opening of one copy of a blob, wherever it is stored. All reads of content are verified here."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobBackend, IBlobReader, IVerifyingBackend
+from callfs.backends.sidecars import CHUNK_BYTES, Checksums
+from callfs.errors import PeerUnavailable
+from callfs.fs.content.inline import open_inline_content
+from callfs.fs.content.verified import CopyReader, local_checksums, matches_digest, read_whole, stored_checksums
+from callfs.fs.context import StorageContext
+from callfs.fs.erasure.content import open_coded
+from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement
+from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
+
+_log = Logger()
+
+
+def open_copy(context: StorageContext, path: str, copy: BlobRef, timeout_seconds: float) -> Deferred[IBlobReader]:
+    """
+    Open one copy of a blob. Any damage that is found, now or by the reader, is logged and reported.
+
+    :param path: the file's path, for logging.
+    :param timeout_seconds: how long to wait for the backend or node that holds the copy.
+    :return: a reader of erasure-coded content, a ``ContentReader`` if the content is inline or a single chunk, and
+        a :class:`CopyReader` otherwise.
+    :raises callfs.backends.interfaces.BlobMissing: the copy does not exist.
+    :raises callfs.backends.interfaces.BlobDamaged: the copy has the wrong size or digest.
+    :raises callfs.errors.PeerUnavailable: the backend did not respond in time.
+    """
+    opening = _open(context, path, copy)
+    if is_settled(opening):
+        return opening
+    claim = release_if_cancelled(opening, lambda reader: reader.close())
+    return with_timeout(
+        claim, timeout_seconds, context.clock, lambda: PeerUnavailable("the backend is not responding")
+    )
+
+
+@returns_deferred
+async def _open(context: StorageContext, path: str, copy: BlobRef) -> IBlobReader:
+    if isinstance(copy.placement, ErasurePlacement):
+        return await open_coded(context, path, copy)
+    if isinstance(copy.placement, InlinePlacement):
+        reader = await open_inline_content(context.metadata, copy.id)
+    else:
+        backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
+        try:
+            if copy.size > CHUNK_BYTES:
+                return await _open_chunked(context, path, copy, backend)
+            reader = await backend.open(copy.id)
+        except BlobMissing:
+            mark_damaged(context, copy)
+            raise
+    _check_size(context, path, copy, reader)
+    whole = await read_whole(reader)
+    if len(whole.content) != copy.size or (
+        context.settings.verify_reads and not matches_digest(whole.content, copy)
+    ):
+        report_corrupt(context, path, copy)
+        raise BlobDamaged
+    return whole
+
+
+async def _open_chunked(context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend) -> CopyReader:
+    on_damaged = partial(report_corrupt, context, path, copy)
+    if not context.settings.verify_reads:
+        reader, is_trusted = await backend.open(copy.id), True
+    elif IVerifyingBackend.providedBy(backend):
+        reader, is_trusted = await backend.open_verified(copy.id, copy.size, copy.sha256)
+    else:
+        reader, is_trusted = await backend.open(copy.id), False
+    _check_size(context, path, copy, reader)
+    try:
+        checksums = None if is_trusted else await _checksums(context, copy, backend, reader)
+    except BaseException as error:
+        reader.close()
+        if isinstance(error, BlobDamaged):
+            on_damaged()
+        raise
+    return CopyReader(reader, checksums, is_trusted, on_damaged)
+
+
+async def _checksums(
+    context: StorageContext, copy: BlobRef, backend: IBlobBackend, reader: IBlobReader
+) -> Checksums | None:
+    if copy.placement == LocalPlacement(context.settings.instance_id):
+        return await local_checksums(backend, context.jobs, copy, reader)
+    return await stored_checksums(backend, copy)
+
+
+def _check_size(context: StorageContext, path: str, copy: BlobRef, reader: IBlobReader) -> None:
+    """Close the reader and raise :class:`BlobDamaged` if the copy has the wrong size."""
+    if reader.size == copy.size:
+        return
+    reader.close()
+    context.metrics.error("engine", "blob_size_mismatch")
+    _log.critical(
+        "blob {blob_id} of {path} has {found} bytes instead of {expected}",
+        event="blob_size_mismatch",
+        path=path,
+        blob_id=copy.id,
+        found=reader.size,
+        expected=copy.size,
+    )
+    mark_damaged(context, copy)
+    raise BlobDamaged
+
+
+def report_corrupt(context: StorageContext, path: str, copy: BlobRef) -> None:
+    """Log, count and mark a copy whose content does not match its checksums."""
+    context.metrics.error("engine", "blob_checksum_mismatch")
+    _log.critical(
+        "blob {blob_id} of {path} is corrupt: its checksum does not match",
+        event="blob_checksum_mismatch",
+        path=path,
+        blob_id=copy.id,
+    )
+    mark_damaged(context, copy)
+
+
+def mark_damaged(context: StorageContext, copy: BlobRef) -> None:
+    """Mark a copy."""
