@@ -4,40 +4,68 @@ Tracks which file the current code is writing, even across nodes. The local back
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextvars import ContextVar
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
+from callfs.telemetry import tracing
+
 HEADER = "X-CallFS-Written-Path"
+TIME_HEADER = "X-CallFS-Written-At"
 
 _MAX_HEADER_LENGTH = 4096
-_path: ContextVar[str | None] = ContextVar("callfs_written_file", default=None)
+_TIMESTAMP = re.compile(r"[0-9]{1,18}")
+_file: ContextVar[tuple[str | None, int]] = ContextVar("callfs_written_file", default=(None, 0))
 
 
-def set_written_path(path: str | None) -> None:
+class WrittenFile(NamedTuple):
+    """
+    The file that a new blob belongs to.
+
+    :param user: the user who writes the blob, or an empty string if a node writes it on its own behalf.
+    :param written_at: the time at which relocated content was first written, or 0 for new content.
+    """
+
+    path: str
+    user: str
+    written_at: int = 0
+
+
+def set_written_path(path: str | None, written_at: int = 0) -> None:
     """
     Set the file that new blobs belong to, for this coroutine and the coroutines that it starts.
 
     :param path: the file's path, or ``None`` for blobs that do not hold a whole file.
+    :param written_at: see :class:`WrittenFile`. Without it, a repaired old version would look like the newest one.
     """
-    _path.set(path)
+    _file.set((path, written_at))
 
 
-def written_path() -> str | None:
-    """Return the path of the file that blobs created in the current context belong to."""
-    return _path.get()
+def current_file() -> WrittenFile | None:
+    """Return the file that blobs created in the current context belong to, or ``None`` if no path is set."""
+    path, written_at = _file.get()
+    if path is None:
+        return None
+    origin = tracing.current()
+    return WrittenFile(path, "" if origin is None else origin.user, written_at)
 
 
 def headers() -> dict[str, str]:
-    """Return the headers that pass the path to another node. A path that is too long for a header is omitted."""
-    path = quote(_path.get() or "")
-    return {HEADER: path} if 0 < len(path) <= _MAX_HEADER_LENGTH else {}
+    """Return the headers that pass the file to another node. A path that is too long for a header is omitted."""
+    path, written_at = _file.get()
+    quoted = quote(path or "")
+    if not 0 < len(quoted) <= _MAX_HEADER_LENGTH:
+        return {}
+    return {HEADER: quoted, TIME_HEADER: str(written_at)} if written_at else {HEADER: quoted}
 
 
-def from_headers(given: Mapping[str, str]) -> str | None:
+def from_headers(given: Mapping[str, str]) -> tuple[str | None, int]:
     """
-    Return the path that another node sent, if any.
+    Return the arguments for :func:`set_written_path` that another node sent.
 
     :param given: the request headers, keyed by lowercase name.
     """
-    return unquote(given.get(HEADER.lower(), "")) or None
+    time = given.get(TIME_HEADER.lower(), "")
+    return unquote(given.get(HEADER.lower(), "")) or None, int(time) if _TIMESTAMP.fullmatch(time) else 0

@@ -2,8 +2,9 @@
 Labels that record which file a blob belongs to.
 
 A label is an extended attribute on the blob's file. It holds the file's path, the user who wrote the content, and
-the content's digest. Labels are not read in normal operation. If the metadata and all its backups are lost,
-``callfs fsck --rebuild-metadata`` uses them to recover the paths.
+the content's digest. A shard has a :class:`callfs.backends.labels.ShardLabel` instead, in another attribute, so
+that older versions do not mistake it for a whole file. If the metadata and all its backups are lost,
+``callfs fsck --rebuild-metadata`` uses the labels to recover the files.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ from contextlib import suppress
 
 import msgspec
 
-from callfs.runtime.written_file import written_path
-from callfs.telemetry import tracing
+from callfs.backends.labels import ShardLabel
+from callfs.runtime.written_file import WrittenFile
+from callfs.runtime.written_file import current_file as current_file
 
 _ATTRIBUTE = "user.callfs"
+_SHARD_ATTRIBUTE = "user.callfs.shard"
 _IN_INODE_BYTES = 64
 """
 Maximum label size that fits in an ext4 inode. A longer label takes a whole block, like a small file's content.
@@ -24,7 +27,7 @@ Maximum label size that fits in an ext4 inode. A longer label takes a whole bloc
 _SHORT_DIGEST_BYTES = 4
 
 
-class Label(msgspec.Struct, frozen=True, array_like=True):
+class Label(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """
     The label stored with a blob.
 
@@ -32,49 +35,58 @@ class Label(msgspec.Struct, frozen=True, array_like=True):
     :param user: the user who wrote the blob, or an empty string if a node wrote it on its own behalf.
     :param sha256: the digest. For a small blob this may be only a prefix, which is still enough to detect
         corruption.
+    :param written_at: the time at which the content was first written, or 0 for the time in the blob ID.
     """
 
     path: str
     user: str
     sha256: bytes
+    written_at: int = 0
 
 
 _encode = msgspec.msgpack.encode
-_decoder = msgspec.msgpack.Decoder(Label)
+_DECODERS = {_SHARD_ATTRIBUTE: msgspec.msgpack.Decoder(ShardLabel), _ATTRIBUTE: msgspec.msgpack.Decoder(Label)}
 
 
-def current_file() -> tuple[str, str] | None:
-    """Return the path and user for blobs created in the current context, or ``None`` if no path is set."""
-    path = written_path()
-    if path is None:
-        return None
-    origin = tracing.current()
-    return path, "" if origin is None else origin.user
-
-
-def write_label(fd: int, file: tuple[str, str], sha256: bytes, is_small: bool = False) -> None:
+def write_label(fd: int, file: WrittenFile, sha256: bytes, is_small: bool = False) -> None:
     """
     Attach a label to an open file. Do nothing if the file system lacks support or space for it.
 
     :param is_small: whether the content is small enough that its digest is cheap to recompute.
     """
-    label = _encode(Label(*file, sha256))
+    label = _encode(Label(file.path, file.user, sha256, file.written_at))
     if is_small and 0 < len(label) - _IN_INODE_BYTES <= len(sha256) - _SHORT_DIGEST_BYTES:
-        label = _encode(Label(*file, sha256[:_SHORT_DIGEST_BYTES]))
+        label = _encode(Label(file.path, file.user, sha256[:_SHORT_DIGEST_BYTES], file.written_at))
     with suppress(OSError):
         os.setxattr(fd, _ATTRIBUTE, label)
 
 
-def read_label(path: str) -> Label | None:
+def write_shard_label(file: str | int, label: ShardLabel) -> None:
+    """
+    Attach a label to a shard, unless it already has it. Do nothing if the file system cannot store it.
+
+    :param file: the path or descriptor of the shard.
+    :raises OSError: the file does not exist.
+    """
+    data = _encode(label)
+    with suppress(OSError):
+        if os.getxattr(file, _SHARD_ATTRIBUTE) == data:
+            return
+    try:
+        os.setxattr(file, _SHARD_ATTRIBUTE, data)
+    except OSError:
+        os.stat(file)
+
+
+def read_label(path: str) -> Label | ShardLabel | None:
     """
     Return the label of a blob's file, or ``None`` if it has none.
 
     :raises OSError: the file cannot be read.
     """
-    try:
-        return _decoder.decode(os.getxattr(path, _ATTRIBUTE, follow_symlinks=False))
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return None
-    except OSError:
-        os.lstat(path)
-        return None
+    for attribute, decoder in _DECODERS.items():
+        with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError):
+            label: Label | ShardLabel = decoder.decode(os.getxattr(path, attribute, follow_symlinks=False))
+            return label
+    os.lstat(path)
+    return None

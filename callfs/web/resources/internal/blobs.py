@@ -232,7 +232,7 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
 
 async def _store_whole(backend: IBlobBackend, blob_id: str, request: Request, data: bytes) -> CommittedBlob:
     """Store a body that has already arrived. Retries are rare, so look for an existing blob only on a collision."""
-    set_written_path(from_headers(request.headers))
+    set_written_path(*from_headers(request.headers))
     try:
         return await shielded(backend.store(blob_id, data))
     except (BlobTaken, ValueError):
@@ -254,7 +254,7 @@ async def _store_new(
         for algorithm, _ in expected_digests
         if algorithm != "sha256"
     }
-    set_written_path(from_headers(request.headers))
+    set_written_path(*from_headers(request.headers))
     try:
         staged = await backend.stage(blob_id, _declared_size(request), tuple(hashers.values()))
     except ValueError:
