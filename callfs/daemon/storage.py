@@ -21,6 +21,7 @@ from callfs.backends.peer.client import PeerClient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.registry import Peers
 from callfs.backends.peer.requests import PeerContext
+from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.backends.peer.tls import VerifiedPeers, policy_for
 from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import Config
@@ -162,6 +163,7 @@ def build_peer_clients(
     pool: ThreadPool,
     metrics: Metrics,
     registered: Callable[[], Deferred[Sequence[Instance]]],
+    suspected: SuspicionTable | None,
 ) -> PeerClients:
     """
     Build the clients for other nodes.
@@ -169,6 +171,7 @@ def build_peer_clients(
     Certificates are verified against the system CAs until :meth:`PeerClients.configure_tls` is called.
 
     :param registered: returns the nodes that are registered in the metadata store.
+    :param suspected: the suspected nodes, if other processes share them.
     """
     client = PeerClient(
         reactor,
@@ -189,6 +192,7 @@ def build_peer_clients(
         endpoint=config.advertise_url,
         configured=config.instance_discovery.peer_endpoints,
         registered=registered,
+        suspected=suspected,
         jobs=ThreadRunner(reactor, pool),
     )
     return PeerClients(peers=peers, client=client)

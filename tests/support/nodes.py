@@ -157,6 +157,7 @@ class DirectPeers:
 
     def __init__(self, network: Network) -> None:
         self._network = network
+        self._suspected: set[str] = set()
 
     @returns_deferred
     async def blobs(self, instance_id: str) -> IBlobBackend:
@@ -168,6 +169,21 @@ class DirectPeers:
     def known(self) -> Deferred[Mapping[str, str]]:
         """See :meth:`IPeers.known`."""
         return succeed({name: f"https://{name}.example" for name in self._network.disks})
+
+    def probe(self, instance_id: str) -> Deferred[bool]:
+        """See :meth:`IPeers.probe`."""
+        self.suspect(instance_id)
+        return succeed(not self.is_suspected(instance_id))
+
+    def suspect(self, instance_id: str) -> None:
+        """See :meth:`IPeers.suspect`."""
+        self._suspected.add(instance_id)
+
+    def is_suspected(self, instance_id: str) -> bool:
+        """See :meth:`IPeers.is_suspected`. The background probe succeeds as soon as the node is reachable."""
+        if instance_id in self._network.disks and instance_id not in self._network.down:
+            self._suspected.discard(instance_id)
+        return instance_id in self._suspected
 
     def close(self) -> Deferred[None]:
         """See :meth:`IPeers.close`."""

@@ -11,6 +11,7 @@ The backend for blobs on another node's disk, accessed through that node's inter
 ``responses.py``        Reads response headers and small bodies
 ``client.py``           The HTTP client, which adds the internal secret
 ``circuit_breaker.py``  Suspends requests to a peer that keeps failing
+``suspicion.py``        Probes peers, and tracks those that seem unavailable
 ``tls.py``              Certificate verification
 ``metrics.py``          Request and failure metrics
 ======================  ====================================================

@@ -28,8 +28,7 @@ from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.backends.peer.reader import PeerReader, open_stream
 from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
-from callfs.backends.peer.upload import PeerStagedBlob
-from callfs.backends.whole_blobs import store_in_steps
+from callfs.backends.peer.upload import PeerStagedBlob, upload_whole
 from callfs.errors import InsufficientStorage
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.request_body import RequestBody
@@ -79,8 +78,17 @@ class PeerBackend:
         await staged.connect()
         return staged
 
-    def store(self, blob_id: str, data: bytes) -> Deferred[CommittedBlob]:
-        return store_in_steps(self, blob_id, data)
+    @returns_deferred
+    async def store(self, blob_id: str, data: bytes) -> CommittedBlob:
+        """
+        See :meth:`IBlobBackend.store`.
+
+        This is one request with a timeout, and it may be cancelled. After a timeout or a cancellation the peer may
+        still store the blob.
+        """
+        if _ID.fullmatch(blob_id) is None or blob_id in self._staged:
+            raise ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}")
+        return await upload_whole(self._peer, _path(blob_id), data, self._jobs)
 
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:

@@ -13,6 +13,7 @@ from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.client import HttpClient
 from callfs.runtime.http.errors import ClientClosed
 from callfs.runtime.http.request_body import RequestBody
+from callfs.runtime.http.short_requests import ShortResponse
 from callfs.telemetry import tracing
 
 MAX_IDLE_CONNECTIONS = 16
@@ -57,12 +58,21 @@ class PeerClient:
         inactivity_seconds: float | None = None,
     ) -> IResponse:
         """See :meth:`callfs.runtime.http.client.HttpClient.request`."""
+        return await self._client.request(method, url, self._headers(method, headers), body, inactivity_seconds)
+
+    async def put(
+        self, base_url: str, path: str, headers: Mapping[str, str], body: bytes, timeout_seconds: float
+    ) -> ShortResponse:
+        """See :meth:`callfs.runtime.http.short_requests.ShortRequests.put`."""
+        return await self._client.short.put(base_url, path, self._headers("PUT", headers), body, timeout_seconds)
+
+    def _headers(self, method: str, headers: Mapping[str, str]) -> dict[str, str]:
+        """Return all headers of a request. Raise ``ClientClosed`` if no request may be sent anymore."""
         if self._closed:
             raise ClientClosed
         secret = f"Bearer {self._secrets[0].reveal()}"
         path_headers = written_file.headers() if method == "PUT" else {}
-        request_headers = {**headers, **tracing.headers(), **path_headers, "Authorization": secret}
-        return await self._client.request(method, url, request_headers, body, inactivity_seconds)
+        return {**headers, **tracing.headers(), **path_headers, "Authorization": secret}
 
     @returns_deferred
     async def close(self) -> None:

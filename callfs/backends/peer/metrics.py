@@ -34,7 +34,7 @@ class PeerMetrics:
         """
         Count a call.
 
-        :param operation: ``stage``, ``open``, ``read``, ``stat``, ``delete`` or ``pass_on``.
+        :param operation: ``stage``, ``open``, ``read``, ``stat``, ``delete``, ``probe`` or ``pass_on``.
         """
         self._requests.labels(peer, operation).inc()
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from zope.interface import implementer
 
@@ -12,6 +13,7 @@ from callfs.backends.interfaces import IBlobBackend, IPeers
 from callfs.backends.peer.backend import PeerBackend
 from callfs.backends.peer.circuit_breaker import BreakerSettings, CircuitBreaker
 from callfs.backends.peer.requests import PeerContext, PeerSession
+from callfs.backends.peer.suspicion import FailureDetector, SuspicionTable
 from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
 from callfs.model import Instance
 from callfs.runtime.deferreds import returns_deferred
@@ -43,6 +45,7 @@ class Peers:
     :param registered: lists the nodes in the metadata store. It is called for an unknown node, and again when a
         node fails, because the node may have moved or recovered.
     :param jobs: hashes large chunks in threads.
+    :param suspected: the suspected nodes, if other processes share them.
     """
 
     _log = Logger()
@@ -57,6 +60,7 @@ class Peers:
         registered: ListInstances,
         jobs: ThreadRunner,
         breaker: BreakerSettings | None = None,
+        suspected: SuspicionTable | None = None,
     ) -> None:
         self._context = context
         self._instance_id = instance_id
@@ -67,9 +71,11 @@ class Peers:
         self._breaker = breaker or BreakerSettings(trial_seconds=context.timeout_seconds)
         self._endpoints: dict[str, str] = {}
         self._seen_at: dict[str, int] = {}
-        self._suspect: set[str] = set()
+        self._may_have_moved: set[str] = set()
         self._refreshed_at: float | None = None
         self._nodes: dict[str, _Node] = {}
+        table = suspected or SuspicionTable()
+        self._detector = FailureDetector(context.clock, table, self._check, self._still_exists)
 
     @returns_deferred
     async def blobs(self, instance_id: str) -> IBlobBackend:
@@ -105,8 +111,32 @@ class Peers:
         configured = {peer: url for peer, url in self._configured.items() if peer in self._seen_at}
         return {**self._endpoints, **configured, self._instance_id: self._endpoint}
 
+    def probe(self, instance_id: str) -> Deferred[bool]:
+        return succeed(False) if instance_id == self._instance_id else self._detector.probe(instance_id)
+
+    def suspect(self, instance_id: str) -> None:
+        if instance_id != self._instance_id:
+            self._detector.suspect(instance_id)
+
+    def is_suspected(self, instance_id: str) -> bool:
+        return self._detector.is_suspected(instance_id)
+
+    @returns_deferred
+    async def _check(self, instance_id: str) -> bool:
+        """Send a probe. Use the cached endpoint, so that a slow metadata store does not make the probe fail."""
+        cached = self._configured.get(instance_id) or self._endpoints.get(instance_id)
+        return await self._node(instance_id, cached or await self._endpoint_of(instance_id)).session.probe()
+
+    async def _still_exists(self, instance_id: str) -> bool:
+        """Look up an unresponsive node, which may have moved or been forgotten."""
+        if self._may_refresh():
+            with suppress(PeerUnavailable):
+                await self._refresh_for(instance_id)
+        return instance_id in self._seen_at
+
     @returns_deferred
     async def close(self) -> None:
+        self._detector.close()
         for node in self._nodes.values():
             await node.blobs.close()
         await self._context.client.close()
@@ -119,7 +149,7 @@ class Peers:
         """
         if (configured := self._configured.get(instance_id)) is not None:
             return configured
-        if instance_id in self._endpoints and instance_id not in self._suspect:
+        if instance_id in self._endpoints and instance_id not in self._may_have_moved:
             return self._endpoints[instance_id]
         if instance_id not in self._endpoints or self._may_refresh():
             await self._refresh_for(instance_id)
@@ -156,14 +186,18 @@ class Peers:
         """Return the state for a node. If its endpoint has changed, start with fresh state."""
         node = self._nodes.get(instance_id)
         if node is None or node.session.endpoint != endpoint:
-            self._suspect.discard(instance_id)
+            self._may_have_moved.discard(instance_id)
             session = PeerSession(
                 self._context,
                 instance_id,
                 endpoint,
                 CircuitBreaker(self._breaker),
-                on_failure=lambda: self._suspect.add(instance_id),
-                on_response=lambda: self._suspect.discard(instance_id),
+                on_failure=lambda: self._record_failure(instance_id),
+                on_response=lambda: self._may_have_moved.discard(instance_id),
             )
             node = self._nodes[instance_id] = _Node(session, PeerBackend(session, self._jobs))
         return node
+
+    def _record_failure(self, instance_id: str) -> None:
+        self._may_have_moved.add(instance_id)
+        self._detector.suspect(instance_id)

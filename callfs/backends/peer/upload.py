@@ -1,9 +1,10 @@
-"""Uploads a blob to another node in one streaming PUT, with back-pressure."""
+"""Uploads a blob to another node in one PUT, either from memory or as a stream with back-pressure."""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred
@@ -178,25 +179,13 @@ class PeerStagedBlob:
         :raises PeerUnavailable: the peer stored something other than what was sent.
         """
         context = self._peer.context
-        committed = CommittedBlob(size=self._size, sha256=self._sha256.digest())
         try:
             body = await read_small(response, context.clock, context.timeout_seconds)
-            stored = msgspec.json.decode(body, type=_Stored)
-        except (BodyFailed, msgspec.MsgspecError) as error:
+        except BodyFailed as error:
             raise self._peer.report_bad_response(f"it did not report what it stored: {error}") from error
-        if (stored.size, stored.sha256) != (committed.size, committed.sha256.hex()):
-            await self._discard()
-            raise self._peer.report_bad_response(
-                "the content that it stored differs from the content that was sent"
-            )
+        committed = CommittedBlob(size=self._size, sha256=self._sha256.digest())
+        await _check_report(self._peer, self._path, body, committed)
         return committed
-
-    async def _discard(self) -> None:
-        """Try to delete the blob. If this fails, the peer's orphan sweep removes it."""
-        try:
-            await self._peer.request("delete", "DELETE", self._path)
-        except (PeerUnavailable, BlobMissing):
-            return
 
     async def _wait(self, deferred: Deferred[None], seconds: float) -> None:
         """
@@ -230,3 +219,33 @@ class PeerStagedBlob:
         if not self._finished:
             self._finished = True
             self._on_done()
+
+
+async def upload_whole(peer: PeerSession, path: str, data: bytes, jobs: ThreadRunner) -> CommittedBlob:
+    """Upload a blob that is in memory. See :meth:`callfs.backends.peer.backend.PeerBackend.store`."""
+    sha256 = hashlib.sha256(data) if len(data) <= _INLINE_BYTES else await jobs.run(hashlib.sha256, data)
+    try:
+        report = await peer.put("stage", path, data)
+    except BlobExists as error:
+        raise ValueError(f"a blob with this ID already exists: {error}") from error
+    except BlobMissing as error:
+        raise peer.report_bad_response("it responded to a blob upload with 'not found'") from error
+    committed = CommittedBlob(size=len(data), sha256=sha256.digest())
+    await _check_report(peer, path, report, committed)
+    return committed
+
+
+async def _check_report(peer: PeerSession, path: str, report: bytes, committed: CommittedBlob) -> None:
+    """
+    Compare the size and digest that a peer reports with those of the content that was sent.
+
+    :raises PeerUnavailable: they differ. The blob is deleted, or else left to the peer's orphan sweep.
+    """
+    try:
+        stored = msgspec.json.decode(report, type=_Stored)
+    except msgspec.MsgspecError as error:
+        raise peer.report_bad_response(f"it did not report what it stored: {error}") from error
+    if (stored.size, stored.sha256) != (committed.size, committed.sha256.hex()):
+        with suppress(PeerUnavailable, BlobMissing):
+            await peer.request("delete", "DELETE", path)
+        raise peer.report_bad_response("the content that it stored differs from the content that was sent")

@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from callfs.backends.localfs.reservations import SLOT_BYTES, ReservationTable
+from callfs.backends.peer.suspicion import TABLE_BYTES, SuspicionTable
 from callfs.daemon.workers.channel import Channel
 from callfs.daemon.workers.cluster import cluster_handlers
 from callfs.daemon.workers.datagrams import PortConnectionTracker
@@ -57,7 +58,9 @@ class MainProcessModel(ProcessModel):
         reservations = shared_memory("callfs-reservations", (children + 1) * SLOT_BYTES)
         self.reservations = ReservationTable(reservations)
         self.writer_activity = WriterActivity(activity)
-        self.memory = (self._tables, activity, reservations)
+        suspected = shared_memory("callfs-suspected", TABLE_BYTES)
+        self.suspected = SuspicionTable(suspected)
+        self.memory = (self._tables, activity, reservations, suspected)
         self.serving: list[Channel] = []
         self._next_table = iter(range(_RATE_LIMIT_COUNT))
         self._listeners: dict[str, Callable[[], None]] = {}

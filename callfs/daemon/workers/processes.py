@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
 from twisted.internet.protocol import DatagramProtocol
 from twisted.python.threadpool import ThreadPool
 
+from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.config.schema import Config
 from callfs.daemon.metadata import Locks
 from callfs.daemon.storage import LocalDisk, SharedBucket
@@ -58,10 +59,12 @@ class ProcessModel:
     The process model of a single-process node. The main process and the workers each override it in a subclass.
 
     :ivar writer_activity: see :class:`callfs.metadata.sqlite.store.SqliteStore`.
+    :ivar suspected: the nodes that any process suspects of being unavailable.
     """
 
     is_worker = False
     writer_activity: WriterActivity | None = None
+    suspected: SuspicionTable | None = None
 
     def process_config(self, config: Config) -> Config:
         """Return this process's configuration, in which node-wide limits are replaced by its share."""

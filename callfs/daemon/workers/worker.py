@@ -17,6 +17,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.disk_watch import INTERVAL_SECONDS, DiskWatch
 from callfs.backends.localfs.reservations import ReservationTable
+from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.config.schema import Config
 from callfs.daemon.metadata import build_store
 from callfs.daemon.node import Node, build
@@ -212,13 +213,14 @@ class Worker:
     @returns_deferred
     async def _start(self, startup_args: bytes) -> bytes:
         workers, config, bucket_events, store, slot = unpack(startup_args)
-        limits, activity, reservations = self._shared
+        limits, activity, reservations, suspected = self._shared
         self._config = config
         self._observer = standard_output()
         self._apply_log_settings(config)
         globalLogBeginner.beginLoggingTo([self._observer], redirectStandardIO=False)
         raise_file_limit()
         process_model = WorkerProcessModel(self.channel, self._requests, limits, activity, workers, store)
+        process_model.suspected = SuspicionTable(suspected)
         node = build(
             config, self._reactor, _readiness_unavailable, no_failpoint, self._exit_with_error, process_model
         )
@@ -226,6 +228,7 @@ class Worker:
             node.disk.raw_backend.space.share(ReservationTable(reservations, slot))
         os.close(reservations)
         os.close(activity)
+        os.close(suspected)
         node.metrics.lost_log_events(self._observer.lost_events)
         if config.log.audit_path is not None:
             self._audit = AuditLog(config.log.audit_path, self._observer.mask_known_secrets)
@@ -311,7 +314,7 @@ def run_worker(channel_descriptor: int, clients_descriptor: int, shared: Sequenc
     Run a worker until the main process stops it or exits.
 
     :param shared: the descriptors that all processes of the node share: the rate limit tables, the metadata
-        writer's activity counter and the disk space reservations.
+        writer's activity counter, the disk space reservations and the suspected nodes.
     """
     from twisted.internet import reactor
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import Any
-from urllib.parse import quote
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -13,9 +12,10 @@ from twisted.web.client import Agent, HTTPConnectionPool
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IPolicyForHTTPS, IResponse
 
-from callfs.runtime.http.connections import Connections
+from callfs.runtime.http.connections import Connections, encode_url
 from callfs.runtime.http.errors import ClientClosed, RequestFailed, explain, was_cancelled
 from callfs.runtime.http.request_body import RequestBody
+from callfs.runtime.http.short_requests import ShortRequests
 
 _IDLE_SECONDS = 15
 """
@@ -59,6 +59,7 @@ class HttpClient:
     :param connect_seconds: the connection timeout.
     :param idle_connections: the maximum number of idle connections kept per server.
     :param retry_stale: whether to resend a request without a body if a pooled connection turns out to be closed.
+    :ivar short: a faster way to send requests whose bodies are in memory.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class HttpClient:
         self._pool.retryAutomatically = retry_stale
         self._connections = Connections(reactor, policy, connect_seconds)
         self._agent = Agent.usingEndpointFactory(reactor, self._connections, self._pool)
+        self.short = ShortRequests(clock, self._connections, _IDLE_SECONDS)
         self._pending: set[Deferred[IResponse]] = set()
 
     async def request(
@@ -103,7 +105,7 @@ class HttpClient:
         request_headers.setRawHeaders("Accept-Encoding", ["identity"])
         try:
             response: Deferred[IResponse] = self._agent.request(
-                method.encode("ascii"), _encode_url(url), request_headers, body
+                method.encode("ascii"), encode_url(url), request_headers, body
             )
         except ValueError as error:
             raise RequestFailed("connection", "its endpoint isn't a URL") from error
@@ -147,8 +149,3 @@ class HttpClient:
         # A connection whose response has just ended returns to the pool in this reactor iteration.
         await deferLater(self._reactor, 0)
         await self._pool.closeCachedConnections()
-
-
-def _encode_url(url: str) -> bytes:
-    """Encode a URL for sending. Non-ASCII text is percent-encoded, and existing escapes are preserved."""
-    return (url if url.isascii() else quote(url, safe="%/:=&?~#+!$,;'@()*[]")).encode("ascii")

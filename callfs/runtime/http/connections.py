@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from typing import Any, TypeVar
+from urllib.parse import quote
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred
@@ -111,11 +112,13 @@ class Connections:
     :param policy: the certificate verification policy.
     :param connect_seconds: the connection timeout.
     :ivar open: all open connections.
+    :ivar is_closed: whether :meth:`close` has been called.
     :ivar paused: the most recently paused connection.
     """
 
     def __init__(self, reactor: Any, policy: IPolicyForHTTPS, connect_seconds: float) -> None:
         self.open: set[_Connection] = set()
+        self.is_closed = False
         self.paused: _Connection | None = None
         self._policy = policy
         self._reactor = reactor
@@ -146,6 +149,7 @@ class Connections:
 
     def close(self) -> None:
         """Abort all connections and all connection attempts."""
+        self.is_closed = True
         for attempt in list(self._attempts):
             attempt.cancel()
         for connection in list(self.open):
@@ -186,3 +190,8 @@ class Connections:
         return HostnameEndpoint(
             self._reactor, host, port, self._connect_seconds, attemptDelay=_ATTEMPT_DELAY_SECONDS
         )
+
+
+def encode_url(url: str) -> bytes:
+    """Encode a URL for sending. Non-ASCII text is percent-encoded, and existing escapes are preserved."""
+    return (url if url.isascii() else quote(url, safe="%/:=&?~#+!$,;'@()*[]")).encode("ascii")

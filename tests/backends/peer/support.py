@@ -26,6 +26,7 @@ from callfs.backends.peer.client import PeerClient
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.backends.peer.registry import Peers
 from callfs.backends.peer.requests import PeerContext
+from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.backends.peer.tls import VerifiedPeers
 from callfs.config.secret import Secret
 from callfs.model import Instance
@@ -170,6 +171,7 @@ def make_peers(
     timeout_seconds: float = 5.0,
     breaker: BreakerSettings | None = None,
     clock: IReactorTime | None = None,
+    suspected: SuspicionTable | None = None,
 ) -> Peers:
     """The other nodes as ``node-1`` sees them; closed at the end of the test."""
     context = PeerContext(
@@ -187,6 +189,7 @@ def make_peers(
         registered=registry or Registry(),
         jobs=ThreadRunner(reactor, start_pool(case)),
         breaker=breaker,
+        suspected=suspected,
     )
     case.addCleanup(peers.close)
     return peers

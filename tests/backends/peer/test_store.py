@@ -1,0 +1,103 @@
+"""Storing a small blob on another node in one request."""
+
+import hashlib
+import json
+
+from twisted.internet.defer import CancelledError
+from twisted.trial.unittest import TestCase
+
+from callfs.errors import InsufficientStorage, PeerUnavailable
+from tests.backends.peer.support import THERE, Holder, Observed, ScriptedPeer, make_peers
+from tests.backends.support import make_local
+from tests.contract.backends import get, new_id
+from tests.support.engine import settled
+
+REPORT = json.dumps({"size": 4, "sha256": hashlib.sha256(b"data").hexdigest()}).encode()
+HEAD = f"HTTP/1.1 201 Created\r\nX-CallFS-Instance-ID: {THERE}\r\n".encode()
+
+
+class StoreTests(TestCase):
+    async def scripted(self, script, **options):
+        self.peer, self.observed = ScriptedPeer(self, script), Observed()
+        self.peers = make_peers(self, {THERE: self.peer.url}, observer=self.observed, **options)
+        return await self.peers.blobs(THERE)
+
+    async def test_the_receiver_stores_in_one_step_and_accepts_a_retry(self):
+        backend, blob_id = make_local(self), new_id()
+        self.patch(backend, "stage", None)
+        blobs = await make_peers(self, {THERE: Holder(self, backend).url}).blobs(THERE)
+        assert await blobs.store(blob_id, b"data") == await blobs.store(blob_id, b"data")
+        await self.assertFailure(blobs.store(blob_id, b"DATA"), ValueError)
+        assert await get(backend, blob_id) == b"data"
+
+    async def test_sizes(self):
+        backend = make_local(self)
+        blobs = await make_peers(self, {THERE: Holder(self, backend).url}).blobs(THERE)
+        for size in (0, 40_000, 1 << 20):
+            blob_id, data = new_id(), hashlib.shake_128().digest(size)
+            assert (await blobs.store(blob_id, data)).sha256 == hashlib.sha256(data).digest()
+            assert await get(backend, blob_id) == data
+
+    async def test_a_connection_is_reused_and_replaced_if_it_has_closed(self):
+        requests = []
+
+        def script(connection):
+            requests.append(connection.received)
+            connection.again()
+            if len(requests) == 3:
+                connection.wire.loseConnection()
+            else:
+                connection.answer("201 Created", body=REPORT)
+
+        blobs = await self.scripted(script)
+        for _ in range(3):
+            await blobs.store(new_id(), b"data")
+        assert b"\r\nContent-Length: 4\r\n" in requests[0]
+        assert (len(requests), len(self.peer.connections), self.observed.failures) == (4, 2, [])
+
+    async def test_responses_through_a_proxy(self):
+        chunked = b"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n%x;a=b\r\n%s\r\n0\r\n\r\n"
+        response = b"HTTP/1.1 100 Continue\r\n\r\n" + HEAD + chunked % (len(REPORT) - 1, REPORT[1:])
+        blobs = await self.scripted(lambda connection: connection.wire.write(response))
+        assert (await blobs.store(new_id(), b"data")).size == 4
+
+    async def test_unusable_responses(self):
+        for response in (
+            b"SSH-2.0\r\n\r\n",
+            b"x" * 100_000,
+            b"HTTP/1.0 502 Bad Gateway\r\n\r\n<html>",
+            HEAD + b"Content-Length: -1\r\n\r\n",
+            HEAD + b"Content-Length: 1\r\n\r\n" + REPORT,
+            HEAD + b"Content-Length: 4\r\n\r\nfine",
+            HEAD + b"Transfer-Encoding: chunked\r\n\r\nzz\r\n",
+        ):
+            blobs = await self.scripted(lambda connection, response=response: connection.wire.write(response))
+            await self.assertFailure(blobs.store(new_id(), b"data"), PeerUnavailable)
+            assert self.observed.failures[0][1] != "timeout"
+
+    async def test_another_node_is_not_believed(self):
+        blobs = await self.scripted(lambda each: each.answer("201 Created", {"X-CallFS-Instance-ID": "x"}, REPORT))
+        await self.assertFailure(blobs.store(new_id(), b"data"), PeerUnavailable)
+
+    async def test_other_content_is_deleted(self):
+        blobs = await self.scripted(lambda connection: connection.answer("201 Created", body=REPORT))
+        await self.assertFailure(blobs.store(new_id(), b"DATA"), PeerUnavailable)
+        assert self.peer.connections[-1].received.startswith(b"DELETE")
+
+    async def test_a_full_disk(self):
+        blobs = await self.scripted(lambda connection: connection.answer("507 Insufficient Storage"))
+        await self.assertFailure(blobs.store(new_id(), b"data"), InsufficientStorage)
+
+    async def test_cancellation_and_timeout(self):
+        blobs = await self.scripted(lambda _: None, timeout_seconds=0.5)
+        for is_connected in (False, True):
+            storing = blobs.store(new_id(), b"data")
+            if is_connected:
+                await settled(lambda: any(each.received for each in self.peer.connections))
+            storing.cancel()
+            await self.assertFailure(storing, CancelledError)
+        await settled(lambda: all(each.lost for each in self.peer.connections))
+        assert not self.peers.is_suspected(THERE)
+        await self.assertFailure(blobs.store(new_id(), b"data"), PeerUnavailable)
+        assert self.observed.failures == [(THERE, "timeout")]
+        assert self.peers.is_suspected(THERE)
