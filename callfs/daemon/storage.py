@@ -163,7 +163,7 @@ def build_peer_clients(
     pool: ThreadPool,
     metrics: Metrics,
     registered: Callable[[], Deferred[Sequence[Instance]]],
-    suspected: SuspicionTable | None,
+    suspected: SuspicionTable | None = None,
 ) -> PeerClients:
     """
     Build the clients for other nodes.
