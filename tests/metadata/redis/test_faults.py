@@ -187,6 +187,14 @@ class FaultTests(RedisBinding, StoreTests, TestCase):
         self.server.configure(maxmemory="0")
         await self.recovers()
 
+    async def test_a_leading_deletion_does_not_bypass_the_memory_limit(self):
+        self.patch(WriteRecords, "needs_space", True)
+        self.server.configure(maxmemory_policy="noeviction", maxmemory="1")
+        writes = (DropRecords("note/a", "note/b"), SetRecord("note/a", None, b""))
+        await self.refused(WriteRecords(at=self.make.tick(), lock="test", writes=writes), InsufficientStorage)
+        self.server.configure(maxmemory="0")
+        await self.apply(WriteRecords(at=self.make.tick(), lock="test", writes=writes))
+
     async def test_a_server_that_becomes_a_replica(self) -> None:
         """A replica answers neither reads, which could be stale, nor commands; as a master again it does."""
         await self.apply(self.make.create("/f"))
