@@ -14,6 +14,7 @@ from benchmarks import (
     cluster,
     erasure,
     http3,
+    integrity,
     large,
     memory,
     pages,
@@ -33,6 +34,7 @@ _NEEDED_BYTES_PER_LARGE_FILE = 12
 
 _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "large": large.measure,
+    "integrity": integrity.measure,
     "tls": tls.measure,
     "http3": http3.measure,
     "small": small.measure,

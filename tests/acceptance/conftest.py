@@ -54,6 +54,7 @@ EXTRA_TRANSPORTS = {
     "conditional": ("http2",),
     "digests": ("http3",),
     "files": ("http", "tls", "http2", "http3"),
+    "integrity": ("http2", "http3"),
     "links": ("http",),
     "protocol": ("http",),
     "ranges": ("tls",),

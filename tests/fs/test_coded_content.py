@@ -402,7 +402,7 @@ class TestOpenShards(CodedCase):
         """From the node that has it."""
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
         for shard in await self.shards_of("/f"):
-            reader: IBlobReader = await self.filesystem.open_shard(shard)
+            reader: IBlobReader = await self.filesystem.open_shard(await self.store.get("/f"), shard)
             data = await reader.read(0, reader.size)
             reader.close()
             assert hashlib.sha256(data).digest() == shard.sha256
@@ -412,7 +412,7 @@ class TestOpenShards(CodedCase):
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
         shard = (await self.shards_of("/f"))[0]
         await self.disk_of(shard).delete(shard.id)
-        await self.refused(PeerUnavailable, self.filesystem.open_shard(shard))
+        await self.refused(PeerUnavailable, self.filesystem.open_shard(await self.store.get("/f"), shard))
 
 
 class TestInS3(CodedCase):

@@ -67,6 +67,7 @@ class BlobTests(TestCase):
             shard = f"blobs/{blob_id[-2:]}"
             with DiskCalls(self.root) as calls:
                 await write(self.backend, content(size), blob_id)
+            calls.seen[:] = [call for call in calls.seen if not call.path.startswith("sums")]  # need no sync
             assert [call for call in calls.seen if call.path not in (".", "blobs", "staging", "aside")] == [
                 ("fsync", f"staging/{blob_id}"),
                 ("mkdir", shard),

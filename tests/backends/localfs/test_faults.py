@@ -58,7 +58,7 @@ class SmallDiskTests(TestCase):
         kept = await put(backend, content(MIB))
         before = open_descriptors()
         await self.assertFailure(write_until(backend, new_id(), 80 * MIB), InsufficientStorage)
-        assert files(self.root) == [f"blobs/{kept[-2:]}/{kept}"]
+        assert files(self.root) == [f"{top}/{kept[-2:]}/{kept}" for top in ("blobs", "sums")]
         assert self.disk.free_bytes() > 60 * MIB
         assert open_descriptors() <= before
         assert await get(backend, kept) == content(MIB)

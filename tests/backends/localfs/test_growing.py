@@ -54,7 +54,11 @@ class GrowingTests(TestCase):
         await growing.finish(b"result")
         assert await get(self.backend, blob_id) == BYTES
         assert await self.contents.result(growing.id) == b"result"
-        assert files(self.root) == [f"blobs/{blob_id[-2:]}/{blob_id}", f"uploads/results/{growing.id}"]
+        assert files(self.root) == [
+            f"blobs/{blob_id[-2:]}/{blob_id}",
+            f"sums/{blob_id[-2:]}/{blob_id}",
+            f"uploads/results/{growing.id}",
+        ]
         assert await self.contents.purge_results(1 << 62) == 1
         assert await self.contents.result(growing.id) is None
 

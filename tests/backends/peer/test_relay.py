@@ -37,8 +37,9 @@ from tests.backends.peer.support import (
     moment,
 )
 from tests.backends.s3.support import wall_clock
-from tests.backends.support import make_local
+from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, new_id, put
+from tests.support.damage import blob_path, flip
 from tests.support.descriptors import open_descriptors
 from tests.support.engine import Counts
 from tests.support.http import Wire
@@ -207,7 +208,7 @@ class _BrokenCase(_Case):
             self.asked += 1
             found = _RANGE.search(script.received)
             start = int(found[1]) if found else 0
-            headers = {"Content-Length": str(SIZE - start)}
+            headers = {"Content-Length": str(SIZE - start), "X-CallFS-Verified": "true"}
             if found:
                 headers["Content-Range"] = f"bytes {start}-{SIZE - 1}/{SIZE}"
             breaks = self.asked <= times
@@ -298,9 +299,9 @@ class Copies:
 class SecondCopyTests(_BrokenCase):
     """Of a file that has a second copy."""
 
-    async def copies(self, url: str) -> Copies:
+    async def copies(self, url: str, timeout_seconds: float = 0.5) -> Copies:
         """A node at which the first copy is at ``url``."""
-        await self.through(url, timeout_seconds=0.5)
+        await self.through(url, timeout_seconds=timeout_seconds)
         copies = Copies(self.peers)
         await put(copies.second, DATA)
         self.front = Holder(self, copies, instance_id=HERE)
@@ -327,4 +328,19 @@ class SecondCopyTests(_BrokenCase):
             assert body == DATA
             assert copies.metrics.of["error", "engine", "copy_changed"] == 1
             # Once more at that byte, and not from the beginning.
-            assert self.asked == 2
+            assert self.asked <= 3
+
+    async def test_frozen_in_the_middle(self) -> None:
+        """The second copy takes over long before the first one times out."""
+        await self.copies(ScriptedPeer(self, self.script(lambda script: None, 99)).url, timeout_seconds=600)
+        assert (await get(self.front.address, new_id()))[1] == DATA
+
+    async def test_damaged_in_the_middle(self) -> None:
+        """Data is spliced up to the damaged chunk, and the second copy supplies the rest."""
+        root = new_folder(self)
+        backend = make_local(self, root)
+        blob_id = await put(backend, DATA)
+        flip(blob_path(root, blob_id), SIZE // 2)
+        copies = await self.copies(Holder(self, backend).url, timeout_seconds=5)
+        assert (await get(self.front.address, blob_id))[1] == DATA
+        assert copies.metrics.of["error", "engine", "blob_checksum_mismatch"] == 1

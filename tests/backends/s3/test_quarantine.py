@@ -121,7 +121,7 @@ class CopyTests(FaultyServer, TestCase):
         self.faulty.seen.clear()
         made = await backend.copy(blob_id, copy)
         assert (made.id, made.size) == (copy, MIB)
-        assert not any(seen.body for seen in self.faulty.seen)
+        assert not any(seen.body for seen in self.faulty.seen if "/sums/" not in seen.target)
         await backend.delete(blob_id)
         assert await get(backend, copy) == content(MIB)
 

@@ -77,7 +77,7 @@ class UploadTests(FaultyServer, TestCase):
             for start in range(0, size, MIB):
                 await staged.write(content(min(MIB, size - start)))
             await staged.commit()
-            assert [seen.method for seen in self.faulty.seen] == (
+            assert [seen.method for seen in self.faulty.seen if "/sums/" not in seen.target] == (
                 ["PUT"] if size <= part else ["POST", "PUT", "PUT", "POST"]
             )
 
@@ -91,7 +91,7 @@ class UploadTests(FaultyServer, TestCase):
         await put(backend, content(PART + 1))
         await backend.copy(blob_id, new_id())
         making = self.faulty.matching(r"^(PUT [^?]*$|POST .*uploads)")
-        assert len(making) == 3
+        assert len(making) == 4  # including the sidecar of the large blob
         for seen in making:
             assert seen.headers["x-amz-server-side-encryption"] == "aws:kms"
             assert seen.headers["x-amz-server-side-encryption-aws-kms-key-id"] == "a-key"

@@ -114,6 +114,17 @@ class TestLosses(TestCase):
         assert await reader.read(0, size) == content(size)
         reader.close()
 
+    async def test_too_much_damage_in_one_stripe(self) -> None:
+        """Retrying does not help, and the other stripes remain readable."""
+        shards, stored = await self.stored(4, 2, 8 * CHUNK)
+        for shard in stored.shards[:3]:
+            await shards.damage(shard, 0)
+        reader = shards.reader(stored)
+        with pytest.raises(ContentLost):
+            await reader.read(0, 1)
+        assert await reader.read(4 * CHUNK, 4 * CHUNK) == content(8 * CHUNK)[4 * CHUNK :]
+        reader.close()
+
     async def test_damage_in_a_chunk_that_is_verified_in_a_thread(self):
         shards, data = MemoryShards("a", "b", "c"), bytes(1 << 20)
         stored = await shards.stored(ErasurePlacement(2, 1, len(data) // 2), data)

@@ -6,6 +6,8 @@ import errno
 import os
 import socket
 import tempfile
+import time
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -15,6 +17,7 @@ from twisted.internet.threads import deferToThread
 from twisted.python.threadpool import ThreadPool
 from twisted.trial.unittest import TestCase
 
+from callfs.backends.sidecars import CHUNK_BYTES, Checksums, ChunkHasher
 from callfs.runtime.tcp import bytes_acked
 from callfs.web.http.sendfile import FileFlow, Sender, StopReason, plain_tcp_socket, send_file
 from tests.support.descriptors import open_descriptors
@@ -70,6 +73,29 @@ class SenderTests(TestCase):
         later: Deferred[None] = Deferred()
         global_reactor.callLater(0.01, later.callback, None)  # type: ignore[attr-defined]
         return later
+
+    def verifying_flow(self, now_seconds: Callable[[], float] = time.monotonic) -> FileFlow:
+        hasher = ChunkHasher()
+        hasher.update(CONTENT)
+        checksums = Checksums(len(CONTENT), hasher.digest())
+        flow = FileFlow(self.server.fileno(), self.file.fileno(), CHUNK_BYTES - 10, checksums, now_seconds)
+        self.addCleanup(flow.fds.release)
+        return flow
+
+    def flip(self, offset: int) -> None:
+        os.pwrite(self.file.fileno(), bytes([CONTENT[offset] ^ 1]), offset)
+
+    def test_flow_ends_before_a_damaged_chunk(self) -> None:
+        self.flip(CHUNK_BYTES + 1000)
+        assert self.verifying_flow().move(20) == (10, StopReason.SOURCE_ENDED)
+
+    def test_flow_verifies_again_after_a_stall(self) -> None:
+        now = [0.0]
+        flow = self.verifying_flow(lambda: now[0])
+        assert flow.move(5) == (5, StopReason.LIMIT_REACHED)
+        self.flip(CHUNK_BYTES - 1)
+        now[0] += 1.1
+        assert flow.move(5) == (0, StopReason.SOURCE_ENDED)
 
     async def test_a_stretch(self) -> None:
         """The stretch arrives byte for byte, and what was sent is told as it goes."""

@@ -5,6 +5,9 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
+import pytest
+
+from callfs.backends.interfaces import BlobDamaged
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.settings import EngineSettings, ErasureSettings
 from tests.support.engine import BOB, NODE
@@ -143,3 +146,13 @@ class TestShards(RouteCase):
         await self.backend.delete(shard.id)
         await self.backend.store(shard.id, b"truncated")
         assert (await self.send("GET", "/v1/shards/a%20b/f/0")).code == "PEER_UNAVAILABLE"
+
+    async def test_damaged_chunk_of_a_shard_is_not_served(self) -> None:
+        shard = (await self.store.get("/a b/f")).blob.shards[2]
+        intact = (await self.send("GET", "/v1/shards/a%20b/f/2")).body
+        await self.backend.delete(shard.id)
+        await self.backend.store(shard.id, intact[:-1] + bytes([intact[-1] ^ 1]))
+        start = await self.send("GET", "/v1/shards/a%20b/f/2", headers={"range": "bytes=0-8191"})
+        assert start.body == intact[:8192]
+        with pytest.raises(BlobDamaged):
+            await self.send("GET", "/v1/shards/a%20b/f/2")
