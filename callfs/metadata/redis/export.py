@@ -1,10 +1,13 @@
-"""Exports a Redis store page by page. The export fails if the store changes between pages."""
+"""Exports a Redis store page by page, from a snapshot; see ``lua/snapshots.lua``."""
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 
-from callfs.errors import MetadataUnavailable
+from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.metadata.export.format import (
     CondemnedRecord,
     GarbageRecord,
@@ -30,7 +33,7 @@ from callfs.metadata.redis.records import (
 )
 
 RunScript = Callable[..., Awaitable[bytes]]
-"""A call to ``export.lua`` with the record type, start position, page size and any further arguments."""
+"""A call to ``export.lua`` with the snapshot ID, record type, start position, page size and further arguments."""
 
 _PAGE_SIZE = 500
 
@@ -39,8 +42,25 @@ async def export(run_script: RunScript, consume: Callable[[Sequence[Record]], No
     """
     Pass all records to ``consume``.
 
-    :raises callfs.errors.MetadataUnavailable: the store changed before the last page was read.
+    :raises callfs.errors.MetadataUnavailable: the store was changed in a way that bypassed the snapshot.
     """
+    in_snapshot = partial(run_script, secrets.token_hex(8))
+    try:
+        await _read_pages(in_snapshot, consume)
+    except Exception:
+        await _close_snapshot(in_snapshot)
+        raise
+    await _close_snapshot(in_snapshot)
+
+
+async def _close_snapshot(run_script: RunScript) -> None:
+    """Delete the snapshot. If that fails, it expires, and the next export deletes it."""
+    with suppress(CallFSError):
+        while decode_reply(await run_script("close"))[0]:
+            pass
+
+
+async def _read_pages(run_script: RunScript, consume: Callable[[Sequence[Record]], None]) -> None:
     changes_before: bytes | None = None
 
     async def page(*args: str | bytes | int) -> list[bytes]:
@@ -48,12 +68,14 @@ async def export(run_script: RunScript, consume: Callable[[Sequence[Record]], No
         changes, *rest = decode_reply(await run_script(*args))
         if changes != (changes_before or changes):
             raise MetadataUnavailable(
-                "the metadata changed during the export, and Redis cannot read from a snapshot: stop all daemons "
-                "that use this store, then restart the export"
+                "the metadata changed during the export, and Redis could not keep a snapshot: check that all nodes "
+                "run this version, that the Redis user may write, and that the export is not paused for five "
+                "minutes, then restart it"
             )
         changes_before = changes
         return rest
 
+    await page("open", *(bound for bounds in EXPORTED_RANGES for bound in bounds))
     for record_type, record in _RECORDS:
         at, part, pending = b"", b"", [b""]
         while at or pending:

@@ -31,6 +31,7 @@ for _ = 1, tonumber(take()) do
 end
 
 -- All checks have passed. From here on the script only writes and cannot reject the command.
+honor_snapshots()
 local reply = {'done'}
 for _ = 1, tonumber(take()) do
   local answer = effects[take()]()

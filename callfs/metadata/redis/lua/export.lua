@@ -1,16 +1,24 @@
 -- Reads one page of an export.
 --
--- ARGV: store ID, record type, cursor and limit, followed by the part (for trees) or the blob IDs (for contents).
--- Reply: the store's change counter, the next cursor (empty at the end), the IDs of further tree parts, then each
--- record's key and value.
+-- ARGV: store ID, snapshot ID, record type, cursor and limit, followed by the part (for trees) or the blob IDs (for
+-- contents). The types 'open' and 'close' manage the snapshot instead.
+-- Reply: the number of changes that the snapshot does not hide, the next cursor (empty at the end), the IDs of
+-- further tree parts, then each record's key and value.
 
 local rejection = replica() or gate(ARGV[1])
 if rejection then
   return rejection
 end
+local snapshot = table.remove(ARGV, 2)
+if ARGV[2] == 'close' then
+  return frame({close_snapshot(snapshot) and 'more' or ''})
+elseif ARGV[2] == 'open' then
+  open_snapshot(snapshot, {unpack(ARGV, 3)})
+end
+local changes = tonumber(redis.call('HGET', STORE, 'changes') or '0') - read_snapshot(snapshot)
 local from, limit = ARGV[3], tonumber(ARGV[4])
-local parts = {}
-local reply = {redis.call('HGET', STORE, 'changes') or '0', '', ''}
+local parts = {open = function() end}
+local reply = {string.format('%.0f', changes), '', ''}
 
 local function emit(key, record)
   reply[#reply + 1] = key
@@ -58,7 +66,7 @@ end
 -- A cache of whether a directory is in a removed tree. It holds every 64th ancestor visited.
 local removed = {[ROOT] = false, [REMOVED] = true}
 
--- Return whether an inode is in a removed tree. The ascent is unbounded, because an export has no concurrent users.
+-- Return whether an inode is in a removed tree. The ascent is unbounded.
 local function is_removed(inode_id)
   if redis.call('EXISTS', CHILDREN .. REMOVED) == 0 then
     return false
