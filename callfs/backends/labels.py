@@ -10,7 +10,7 @@ from zope.interface import Interface
 from callfs.model import ErasurePlacement
 
 
-class ShardLabel(msgspec.Struct, frozen=True, array_like=True):
+class ShardLabel(msgspec.Struct, frozen=True):
     """
     The information that is needed to reassemble an erasure-coded file without the metadata.
 

@@ -20,6 +20,7 @@ from callfs.backends.interfaces import CommittedBlob, Hasher, IStagedBlob
 from callfs.errors import CallFSError, Conflict, ContentMoved, InternalError, OutcomeUnknown, PeerUnavailable
 from callfs.fs.content.read import Unreadable
 from callfs.fs.context import FileContext, StorageContext, locked
+from callfs.fs.erasure.labels import label_shards_soon
 from callfs.fs.placement.copy_blob import NewContent, begin_blob, copy_blob, discard_all
 from callfs.fs.placement.rules import backend_of, backend_type, placement_for, with_copies, without_replicas
 from callfs.ids import new_blob_id
@@ -273,6 +274,7 @@ def _report_published(context: FileContext, publishing: PublishCommand, written:
         context.on_garbage_queued()
     if publishing.replicate is not None:
         context.on_replication_queued()
+    label_shards_soon(context, written.inode)
 
 
 async def _publish_relocated(

@@ -66,13 +66,19 @@ class _BadSource(Exception):
 
 
 async def copy_blob(
-    context: StorageContext, path: str, blob: BlobRef, target: Placement, checksums: bytes = b""
+    context: StorageContext,
+    path: str,
+    blob: BlobRef,
+    target: Placement,
+    checksums: bytes = b"",
+    written_at: int = 0,
 ) -> NewContent:
     """
     Copy a blob under a new ID and verify its digest. If one source copy fails, try the next.
 
     :param path: the file's path, for logging.
     :param checksums: the chunk checksums, if the source is unpublished erasure-coded content.
+    :param written_at: for a relocation, the time at which the content was first written.
     :return: the durable copy, which the caller must publish or discard. Failure or cancellation leaves nothing
         behind.
     :raises callfs.fs.content.read.AllCopiesMissing: every copy is missing.
@@ -80,6 +86,7 @@ async def copy_blob(
     :raises callfs.errors.PeerUnavailable: the target is unreachable.
     :raises callfs.errors.InsufficientStorage: the target has too little free space.
     """
+    set_written_path(None if isinstance(target, ErasurePlacement) else path, written_at)
     missing = 0
     for source in readable_copies(context, blob):
         try:
@@ -142,7 +149,6 @@ async def _copy_from(
     context: StorageContext, path: str, reader: IBlobReader, source: BlobRef, target: Placement
 ) -> NewContent:
     blob_id = new_blob_id(context.now(), context.token_bytes)
-    set_written_path(None if isinstance(target, ErasurePlacement) else path)
     staged = await begin_blob(context, blob_id, target, source.size)
     try:
         offset = 0

@@ -19,6 +19,7 @@ from callfs.errors import BadRequest, Conflict, FileNotFound, PeerUnavailable, P
 from callfs.fs.content.commit import CommandOutcomeUnknown, apply_publishing
 from callfs.fs.content.read import Unreadable, report_unreadable
 from callfs.fs.context import FileContext, StorageContext
+from callfs.fs.erasure.labels import label_shards_soon
 from callfs.fs.erasure.stripes import max_content_size
 from callfs.fs.placement.copy_blob import NewContent, copy_blob, discard_all, is_intact
 from callfs.fs.placement.drain_state import draining_nodes, refresh_write_target
@@ -35,6 +36,7 @@ from callfs.fs.placement.rules import (
 from callfs.fs.tree_walk import descendant_pages
 from callfs.fs.types import Coding, MoveRequest
 from callfs.metadata.commands import Relocate
+from callfs.metadata.storage.stored import written_at
 from callfs.model import BlobRef, Inode, Placement, Principal, ReplicationTask
 from callfs.permissions import owns
 from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
@@ -99,7 +101,7 @@ async def relocate_copies(
         if wanted is None:
             return RelocationResult(found)
         try:
-            copy, is_new = await _copy_at_target(context, found.path, blob, wanted.target)
+            copy, is_new = await _copy_at_target(context, found, blob, wanted.target)
         except Unreadable as failure:
             # A concurrent replacement or relocation deletes the old blob immediately, so reload the inode.
             found = await context.metadata.get_by_id(inode.id)
@@ -135,13 +137,13 @@ async def queue_replication(
 
 
 async def _copy_at_target(
-    context: StorageContext, path: str, blob: BlobRef, target: Placement
+    context: StorageContext, inode: Inode, blob: BlobRef, target: Placement
 ) -> tuple[NewContent, bool]:
     """Return the copy at the target and whether it was newly created. An existing copy is verified first."""
     existing = copy_at(blob, target)
-    if existing is not None and await is_intact(context, path, existing):
+    if existing is not None and await is_intact(context, inode.path, existing):
         return NewContent(existing), False
-    return await copy_blob(context, path, blob, target), True
+    return await copy_blob(context, inode.path, blob, target, written_at=written_at(inode)), True
 
 
 @returns_deferred
@@ -182,6 +184,7 @@ async def switch_copies(
         await discard_all(context, new_blobs)
         raise
     context.failpoint("relocate.switched")
+    label_shards_soon(context, relocated.inode)
     return relocated.inode
 
 
