@@ -55,6 +55,12 @@ def describe_local_copy(data_dir: Path, node_id: str) -> str:
     )
 
 
+def is_member(data_dir: Path) -> bool:
+    """Return whether a ``raft.data_dir`` has the metadata of a cluster."""
+    path = current_state(data_dir)
+    return path is not None and bool(_read_snapshot_meta(path).membership.members)
+
+
 def _read_snapshot_meta(path: Path) -> SnapshotMeta:
     file = DatabaseFile(path, read_only=True, busy_seconds=_BUSY_TIMEOUT_SECONDS)
     try:

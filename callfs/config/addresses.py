@@ -148,7 +148,7 @@ def base_url(text: str, default_scheme: str) -> str | None:
 
 def default_base_url(listen_addr: str, scheme: str) -> str:
     """Derive a base URL from the host and port of ``listen_addr``. The host defaults to ``localhost``."""
-    address = _tcp_address(listen_addr)
+    address = tcp_address(listen_addr)
     if address is None:
         return f"{scheme}://localhost"
     host = "localhost" if address.host in ("", "0.0.0.0", "::") else address.host  # noqa: S104 - compared, not bound
@@ -157,7 +157,7 @@ def default_base_url(listen_addr: str, scheme: str) -> str:
 
 def addresses_conflict(first: str, second: str) -> bool:
     """Return whether two listen addresses definitely conflict: same port, and same or wildcard host."""
-    one, other = _tcp_address(first), _tcp_address(second)
+    one, other = tcp_address(first), tcp_address(second)
     if one is None or other is None:
         return first == second and first.startswith("unix:")
     return 0 != one.port == other.port and (one.host == other.host or "" in (one.host, other.host))
@@ -168,7 +168,8 @@ def is_localhost(url: str) -> bool:
     return urlsplit(url).hostname == "localhost"
 
 
-def _tcp_address(listen_addr: str) -> HostPort | None:
+def tcp_address(listen_addr: str) -> HostPort | None:
+    """Return the host and port of a ``listen_addr``, or ``None`` if it is not a TCP address."""
     if not is_endpoint_string(listen_addr):
         return parse_host_port(listen_addr)
     name, port, *options = re.split(r"(?<!\\):", listen_addr)

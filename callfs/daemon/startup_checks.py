@@ -13,9 +13,11 @@ from callfs.backends.localfs.identity import Verdict, check_identity, check_unma
 from callfs.config.rules import guessed_url_warning
 from callfs.config.schema import Config
 from callfs.daemon.node import Node
+from callfs.daemon.process import wall_clock
 from callfs.daemon.readiness import ReadinessChecks
 from callfs.daemon.storage import LocalDisk
 from callfs.errors import PeerUnavailable, StartupError
+from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.interfaces import WrongStore
 from callfs.model import S3Placement
 from callfs.runtime.deferreds import returns_deferred, with_timeout
@@ -121,6 +123,7 @@ class IdentityChecks:
         disk, store = self._node.disk, self._node.store
         if disk is None:
             return
+        await self._adopt_if_requested(disk)
         instances = await store.instances()
         identity = disk.root.identity()
         decision = check_identity(
@@ -134,6 +137,23 @@ class IdentityChecks:
         if decision.verdict is Verdict.REFUSE:
             raise StartupError(f"{decision.message} ({self._describe_locations(disk)})")
         self._checks.identity = identity or disk.root.adopt(store.store_id)
+
+    async def _adopt_if_requested(self, disk: LocalDisk) -> None:
+        """Complete a ``callfs fsck --adopt-root`` that ran before this node could reach the metadata."""
+        root, store = disk.root, self._node.store
+        if not root.adoption_marker.exists():
+            return
+        if not root.has_blobs():
+            await store.apply(
+                RegisterInstance(
+                    at=wall_clock(),
+                    instance_id=self._node.instance_id,
+                    root_id=(root.identity() or root.adopt(store.store_id)).root_id,
+                    api_endpoint=self._config.advertise_url,
+                    replace_root=True,
+                )
+            )
+        root.adoption_marker.unlink()
 
     def _describe_locations(self, disk: LocalDisk) -> str:
         store = self._config.metadata_store

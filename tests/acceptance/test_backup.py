@@ -339,7 +339,9 @@ def test_no_backup_of_small_files(start_daemon: StartDaemon) -> None:
     assert daemon.terminate() == 0
     daemon.blob_of(b"spoilt").write_bytes(b"SPOILT")
     daemon.database.unlink()
-    assert daemon.fsck("--rebuild-metadata").returncode == 0
+    done = daemon.fsck("--rebuild-metadata")
+    assert done.returncode == 1
+    assert f"damaged: {folder}/spoilt" in done.stderr
     checked = daemon.fsck("--deep")
     assert checked.returncode != 0
     assert f"{folder}/spoilt" in checked.stdout
@@ -369,13 +371,14 @@ def test_written_elsewhere(start_daemon: StartDaemon) -> None:
     told = {
         "Authorization": f"Bearer {daemon.internal_secret}",
         "X-CallFS-Written-Path": "/a%20b/%C3%A4",
+        "X-CallFS-Written-At": "1234",
         "X-CallFS-Request-ID": "0123456789abcdef",
         "X-CallFS-User": "bob",
     }
     client = daemon.client(None)
     assert client.request("PUT", f"/v1/internal/blobs/{blob_id}", b"content", told).status == 201
     label = read_label(str(daemon.root / "blobs" / "00" / blob_id))
-    assert label == Label("/a b/ä", "bob", hashlib.sha256(b"content").digest())
+    assert label == Label("/a b/ä", "bob", hashlib.sha256(b"content").digest(), 1234)
 
 
 def _rebuilt_in_vain(daemon: Daemon) -> str:
@@ -399,7 +402,7 @@ def _made(folder: Path) -> Path:
 
 
 def test_files_in_shards(start_daemon: StartDaemon, tmp_path: Path) -> None:
-    """A backup has them whole. Names that are rebuilt never take a shard for a file, and say so."""
+    """A backup has them whole. So has a rebuilt store."""
     daemon = start_daemon({"erasure": {"enabled": True}})
     client, content = daemon.client(), bytes(range(256)) * 5000
     client.stored("/moved", content)
@@ -416,5 +419,6 @@ def test_files_in_shards(start_daemon: StartDaemon, tmp_path: Path) -> None:
     daemon.terminate()
     daemon.database.unlink()
     done = daemon.fsck("--rebuild-metadata")
-    assert "Erasure-coded files are not reassembled" in done.stdout
-    assert daemon.start().client().names("/") == ["recovered"]
+    assert (done.returncode, done.stdout) == (0, "Rebuilt the metadata of 2 files.\n")
+    client = daemon.start().client()
+    assert client.content("/moved") == client.content("/coded") == content

@@ -78,7 +78,7 @@ _RESTORE_HINT = (
 _WRONG_DISK_HINT = (
     "Mount the disk, or correct backend.localfs_root_path. An additional node needs its own "
     "instance_discovery.instance_id. If the disk is lost and has been replaced, run 'callfs fsck --adopt-root'; "
-    "the files that it held are then reported as lost."
+    "it reports the files that had no other copy. To use a backup instead, run 'callfs restore'."
 )
 
 

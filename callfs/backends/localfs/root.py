@@ -36,10 +36,12 @@ class DataDirectory:
 
     :param path: the directory, which is created if it is missing. Its parent must exist.
     :param token_bytes: the source of randomness for a new identity.
+    :ivar adoption_marker: a file that permits the daemon to use this empty directory in place of a lost one.
     """
 
     def __init__(self, path: Path, token_bytes: Callable[[int], bytes]) -> None:
         self.path = path
+        self.adoption_marker = path / "adopt"
         self._token_bytes = token_bytes
         self._lock_fd: int | None = None
 

@@ -1,67 +1,64 @@
-"""``callfs backup``: a point-in-time backup of one node's metadata and content, taken while its daemon runs."""
+"""``callfs backup``: a point-in-time backup of the metadata and content, taken while the daemons run."""
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import shutil
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from functools import cached_property
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 from click.core import ParameterSource
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
+from callfs.backends.interfaces import IBlobBackend
+from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.backup_hold import BackupInProgress, hold_deleted_blobs
 from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.backends.localfs.root import DataDirectory
+from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.backups.blob_tree import BlobTree, is_intact
-from callfs.cli.backups.durability import sync_tree
+from callfs.cli.backups.cluster import ClusterBackup
 from callfs.cli.backups.generation import (
     BLOBS,
+    CLUSTER,
     IDENTITY,
-    MANIFEST,
-    METADATA,
-    UNFINISHED,
-    About,
     NoBackup,
     future_date_warnings,
-    generations,
     history,
-    name_for,
 )
 from callfs.cli.backups.inventory import FileBlob, Inventory, Total
+from callfs.cli.backups.unfinished import UnfinishedBackup, remove_symlinks
 from callfs.cli.backups.verify import is_disk_of, verify_backups
-from callfs.cli.metadata.export_file import open_output
+from callfs.cli.connect import connect
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
 from callfs.cli.store_job import FAILURE_STATUS, CommandFailed, run_with_store
+from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
-from callfs.errors import MetadataUnavailable
-from callfs.metadata.export.copy_store import export_metadata
+from callfs.daemon.storage import build_peer_clients, build_shared_bucket
+from callfs.errors import ServiceUnavailable
+from callfs.fs.context import StorageContext
+from callfs.fs.maintenance.backup_lease import RENEW_SECONDS
+from callfs.fs.placement.rules import LOCAL_BACKEND, S3_BACKEND
+from callfs.fs.settings import EngineSettings
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.runtime.durable_files import make_directories, sync_directory, sync_path
-from callfs.runtime.file_owner import copy_owner
-from callfs.runtime.mounts import missing_mount
-
-_PREFETCH_DIRECTORY = "early"
-"""The directory for blobs that are collected before the metadata export shows which ones are referenced."""
-_LOCK = f"{UNFINISHED}.lock"
-"""The lock file for a backup in progress. It is outside the directory, which SMB cannot rename with a file open."""
-_MAX_ATTEMPTS = 5
+from callfs.model import LocalPlacement, Placement
+from callfs.runtime.durable_files import sync_directory, sync_path
+from callfs.runtime.threads import ThreadRunner
+from callfs.telemetry.metrics import Metrics
 
 
-class BackupBuilder:
+class BackupBuilder(UnfinishedBackup):
     """
-    The builder of one backup. Its methods block.
+    The builder of one node's backup. Its methods block.
 
     Call :meth:`prefetch`, export the metadata, and then call :meth:`retain`, :meth:`collect` and :meth:`finish`.
 
@@ -76,19 +73,12 @@ class BackupBuilder:
     """
 
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
-        self.unfinished = directory / UNFINISHED
-        self.metadata_file = self.unfinished / METADATA
+        super().__init__(directory, root, instance_id)
         self.inventory = Inventory(self.unfinished, instance_id)
         self.saved = Total("blob")
         self.lost: list[FileBlob] = []
         self.rescued: set[str] = set()
         self.replaced: list[str] = []
-        self._lock: int | None = None
-        self._directory = directory
-        self._root = root
-        self._instance_id = instance_id
-        self._blobs = BlobTree(self.unfinished / BLOBS)
-        self._prefetched = BlobTree(self.unfinished / _PREFETCH_DIRECTORY)
 
     def prefetch(self) -> None:
         """
@@ -97,7 +87,6 @@ class BackupBuilder:
         :raises BackupInProgress: another process is creating a backup in this directory.
         :raises CommandFailed: the disk for the backups appears not to be mounted.
         """
-        self._acquire_lock()
         self._begin()
         if self._root is None:
             return
@@ -105,54 +94,6 @@ class BackupBuilder:
         previous = self._earlier[:1]
         for blob_id in live.ids():
             self._prefetched.add_unverified(blob_id, [tree.path(blob_id) for tree in (*previous, live)])
-
-    def close(self) -> None:
-        """Release the lock on the backup directory."""
-        if self._lock is not None:
-            (self._directory / _LOCK).unlink(missing_ok=True)
-            os.close(self._lock)
-            self._lock = None
-
-    @cached_property
-    def _earlier(self) -> list[BlobTree]:
-        """The blob trees of this node's earlier backups, newest first."""
-        return [BlobTree(each / BLOBS) for each in reversed(history(self._directory, self._instance_id))]
-
-    def _acquire_lock(self) -> None:
-        if mount_point := missing_mount([self._directory]):
-            raise CommandFailed(
-                f"{mount_point} is in /etc/fstab but is not mounted; mount it. Nothing was backed up"
-            )
-        if not self._directory.exists():
-            if not self._directory.parent.is_dir():
-                raise CommandFailed(
-                    f"{self._directory.parent} does not exist; check that its disk is mounted, or create it. "
-                    "Nothing was backed up"
-                )
-            make_directories(self._directory)
-            copy_owner(self._directory, self._root or self._directory.parent)
-        path = self._directory / _LOCK
-        lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        if not _try_lock(lock, path):
-            os.close(lock)
-            raise BackupInProgress(
-                f"another backup is in progress in {self._directory}; try again when it has finished"
-            )
-        self._lock = lock
-        copy_owner(path, self._directory)
-
-    def _begin(self) -> None:
-        _remove_symlinks(self.unfinished)
-        self.unfinished.mkdir(mode=0o700, exist_ok=True)
-        copy_owner(self.unfinished, self._directory)
-        # The blobs of an interrupted backup are reused. They are verified like all others, so a crash is harmless.
-        for blob_id in list(self._blobs.ids()):
-            self._prefetched.add_unverified(blob_id, [self._blobs.path(blob_id)])
-        for leftover in self.unfinished.iterdir():
-            if not leftover.is_dir():
-                leftover.unlink()
-            elif leftover != self._prefetched.directory:
-                shutil.rmtree(leftover)
 
     def retain(self, held: Path) -> None:
         """
@@ -185,7 +126,7 @@ class BackupBuilder:
     def _collect_blob(self, entry: FileBlob, live: BlobTree) -> bool:
         """Add one blob, and return whether there was an intact copy."""
         blob = entry.blob
-        if self._blobs.take(blob, self._prefetched):
+        if self._blobs.adopt(blob, self._prefetched.path(blob.id)):
             return True
         on_node = [live.path(blob.id)]
         earlier = [tree.path(blob.id) for tree in self._earlier]
@@ -214,55 +155,9 @@ class BackupBuilder:
                 f"{self._root} is not the data directory of node {self._instance_id}; use the daemon's "
                 "configuration and environment, including instance_discovery.instance_id. Nothing was backed up"
             )
-        shutil.rmtree(self._prefetched.directory, ignore_errors=True)
-        earlier = history(self._directory, self._instance_id).values()
-        about = About(
-            instance_id=self._instance_id,
-            store_id=store_id,
-            at=at,
-            sequence=1 + max((each.sequence for each in earlier), default=0),
-            follows_at=max((each.at for each in earlier), default=0),
-        )
-        (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if identity is not None:
             (self.unfinished / IDENTITY).write_bytes(format_identity(identity))
-        for filename in (MANIFEST, IDENTITY, METADATA):
-            with suppress(FileNotFoundError):
-                copy_owner(self.unfinished / filename, self._directory)
-        assert self._lock is not None
-        sync_tree(self.unfinished, self._lock)
-        name = name_for(at)
-        taken = {generation.name for generation in generations(self._directory)}
-        number = 1
-        while (final := name if number == 1 else f"{name}-{number}") in taken:
-            number += 1
-        self.unfinished.rename(self._directory / final)
-        sync_directory(os.path.realpath(self._directory))
-        self.close()
-        return self._directory / final
-
-
-def _try_lock(descriptor: int, path: Path) -> bool:
-    """Lock an open file. Return false if another process holds the lock or has just removed the file."""
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    except OSError:
-        # Some network file systems do not support locks.
-        return True
-    with suppress(FileNotFoundError):
-        return os.path.samestat(os.fstat(descriptor), path.stat())
-    return False
-
-
-def _remove_symlinks(path: Path) -> None:
-    """Remove all symbolic links from a tree. A backup creates none, and would write and delete through them."""
-    if path.is_symlink():
-        path.unlink()
-    elif path.is_dir():
-        for each in path.iterdir():
-            _remove_symlinks(each)
+        return self._publish(store_id, at)
 
 
 def prune_backups(directory: Path, keep: int, instance_id: str) -> int:
@@ -290,7 +185,7 @@ def prune_backups(directory: Path, keep: int, instance_id: str) -> int:
 def _repair_from(old: list[Path], oldest_kept: Path, newest: Path, instance_id: str) -> None:
     """Repair a backup from those about to be removed, which may have the last intact copy of a deleted file."""
     tree, verified = BlobTree(oldest_kept / BLOBS), BlobTree(newest / BLOBS)
-    _remove_symlinks(tree.directory)
+    remove_symlinks(tree.directory)
     with suppress(NoBackup):
         for _, blob in Inventory(oldest_kept, instance_id).blobs():
             path = tree.path(blob.id)
@@ -307,18 +202,25 @@ def _repair_from(old: list[Path], oldest_kept: Path, newest: Path, instance_id: 
 @click.option(
     "--verify", is_flag=True, help="Verify the backup DIR, or all backups in DIR, instead of creating one."
 )
+@click.option(
+    "--cluster", is_flag=True, help="Back up the content of all nodes. This node's daemon must be running."
+)
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def backup(folder: Path, keep: int, verify: bool) -> None:
+def backup(folder: Path, keep: int, verify: bool, cluster: bool) -> None:
     """
-    Back up this node to a new directory in DIR while the daemon is running.
+    Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
 
     Each backup is self-contained: it has all metadata and the content on this node's disk, verified against their
     SHA-256. Content that the previous backup already has is hard-linked instead of copied. If DIR is on the same
     disk as the data directory, the content is hard-linked from there too; such a backup protects against mistakes,
     but not against the loss of the disk. The parent of DIR must exist.
 
-    Content in S3 is not backed up. Each node with a disk needs its own backup. Run the command as the daemon's
-    user. --verify changes nothing and needs no node or configuration.
+    With several nodes, use --cluster on one of them. It saves one copy or enough shards of every file, from
+    whichever nodes are available, and pauses garbage collection meanwhile. It never hard-links from a data
+    directory.
+
+    Content that is only in S3 is not backed up. Run the command as the daemon's user. --verify changes nothing and
+    needs no node or configuration.
 
     Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
     configuration error.
@@ -326,8 +228,15 @@ def backup(folder: Path, keep: int, verify: bool) -> None:
     if verify:
         if click.get_current_context().get_parameter_source("keep") is not ParameterSource.DEFAULT:
             raise click.UsageError("--keep cannot be combined with --verify, which removes nothing")
+        if cluster:
+            raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
         sys.exit(_verify(folder))
     config: Config = load_configuration(config_path(), warn=False).config
+    if cluster:
+        run_with_store(
+            "backup", partial(_back_up_cluster, config=config, directory=folder, keep=keep), read_only=True
+        )
+        return
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         async def in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -347,7 +256,7 @@ def backup(folder: Path, keep: int, verify: bool) -> None:
         try:
             await in_thread(builder.prefetch)
             with nullcontext() if root is None else hold_deleted_blobs(root) as held:
-                await _write_metadata(store, builder)
+                await builder.export(store, wall_clock())
                 if held is not None:
                     await in_thread(builder.retain, held)
             # Verification can take hours, during which the node must be able to free space.
@@ -370,16 +279,28 @@ def backup(folder: Path, keep: int, verify: bool) -> None:
     run_with_store("backup", job, read_only=True)
 
 
-def _report(builder: BackupBuilder, generation: Path) -> None:
+def _report_saved(generation: Path, inventory: Inventory, saved: Total) -> None:
     click.echo(f"Backed up to {generation}.")
-    click.echo(f"Saved and verified the metadata of {builder.inventory.files} and {builder.saved}.")
-    if builder.inventory.in_s3:
-        files = count_text(builder.inventory.in_s3, "file")
+    click.echo(f"Saved and verified the metadata of {inventory.files} and {saved}.")
+    if inventory.in_s3:
+        files = count_text(inventory.in_s3, "file")
         click.echo(f"The content of {files} is stored only in S3 and is not in the backup.")
     for warning in future_date_warnings(generation.parent, wall_clock()):
         click.echo(warning, err=True)
+
+
+def _report(builder: BackupBuilder, generation: Path) -> None:
+    _report_saved(generation, builder.inventory, builder.saved)
+    if sum(each.root_id is not None for each in builder.inventory.instances) > 1:
+        click.echo(
+            "Warning: this is not a backup of the cluster. It has only this node's content, and the backups of "
+            "different nodes do not fit together. Use 'callfs backup --cluster'.",
+            err=True,
+        )
     for path in builder.replaced:
         click.echo(f"Warning: damaged in the previous backup, so it was copied again: {path}", err=True)
+    for path in sorted(set(builder.inventory.marked) - {each.path for each in builder.lost}):
+        click.echo(f"Warning: intact in the backup, but marked as damaged on this node: {path}", err=True)
     tree = BlobTree(generation / BLOBS)
     for path, blob in builder.lost:
         is_rescued = blob.id in builder.rescued
@@ -401,14 +322,72 @@ def _verify(directory: Path) -> int:
     return FAILURE_STATUS
 
 
-async def _write_metadata(store: IMetadataStore, builder: BackupBuilder) -> None:
-    """Export the metadata. Retry if the store cannot provide a consistent snapshot and was modified meanwhile."""
-    for attempt in range(1, _MAX_ATTEMPTS + 1):
-        builder.metadata_file.unlink(missing_ok=True)
+async def _back_up_cluster(
+    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, directory: Path, keep: int
+) -> None:
+    jobs, metrics, root = ThreadRunner(reactor, pool), Metrics(), config.backend.localfs_root_path
+
+    async def set_lease(name: str, is_held: bool) -> None:
+        # Only the daemon can write to a Raft store while it runs.
+        body = {"name": name, "held": is_held, "at": wall_clock()}
         try:
-            with open_output(os.fspath(builder.metadata_file)) as stream:
-                await export_metadata(store, stream.write, wall_clock(), lambda _count: None)
-            return
-        except MetadataUnavailable:
-            if attempt == _MAX_ATTEMPTS:
-                raise
+            await jobs.run(connect(config, timeout_seconds=RENEW_SECONDS).post, "/v1/internal/backup-lease", body)
+        except DaemonFailure as failure:
+            raise ServiceUnavailable(
+                f"cannot pause garbage collection, so nothing was backed up: {failure}"
+            ) from None
+
+    await store.open()
+    backends: dict[str, IBlobBackend] = {}
+    if root is not None:
+        backends[LOCAL_BACKEND] = LocalBackend(root, reactor=reactor, pool=pool, now=wall_clock, min_free_bytes=0)
+    if (bucket := build_shared_bucket(config, reactor, pool, metrics, wall_clock)) is not None:
+        bucket.gate.open_gate()  # the bucket is only read, and everything that is read is verified
+        backends[S3_BACKEND] = bucket.blobs
+    clients = build_peer_clients(config, reactor, pool, metrics, store.instances)
+    context = StorageContext(
+        metadata=store,
+        backends=backends,
+        peers=clients.peers,
+        settings=EngineSettings(instance_id=config.instance_discovery.instance_id),
+        now=wall_clock,
+        clock=reactor,
+        token_bytes=secrets.token_bytes,
+        metrics=metrics,
+        jobs=jobs,
+    )
+    builder = ClusterBackup(context, directory, set_lease)
+    try:
+        clients.configure_tls(config)
+        generation = await builder.create()
+    except (BackupInProgress, UnusableCertificates) as error:
+        raise CommandFailed(str(error)) from error
+    except NoBackup as error:
+        raise CommandFailed(f"{error}. Nothing was backed up; run 'callfs fsck --deep'") from error
+    finally:
+        await clients.peers.close()
+        for backend in backends.values():
+            await backend.close()
+    _report_saved(generation, builder.inventory, builder.saved)
+    _report_cluster_problems(builder)
+    if builder.lost:
+        raise CommandFailed(
+            f"the content of {count_text(len(builder.lost), 'file')} is not in the backup, as listed above. "
+            "Everything else was backed up, and no older backup was removed"
+        )
+    if pruned := await jobs.run(prune_backups, directory, keep, CLUSTER):
+        click.echo(f"Removed {pruned} older backup(s).")
+
+
+def _report_cluster_problems(builder: ClusterBackup) -> None:
+    def name(placement: Placement) -> str:
+        return f"node {placement.instance_id}" if isinstance(placement, LocalPlacement) else "S3"
+
+    for each in sorted(map(name, builder.unreachable)):
+        click.echo(f"Warning: some content could not be read from {each}.", err=True)
+    if builder.replaced:
+        click.echo(f"Warning: the previous backup has {count_text(builder.replaced, 'damaged blob')}.", err=True)
+    for path, placement in dict.fromkeys(builder.damaged):
+        click.echo(f"Warning: a copy or shard on {name(placement)} is missing or damaged: {path}", err=True)
+    for path in sorted(builder.lost):
+        click.echo(f"missing: {path}", err=True)

@@ -4,19 +4,34 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
 import stat
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO, NamedTuple
 
 from callfs.backends.localfs.system_calls import READ_FLAGS
 from callfs.ids import is_blob_id
-from callfs.model import BlobRef
+from callfs.model import BlobRef, Shard
 from callfs.runtime.file_owner import copy_owner
 
 _COPY_SUFFIX = ".copy"
 _DAMAGED_SUFFIX = ".damaged"
+_HEX_DIGEST = re.compile(r"[0-9a-f]{64}")
+
+
+class Digest(NamedTuple):
+    """A blob of a cluster backup, whose ID is its SHA-256 in hex."""
+
+    id: str
+    sha256: bytes
+
+
+def by_digest(blob: BlobRef | Shard) -> Digest:
+    """Return the blob under which a cluster backup stores a copy or shard."""
+    return Digest(blob.sha256.hex(), blob.sha256)
 
 
 class BlobTree:
@@ -34,12 +49,23 @@ class BlobTree:
         """Return the path of a blob, whether or not it exists."""
         return self.directory / blob_id[-2:] / blob_id
 
-    def ids(self) -> Iterator[str]:
-        """Yield the IDs of all blobs in the tree, one subdirectory at a time."""
+    def names(self, after: str = "") -> Iterator[str]:
+        """Yield the IDs and digests of the blobs that follow ``after``, by subdirectory and then by name."""
         with suppress(FileNotFoundError):
-            for shard in sorted(os.listdir(self.directory)):
+            for shard in sorted(each for each in os.listdir(self.directory) if each >= after[-2:]):
                 with suppress(FileNotFoundError, NotADirectoryError):
-                    yield from filter(is_blob_id, os.listdir(self.directory / shard))
+                    for name in sorted(os.listdir(self.directory / shard)):
+                        is_blob = name.endswith(shard) and (is_blob_id(name) or _HEX_DIGEST.fullmatch(name))
+                        if is_blob and (shard, name) > (after[-2:], after):
+                            yield name
+
+    def ids(self, after: str = "") -> Iterator[str]:
+        """Yield the IDs of the blobs that are named by ID."""
+        return filter(is_blob_id, self.names(after))
+
+    def digests(self) -> Iterator[Digest]:
+        """Yield the blobs that are named by digest."""
+        return (Digest(name, bytes.fromhex(name)) for name in self.names() if not is_blob_id(name))
 
     def has(self, blob_id: str, size: int) -> bool:
         """Return whether a blob exists and has the given size."""
@@ -55,7 +81,7 @@ class BlobTree:
                 return f"damaged ({path})"
         return "missing"
 
-    def add_verified(self, blob: BlobRef, sources: Iterable[Path]) -> Path | None:
+    def add_verified(self, blob: BlobRef | Digest, sources: Iterable[Path]) -> Path | None:
         """
         Add or replace a blob, using the first source that has the right size and SHA-256.
 
@@ -87,13 +113,34 @@ class BlobTree:
                     temporary.rename(target)
                     return
 
-    def take(self, blob: BlobRef, other: BlobTree) -> bool:
-        """Move a blob here from another tree on the same disk if it is intact, and return whether it was."""
-        if not is_intact(other.path(blob.id), blob):
+    def adopt(self, blob: BlobRef | Digest, source: Path) -> bool:
+        """Move a file on the same disk here if it has the content of a blob, and return whether it has."""
+        if not is_intact(source, blob):
             return False
         self._make_directory(blob.id)
-        other.path(blob.id).rename(self.path(blob.id))
+        source.rename(self.path(blob.id))
         return True
+
+    def move_from(self, other: BlobTree, blob_id: str) -> bool:
+        """Move a verified blob here from another tree on the same disk, and return whether that tree had it."""
+        if not other.path(blob_id).exists():
+            return False
+        self._make_directory(blob_id)
+        other.path(blob_id).rename(self.path(blob_id))
+        return True
+
+    @contextmanager
+    def creating(self, blob_id: str) -> Iterator[BinaryIO]:
+        """Open a temporary file for a blob. It is removed after the block, unless it was adopted."""
+        self._make_directory(blob_id)
+        temporary = self.path(blob_id).with_suffix(_COPY_SUFFIX)
+        temporary.unlink(missing_ok=True)
+        try:
+            with open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+                copy_owner(temporary, temporary.parent)
+                yield file
+        finally:
+            temporary.unlink(missing_ok=True)
 
     def _stage(self, blob_id: str, source: Path) -> Path | None:
         """Link or copy a source to a temporary name and return it, or ``None`` if the source is unreadable."""
@@ -116,13 +163,13 @@ class BlobTree:
     def _make_directory(self, blob_id: str) -> None:
         if blob_id[-2:] not in self._created:
             for directory in (self.directory, self.path(blob_id).parent):
-                if not directory.exists():
+                with suppress(FileExistsError):
                     directory.mkdir(mode=0o700, parents=True)
                     copy_owner(directory, directory.parent)
             self._created.add(blob_id[-2:])
 
 
-def is_intact(path: Path, blob: BlobRef) -> bool:
+def is_intact(path: Path, blob: BlobRef | Digest) -> bool:
     """Return whether a file is readable and has the content of a blob."""
     return _sha256(path) == blob.sha256
 

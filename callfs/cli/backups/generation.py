@@ -1,5 +1,5 @@
 """
-The on-disk layout of one backup: a self-contained directory with all of a node's data.
+The on-disk layout of one backup: a self-contained directory with all data of a node or cluster.
 
 ::
 
@@ -8,6 +8,8 @@ The on-disk layout of one backup: a self-contained directory with all of a node'
         identity.json     the identity of its data directory
         metadata.jsonl    the metadata, in the format of "callfs metadata export"
         blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
+
+A cluster backup has no ``identity.json``, and its blobs are named by their SHA-256 in hex.
 
 While the backup is in progress, the directory is named ``unfinished``.
 """
@@ -32,7 +34,10 @@ BLOBS = "blobs"
 MANIFEST = "backup.json"
 
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z(-\d+)?")
-_VERSION = 1
+CLUSTER = "*"
+"""The node ID in the manifest of a cluster backup."""
+NODE_VERSION = 1
+CLUSTER_VERSION = 2
 
 
 class NoBackup(Exception):
@@ -43,7 +48,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     """
     The manifest of a backup.
 
-    :param instance_id: the node that was backed up.
+    :param instance_id: the node that was backed up, or :data:`CLUSTER`.
     :param store_id: the identity of its metadata store.
     :param at: the timestamp at which the backup started.
     :param sequence: the position among the node's backups, from 1. It orders them even if the clock was wrong.
@@ -57,7 +62,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     at: int
     sequence: int = 0
     follows_at: int = 0
-    version: int = _VERSION
+    version: int = NODE_VERSION
 
 
 def name_for(at: int) -> str:
@@ -104,13 +109,17 @@ def select_backup(directory: Path, instance_id: str, now: int) -> Path:
     """
     Return the backup to restore: the directory itself if it is a backup, or else the newest one in it.
 
-    :param instance_id: the node to restore. If it has no backup, another node's backup is returned.
+    :param instance_id: the node to restore. Its own backups and those of the cluster qualify. If there are none,
+        another node's backup is returned.
     :param now: the current timestamp.
     :raises NoBackup: there is no backup, or one that may be the newest cannot be read.
     """
     if (directory / MANIFEST).is_file():
         return directory
-    found, own = generations(directory), list(history(directory, instance_id))
+    kinds = [history(directory, instance_id), history(directory, CLUSTER)]
+    # The two kinds are numbered separately, so only the clock tells which was created last.
+    newest_kind = max(kinds, key=lambda kind: [each.at for each in kind.values()][-1:])
+    found, own = generations(directory), list(newest_kind)
     if not found:
         raise NoBackup(f"there is no completed backup in {directory}")
     # A backup without a readable manifest has only its name, which proves it older only if the clock was right.
@@ -136,7 +145,7 @@ def read_manifest(generation: Path) -> About:
         raise NoBackup(f"{generation} {problem}") from error
     except (OSError, msgspec.DecodeError) as error:
         raise NoBackup(f"{generation} is not a backup: {error}") from error
-    if manifest.version != _VERSION:
+    if manifest.version != (CLUSTER_VERSION if manifest.instance_id == CLUSTER else NODE_VERSION):
         raise NoBackup(f"{generation} was created by a newer version of CallFS; upgrade this installation")
     return manifest
 

@@ -7,12 +7,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from callfs.cli.backups.generation import METADATA, NoBackup
+import msgspec
+
+from callfs.cli.backups.generation import CLUSTER, METADATA, NoBackup
 from callfs.cli.metadata.export_file import Batches, open_input
 from callfs.cli.output import count_text, size_text
 from callfs.metadata.export.format import InodeRecord, InstanceRecord
 from callfs.metadata.export.reader import ExportReader, ExportUnreadable
-from callfs.model import BlobRef, Instance, LocalPlacement, S3Placement
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import BlobRef, ErasurePlacement, Inode, Instance, LocalPlacement
 
 
 class FileBlob(NamedTuple):
@@ -39,15 +42,21 @@ class Total:
         return f"{count_text(self.count, self.noun)} ({size_text(self.size)})"
 
 
+def blobs_needed(content: BlobRef) -> int:
+    """Return the number of copies or shards that are enough to restore a file."""
+    return content.placement.data_shards if isinstance(content.placement, ErasurePlacement) else 1
+
+
 class Inventory:
     """
-    A single scan of the metadata of a backup. The attributes are complete once :meth:`blobs` is exhausted.
+    A single scan of the metadata of a backup. The attributes are complete once an iterator is exhausted.
 
     :param generation: the directory of the backup.
-    :param instance_id: the node that was backed up.
+    :param instance_id: the node that was backed up, or :data:`CLUSTER`.
     :ivar files: the files of all nodes.
     :ivar in_s3: the number of files whose content is stored only in S3.
     :ivar has_blobs: whether the node's disk had any referenced blobs.
+    :ivar marked: the paths of the files whose copy or shard on the node is marked as damaged.
     :ivar instances: the registered nodes.
     :ivar reader: the parser, which holds the export's header and totals.
     """
@@ -56,6 +65,7 @@ class Inventory:
         self.files = Total("file")
         self.in_s3 = 0
         self.has_blobs = False
+        self.marked: list[str] = []
         self.instances: list[Instance] = []
         self.reader = ExportReader()
         self._export = generation / METADATA
@@ -63,7 +73,24 @@ class Inventory:
 
     def blobs(self) -> Iterator[FileBlob]:
         """
-        Yield the blobs that were on the node's disk, then verify the checksum of the export. This call blocks.
+        Yield the blobs that were on the node's disk. For a cluster, yield all, with their digests as IDs.
+
+        :raises NoBackup: the export is damaged or unreadable.
+        """
+        for inode in self.on_disks():
+            assert inode.blob is not None
+            for each in inode.blob.stored_blobs():
+                if self._placement.instance_id == CLUSTER:
+                    yield FileBlob(inode.path, msgspec.structs.replace(each, id=each.sha256.hex()))
+                elif each.placement == self._placement:
+                    self.has_blobs = True
+                    if each.id in damaged_ids(inode):
+                        self.marked.append(inode.path)
+                    yield FileBlob(inode.path, each)
+
+    def on_disks(self) -> Iterator[Inode]:
+        """
+        Yield the files that had content on any node's disk, then verify the checksum of the export. This blocks.
 
         :raises NoBackup: the export is damaged or unreadable.
         """
@@ -75,17 +102,19 @@ class Inventory:
                     for record in records:
                         if isinstance(record, InstanceRecord):
                             self.instances.append(record.instance)
-                        elif isinstance(record, InodeRecord) and record.inode.blob is not None:
-                            yield from self._count(record.inode.path, record.inode.blob)
+                        elif isinstance(record, InodeRecord) and self._count(record.inode.blob):
+                            yield record.inode
         except ExportUnreadable as error:
             raise NoBackup(f"the metadata in {self._export} is unusable: {error}") from error
         except OSError as error:
             raise NoBackup(f"cannot read {self._export}: {error.strerror}") from error
 
-    def _count(self, path: str, content: BlobRef) -> list[FileBlob]:
+    def _count(self, content: BlobRef | None) -> bool:
+        """Count a file, and return whether it has content on a disk."""
+        if content is None:
+            return False
         stored = content.stored_blobs()
+        is_on_disk = any(isinstance(each.placement, LocalPlacement) for each in stored)
         self.files.add(content.size)
-        self.in_s3 += bool(stored) and all(isinstance(each.placement, S3Placement) for each in stored)
-        own = [FileBlob(path, each) for each in stored if each.placement == self._placement]
-        self.has_blobs |= bool(own)
-        return own
+        self.in_s3 += bool(stored) and not is_on_disk
+        return is_on_disk

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
-import secrets
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -16,12 +14,11 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.localfs.backend import LocalBackend
-from callfs.backends.localfs.identity import Identity, format_identity
-from callfs.backends.localfs.root import DataDirectory
-from callfs.cli.backups.blob_tree import BlobTree, is_intact
-from callfs.cli.backups.durability import sync_tree
+from callfs.cli.backups.blob_tree import BlobTree
+from callfs.cli.backups.cluster_restore import ClusterRestore
 from callfs.cli.backups.generation import (
     BLOBS,
+    CLUSTER,
     METADATA,
     About,
     NoBackup,
@@ -30,8 +27,9 @@ from callfs.cli.backups.generation import (
     read_manifest,
     select_backup,
 )
-from callfs.cli.backups.inventory import FileBlob, Inventory, Total
+from callfs.cli.backups.inventory import Inventory, Total
 from callfs.cli.backups.stale_wal import move_stale_wal_aside
+from callfs.cli.backups.target import NOTHING_RESTORED, PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
 from callfs.cli.backups.verify import check_origin
 from callfs.cli.fsck.command import Disk, Options, Storage, check_all
 from callfs.cli.metadata.commands import import_batches
@@ -43,98 +41,8 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import Conflict
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.runtime.durable_files import replace_durably, sync_directory
 
-_MARKER = "restoring"
-"""The file that marks an unfinished restore. It holds the identity of the data directory that was backed up."""
-_NOTHING_RESTORED = (
-    "nothing was restored: the metadata store already has its metadata, and none of the content that it references "
-    "had to be taken from this backup. To recover deleted or overwritten files, restore the backup on a separate "
-    "node with an empty store, and copy them from there. To replace damaged content, use --deep"
-)
-_PAGE_SIZE = 1000
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
-
-
-class RestoreTarget:
-    """
-    The data directory that a backup is restored to. Its methods block.
-
-    :param path: the path of the data directory.
-    :param identity: the identity that the directory had at backup time and will have again.
-    :ivar is_new: whether the directory had no identity, because it was empty or its restore was interrupted.
-    :ivar restored: the blobs that were restored.
-    :ivar lost: the blobs that are needed, but are missing or damaged in the backup.
-    """
-
-    def __init__(self, path: Path, identity: Identity) -> None:
-        self.root = DataDirectory(path, secrets.token_bytes)
-        self.is_new = False
-        self.restored = Total("blob")
-        self.lost: list[FileBlob] = []
-        self._path = Path(os.path.realpath(path))
-        self._marker = self._path / _MARKER
-        self._identity = identity
-        self._blobs = BlobTree(self._path / BLOBS)
-        self._is_resumed = False
-        self._descriptor: int | None = None
-
-    def begin(self) -> None:
-        """
-        Lock the directory and mark the restore as unfinished.
-
-        :raises CommandFailed: the directory contains unrelated files.
-        :raises callfs.errors.StartupError: the directory is in use or unusable.
-        """
-        self.root.lock()
-        found = self.root.identity()
-        self.is_new = found is None
-        self._is_resumed = self._marker.exists() and self._marker.read_bytes() == format_identity(self._identity)
-        if found != self._identity and (found is not None or (self.root.has_blobs() and not self._is_resumed)):
-            raise CommandFailed(
-                f"{self._path} already contains other files; move them away or set backend.localfs_root_path to "
-                "an empty directory. Nothing was changed"
-            )
-        replace_durably(self._marker, format_identity(self._identity))
-        self._descriptor = os.open(self._marker, os.O_RDONLY | os.O_CLOEXEC)
-
-    def abandon(self) -> None:
-        """Leave the directory as it was found. No blobs have been restored yet."""
-        if not self._is_resumed:
-            self._marker.unlink(missing_ok=True)
-
-    def restore_blobs(self, entries: Iterable[FileBlob], source: BlobTree, deep: bool) -> None:
-        """
-        Restore the blobs that are missing. A blob that is damaged in the backup is never restored.
-
-        :param deep: whether to also read existing blobs and replace damaged ones.
-        """
-        for entry in entries:
-            blob = entry.blob
-            # After a power failure, a blob from an interrupted restore can have the right size but no content.
-            must_read = deep or self._is_resumed
-            if is_intact(self._blobs.path(blob.id), blob) if must_read else self._blobs.has(blob.id, blob.size):
-                continue
-            if self._blobs.add_verified(blob, [source.path(blob.id)]):
-                self.restored.add(blob.size)
-            else:
-                self.lost.append(entry)
-
-    def finish(self) -> None:
-        """Make the data durable, then write the directory's identity. A daemon does not use it until then."""
-        assert self._descriptor is not None
-        if self._blobs.directory.exists() and (self.restored.count or self._is_resumed):
-            sync_tree(self._blobs.directory, self._descriptor)
-            sync_directory(str(self._path))
-        replace_durably(self._path / "identity.json", format_identity(self._identity))
-        self._marker.unlink(missing_ok=True)
-
-    def close(self) -> None:
-        """Unlock the directory."""
-        if self._descriptor is not None:
-            os.close(self._descriptor)
-            self._descriptor = None
-        self.root.unlock()
 
 
 @click.command()
@@ -147,6 +55,9 @@ def restore(folder: Path, deep: bool) -> None:
 
     Stop the daemon first, and run the command as the daemon's user. The metadata is restored into an empty store of
     any type, and the content into an empty data directory. Both are verified against their SHA-256.
+
+    To restore a cluster, run the command on every node with the same cluster backup. Each node gets its own copies
+    and shards.
 
     If the store still has its metadata, or another node has already restored it, that metadata is kept and only the
     missing content that it references is restored. Deleted files do not come back. In any other case the command
@@ -176,31 +87,40 @@ async def _restore(
     for warning in future_date_warnings(directory, wall_clock()):
         click.echo(warning, err=True)
     manifest = read_manifest(generation)
-    target = _target(config, generation, manifest)
+    target = None if manifest.instance_id == CLUSTER else _target(config, generation, manifest)
     inventory = Inventory(generation, manifest.instance_id)
     await in_thread(deque, inventory.blobs(), 0)  # verifies the whole export before anything is changed
     check_origin(generation, manifest, inventory)
+
+    async def restore_metadata() -> bool:
+        """Import the metadata unless the open store already has it, and return whether it was imported."""
+        if store.store_id == manifest.store_id:
+            return False
+        with open_input(str(generation / METADATA)) as stream:
+            retry = f"callfs restore {directory}"
+            await import_batches(
+                store, Batches(stream), reactor, pool, inventory.reader, again=True, retry_command=retry
+            )
+        return True
+
+    if manifest.instance_id == CLUSTER:
+        await ClusterRestore(store, in_thread, config, generation, inventory).run(restore_metadata, deep)
+        return
     try:
         if target is not None:
             await in_thread(target.begin)
         move_stale_wal_aside(config)
         await store.open(importing=True)
-        imports = store.store_id != manifest.store_id
-        if imports:
-            with open_input(str(generation / METADATA)) as stream:
-                retry = f"callfs restore {directory}"
-                await import_batches(
-                    store, Batches(stream), reactor, pool, inventory.reader, again=True, retry_command=retry
-                )
+        imports = await restore_metadata()
         if target is None:
             if not imports:
-                raise CommandFailed(_NOTHING_RESTORED)
+                raise CommandFailed(NOTHING_RESTORED)
             click.echo(f"Restored the metadata from {generation}.")
             click.echo(f"Recovered the metadata of {inventory.files}.")
             return
         source = BlobTree(generation / BLOBS)
         entries = Inventory(generation, manifest.instance_id).blobs()
-        while page := await in_thread(lambda: list(islice(entries, _PAGE_SIZE))):
+        while page := await in_thread(lambda: list(islice(entries, PAGE_SIZE))):
             referenced = await store.named_blobs([each.blob.id for each in page])
             await in_thread(
                 target.restore_blobs, [each for each in page if each.blob.id in referenced], source, deep
@@ -214,10 +134,7 @@ async def _restore(
     except Conflict as error:
         if target is not None:
             target.abandon()
-        raise CommandFailed(
-            "the metadata store contains unrelated metadata; configure an empty store for this node. Nothing was "
-            "changed"
-        ) from error
+        raise CommandFailed(UNRELATED_METADATA) from error
     finally:
         if target is not None:
             target.close()
@@ -231,7 +148,7 @@ def _report(target: RestoreTarget, generation: Path, imported: Total | None) -> 
     :raises CommandFailed: nothing was restored, or some content could not be.
     """
     if imported is None and not (target.is_new or target.restored.count or target.lost):
-        raise CommandFailed(_NOTHING_RESTORED)
+        raise CommandFailed(NOTHING_RESTORED)
     if not target.lost:
         click.echo(f"Restored {generation}.")
     if imported is None:

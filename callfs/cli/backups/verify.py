@@ -10,9 +10,10 @@ from pathlib import Path
 import click
 
 from callfs.backends.localfs.identity import Identity
-from callfs.cli.backups.blob_tree import BlobTree, is_intact
+from callfs.cli.backups.blob_tree import BlobTree, Digest, is_intact
 from callfs.cli.backups.generation import (
     BLOBS,
+    CLUSTER,
     IDENTITY,
     MANIFEST,
     METADATA,
@@ -23,8 +24,9 @@ from callfs.cli.backups.generation import (
     read_identity,
     read_manifest,
 )
-from callfs.cli.backups.inventory import Inventory, Total
+from callfs.cli.backups.inventory import Inventory, Total, blobs_needed
 from callfs.cli.output import count_text
+from callfs.model import BlobRef
 
 
 def check_origin(generation: Path, manifest: About, inventory: Inventory) -> None:
@@ -35,6 +37,8 @@ def check_origin(generation: Path, manifest: About, inventory: Inventory) -> Non
     """
     if inventory.reader.header.store_id != manifest.store_id:
         raise NoBackup(f"{generation / MANIFEST} does not match {METADATA}; one of them is damaged")
+    if manifest.instance_id == CLUSTER:
+        return
     if not (generation / BLOBS).exists() and not (generation / IDENTITY).exists():
         if inventory.has_blobs:
             raise NoBackup(f"{generation} is incomplete: {BLOBS} and {IDENTITY} are missing")
@@ -80,16 +84,12 @@ class _Verifier:
 
     def verify(self, generation: Path) -> bool:
         """Verify a backup, print the result, and return whether it is intact."""
-        tree, intact, failed = BlobTree(generation / BLOBS), Total("blob"), set()
+        tree, intact = BlobTree(generation / BLOBS), Total("blob")
         try:
             manifest = read_manifest(generation)
             inventory = Inventory(generation, manifest.instance_id)
-            for path, blob in inventory.blobs():
-                if self._is_already_verified(tree, blob.id) or is_intact(tree.path(blob.id), blob):
-                    intact.add(blob.size)
-                else:
-                    failed.add(blob.id)
-                    click.echo(f"{generation}: {tree.describe_loss(blob.id)}: {path}", err=True)
+            verify = self._verify_cluster if manifest.instance_id == CLUSTER else self._verify_node
+            failed = verify(tree, inventory, intact)
             check_origin(generation, manifest, inventory)
         except NoBackup as error:
             click.echo(error, err=True)
@@ -101,6 +101,39 @@ class _Verifier:
         else:
             click.echo(f"{generation} is intact: the metadata of {inventory.files} and {intact}.")
         return not failed
+
+    def _verify_node(self, tree: BlobTree, inventory: Inventory, intact: Total) -> set[str]:
+        """Count the intact blobs, report the others, and return their IDs."""
+        failed = set()
+        for path, blob in inventory.blobs():
+            if self._is_intact(tree, blob):
+                intact.add(blob.size)
+            else:
+                failed.add(blob.id)
+                click.echo(f"{tree.directory.parent}: {tree.describe_loss(blob.id)}: {path}", err=True)
+        return failed
+
+    def _verify_cluster(self, tree: BlobTree, inventory: Inventory, intact: Total) -> set[str]:
+        """Do the same for a cluster backup, which needs only some of each file's blobs."""
+        failed = set()
+        for digest in tree.digests():
+            if self._is_intact(tree, digest):
+                intact.add(tree.path(digest.id).stat().st_size)
+            else:
+                failed.add(digest.id)
+        for inode in inventory.on_disks():
+            assert inode.blob is not None
+            names = [each.sha256.hex() for each in inode.blob.stored_blobs()]
+            unusable = [name for name in names if name in failed or not tree.path(name).exists()]
+            if shortfall := max(0, blobs_needed(inode.blob) - len(names) + len(unusable)):
+                unusable.sort(key=lambda name: name not in failed)
+                failed.update(unusable[:shortfall] or [inode.blob.id])
+                state = tree.describe_loss((unusable or names)[0])
+                click.echo(f"{tree.directory.parent}: {state}: {inode.path}", err=True)
+        return failed
+
+    def _is_intact(self, tree: BlobTree, blob: BlobRef | Digest) -> bool:
+        return self._is_already_verified(tree, blob.id) or is_intact(tree.path(blob.id), blob)
 
     def _is_already_verified(self, tree: BlobTree, blob_id: str) -> bool:
         if self._previous is not None and blob_id not in self._failed_in_previous:

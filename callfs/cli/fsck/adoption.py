@@ -5,8 +5,9 @@ from __future__ import annotations
 import click
 
 from callfs.backends.localfs.identity import Identity
-from callfs.backends.localfs.root import DataDirectory
+from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.connect import connect
+from callfs.cli.store_job import is_member
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.errors import StartupError
@@ -20,6 +21,25 @@ _PROBE_TIMEOUT_SECONDS = 5.0
 
 class NodeAlive(StartupError):
     """The data directory would replace one that a running node is still using."""
+
+
+def has_not_joined(config: Config) -> bool:
+    """Return whether this is a Raft node that has no metadata and cannot get any before it joins a cluster."""
+    return config.raft_metadata and not config.raft.bootstrap and not is_member(config.raft.data_dir)
+
+
+def adopt_at_first_start(root: DataDirectory) -> None:
+    """
+    Let the daemon register a locked data directory as this node's once it has joined the cluster.
+
+    :raises RootUnusable: the directory is not new.
+    """
+    if root.identity() is not None or root.has_blobs():
+        raise RootUnusable(
+            f"{root.path} is not empty, so it needs no adoption; start the daemon and join the cluster"
+        )
+    root.adoption_marker.touch(0o600)
+    click.echo(f"This node will use the data directory {root.path}. Start it, and run 'callfs cluster join'.")
 
 
 async def adopt(

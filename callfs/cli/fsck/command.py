@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import sys
 from collections.abc import Coroutine
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from typing import Any
 
 import click
@@ -17,7 +17,7 @@ from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.localfs.backend import LocalBackend
 from callfs.backends.localfs.identity import Verdict, check_identity
 from callfs.backends.localfs.root import DataDirectory, RootUnusable
-from callfs.cli.fsck.adoption import adopt
+from callfs.cli.fsck.adoption import adopt, adopt_at_first_start, has_not_joined
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.output import count_text, os_error_text
@@ -196,7 +196,10 @@ class Findings:
     "referenced again.",
 )
 @click.option(
-    "--remove-lost", is_flag=True, help="Remove files whose content is lost or damaged. This cannot be undone."
+    "--remove-lost",
+    is_flag=True,
+    help="Remove files whose content is lost or damaged. This cannot be undone. A file that has another copy or "
+    "enough other shards is kept.",
 )
 @click.option(
     "--adopt-root",
@@ -214,8 +217,21 @@ class Findings:
 @click.option(
     "--rebuild-metadata",
     is_flag=True,
-    help="Rebuild an empty metadata store from the labels stored with the blobs on this disk. Use this if there "
+    help="Rebuild an empty metadata store from the labels stored with the blobs. Use this if there "
     "is no backup. Each file gets the path that it had when it was written.",
+)
+@click.option(
+    "--node",
+    "nodes",
+    metavar="URL",
+    multiple=True,
+    help="With --rebuild-metadata: also use the disk of the node at URL, which runs --serve-disk. Repeat it for "
+    "each other node.",
+)
+@click.option(
+    "--serve-disk",
+    is_flag=True,
+    help="Serve this stopped node's disk to --rebuild-metadata on another node, and exit when that has finished.",
 )
 def fsck(
     deep: bool,
@@ -225,6 +241,8 @@ def fsck(
     force: bool,
     backend: str | None,
     rebuild_metadata: bool,
+    nodes: tuple[str, ...],
+    serve_disk: bool,
 ) -> None:
     """
     Check that metadata and content are consistent.
@@ -240,12 +258,19 @@ def fsck(
     or configuration error.
     """
     options = Options(deep, repair, remove_lost, adopt_root, force, backend)
-    loaded = load_configuration(config_path())
-    if rebuild_metadata:
-        from callfs.cli.fsck.rebuild import rebuild
+    if nodes and not rebuild_metadata:
+        raise click.UsageError("--node requires --rebuild-metadata")
+    if rebuild_metadata + serve_disk + any(astuple(options)) > 1:
+        raise click.UsageError("--rebuild-metadata and --serve-disk cannot be combined with each other or a check")
+    config: Config = load_configuration(config_path()).config
+    if rebuild_metadata or serve_disk:
+        from callfs.cli.fsck.rebuild import rebuild, serve
 
-        rebuild(loaded.config)
-    config: Config = loaded.config
+        if rebuild_metadata:
+            rebuild(config, nodes)
+        else:
+            serve(config)
+        return
     exit_on_signals("fsck")
     with preserve_ownership(config.data_paths() if options.modifies else ()):
         react(lambda reactor: Deferred.fromCoroutine(_run_and_exit(_run(reactor, config, options))))
@@ -272,6 +297,11 @@ async def _run(reactor: Any, config: Config, options: Options) -> bool:
         pool.start()
         if options.modifies and storage.disk is not None:
             storage.disk.root.lock()
+        if options.adopt_root and storage.disk is not None and has_not_joined(config):
+            if options.deep or options.repair or options.remove_lost:
+                raise RootUnusable("nothing can be checked before this node has joined; pass only --adopt-root")
+            adopt_at_first_start(storage.disk.root)
+            return True
         identity = None if storage.disk is None else storage.disk.root.identity()
         await store.open(expected_id=None if identity is None else identity.store_id)
         if storage.disk is not None:
@@ -311,14 +341,30 @@ async def check_all(store: IMetadataStore, storage: Storage, config: Config, opt
     for name, backend in backends.items():
         checked = await _consume(f"Blobs ({name})", check({name: backend}).check_orphans(), results)
         results.blobs_checked += checked if name == LOCAL_BACKEND else 0
+    if options.adopt_root and not options.remove_lost:
+        _summarize_replaceable(results)
     for finding in results.findings:
         click.echo(_format_finding(finding))
-    if any(finding.backend == LOCAL_BACKEND for finding in results.of(*_LOST)) and not options.remove_lost:
+    lost = [finding for finding in results.of(*_LOST) if not finding.is_replaceable]
+    if any(finding.backend == LOCAL_BACKEND for finding in lost) and not options.remove_lost:
         click.echo("To recover lost or damaged content from a backup, run 'callfs restore --deep DIR'.", err=True)
     remaining = len(results.findings) - await _repair(store, storage, check(backends), results, options)
     found = len(results.findings)
     click.echo(f"{count_text(found, 'finding')}, {remaining} unresolved." if found else "Clean: no problems found.")
     return remaining == 0
+
+
+def _summarize_replaceable(results: Findings) -> None:
+    """Drop the findings that are expected on a new disk: missing blobs that other nodes can provide."""
+    others = [
+        each for each in results.findings if not (each.is_replaceable and each.kind is FindingKind.MISSING_BLOB)
+    ]
+    if count := len(results.findings) - len(others):
+        click.echo(
+            f"The old disk had {count_text(count, 'blob')} that can be rebuilt from other copies or shards. The "
+            "daemons do so once this node is running; 'callfs redundancy status' shows the progress."
+        )
+    results.findings = others
 
 
 async def _repair(

@@ -26,10 +26,11 @@ from callfs.fs.maintenance.orphans import (
     is_old,
     quarantined_ids,
 )
-from callfs.fs.placement.rules import S3_BACKEND, backend_of, is_local, without_blob
+from callfs.fs.placement.rules import S3_BACKEND, backend_of, is_local
 from callfs.ids import UploadCount
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.model import INLINE, BlobRef, S3Placement
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import INLINE, BlobRef, ErasurePlacement, Inode, S3Placement
 from callfs.runtime.deferreds import MAX_CONCURRENT
 
 PAGE_SIZE = 500
@@ -66,6 +67,8 @@ class Finding:
     :param path: the path of the file that references the blob, or ``None`` if there is none.
     :param blob_id: the blob, or ``None`` for a problem in the store itself.
     :param backend: the name of the backend that has, or should have, the blob.
+    :param is_replaceable: whether the file has another copy or enough other shards. Those on other nodes' disks
+        are assumed to be intact unless they are marked as damaged.
     """
 
     kind: FindingKind
@@ -73,6 +76,7 @@ class Finding:
     path: str | None = None
     blob_id: str | None = None
     backend: str | None = None
+    is_replaceable: bool = False
 
 
 @dataclass(frozen=True)
@@ -187,28 +191,32 @@ class ConsistencyCheck:
             # Report a renamed file under its current path, and do not report a replaced or removed one.
             current = None if found is None else await self._current_reference(blob.id)
             if found is not None and current is not None:
-                kind, detail = found
-                if kind is FindingKind.WRONG_CHECKSUM and await self._is_shard(blob.id):
-                    kind = FindingKind.DAMAGED_SHARD
-                    detail += ": it is a shard that needs repair; its intact chunks are still used"
-                elif kind is not FindingKind.UNREADABLE_BLOB and await self._is_rebuildable(blob.id):
-                    detail += ": it is a shard that can be rebuilt from the others"
-                backend = backend_of(blob.placement)
-                findings.append(
-                    Finding(kind=kind, detail=detail, path=current[1], blob_id=blob.id, backend=backend)
-                )
+                findings.append(await self._finding(blob, current[1], *found))
         return findings
 
-    async def _is_shard(self, blob_id: str) -> bool:
-        inode = await self._metadata.get_by_blob(blob_id)
-        blob = None if inode is None else inode.blob
-        return blob is not None and any(shard.id == blob_id for shard in blob.shards)
+    async def _finding(self, blob: BlobRef, path: str, kind: FindingKind, detail: str) -> Finding:
+        inode = await self._metadata.get_by_blob(blob.id)
+        is_shard = inode is not None and inode.blob is not None and bool(inode.blob.shards)
+        is_replaceable = inode is not None and await self._is_replaceable(inode, blob.id)
+        if kind is FindingKind.WRONG_CHECKSUM and is_shard:
+            kind = FindingKind.DAMAGED_SHARD
+            detail += ": it is a shard that needs repair; its intact chunks are still used"
+        elif kind is not FindingKind.UNREADABLE_BLOB and is_replaceable:
+            detail += (
+                ": it is a shard that can be rebuilt from the others" if is_shard else ": the file has another copy"
+            )
+        backend = backend_of(blob.placement)
+        return Finding(
+            kind=kind, detail=detail, path=path, blob_id=blob.id, backend=backend, is_replaceable=is_replaceable
+        )
 
-    async def _is_rebuildable(self, blob_id: str) -> bool:
-        """Return whether a blob is a shard that can be rebuilt from its file's other shards."""
-        inode = await self._metadata.get_by_blob(blob_id)
-        blob = None if inode is None else inode.blob
-        return blob is not None and bool(blob.shards) and without_blob(blob, blob_id) is not None
+    async def _is_replaceable(self, inode: Inode, blob_id: str) -> bool:
+        """Return whether a file can be read without a blob and without its other blobs that have problems here."""
+        assert inode.blob is not None
+        others = [each for each in inode.blob.stored_blobs() if each.id not in {blob_id, *damaged_ids(inode)}]
+        usable = (await self._check_blobs(others)).count(None)
+        placement = inode.blob.placement
+        return usable >= (placement.data_shards if isinstance(placement, ErasurePlacement) else 1)
 
     async def recheck(self, finding: Finding) -> Finding | None:
         """

@@ -8,6 +8,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from callfs.backends.interfaces import IBlobBackend
+from callfs.fs.maintenance.backup_lease import BackupLeaseWatch
 from callfs.fs.placement.rules import LOCAL_BACKEND
 from callfs.metadata.commands import DropGarbage
 from callfs.metadata.interfaces import IMetadataStore
@@ -71,16 +72,18 @@ class GarbageQueue:
         self._metrics = metrics
         self._stopping = stopping
         self._retries: dict[int, _Retry] = {}
+        self._backups = BackupLeaseWatch(metadata, clock)
 
     async def drain(self) -> None:
         """
-        Delete all blobs that are due.
+        Delete all blobs that are due, unless a cluster backup is running.
 
         :raises callfs.errors.MetadataUnavailable: the queue cannot be read or written. Completed deletions stand.
         """
         while not self._stopping():
             batch = await self._due()
-            if not batch:
+            # Read the lease after the page. A backup that starts later cannot reference anything on the page.
+            if not batch or await self._backups.is_held(self._now()):
                 return
             deleted = await run_in_batches(batch, self._delete)
             if deleted:

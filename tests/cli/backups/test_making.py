@@ -16,7 +16,7 @@ from callfs.backends.localfs import syncfs
 from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.system_calls import FileSystemSync
-from callfs.cli.backups import backup as backup_module
+from callfs.cli.backups import unfinished
 from callfs.cli.backups.backup import BackupBuilder, backup, prune_backups
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.generation import (
@@ -356,7 +356,7 @@ def test_missing_parent(node: Node, tmp_path: Path) -> None:
 
 def test_unmounted_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """An empty mount point is refused if /etc/fstab lists it."""
-    monkeypatch.setattr(backup_module, "missing_mount", lambda paths: paths[0])
+    monkeypatch.setattr(unfinished, "missing_mount", lambda paths: paths[0])
     with pytest.raises(CommandFailed, match="is not mounted"):
         node.backup()
 

@@ -11,7 +11,7 @@ from callfs.backends.localfs import syncfs
 from callfs.backends.localfs.identity import Identity
 from callfs.cli.backups.blob_tree import BlobTree
 from callfs.cli.backups.inventory import FileBlob
-from callfs.cli.backups.restore import RestoreTarget
+from callfs.cli.backups.target import RestoreTarget
 from callfs.model import BlobRef, LocalPlacement
 from tests.support.disk_calls import DiskCalls
 

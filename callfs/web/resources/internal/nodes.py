@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
+from typing import Annotated
 
 import msgspec
 from klein import Klein
 
-from callfs.errors import BadRequest, NotFound
+from callfs.errors import BadRequest, NotFound, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.maintenance.backup_lease import release_lease, renew_lease
 from callfs.fs.maintenance.replication import FailingReplica
+from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from callfs.web.messages import Request, Response
@@ -44,6 +47,12 @@ class _UndrainBody(msgspec.Struct, frozen=True):
 class _ForgetBody(msgspec.Struct, frozen=True):
     instance_id: str
     force: bool = False
+
+
+class _BackupLeaseBody(msgspec.Struct, frozen=True):
+    name: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")]
+    held: bool
+    at: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 class _ScanBody(msgspec.Struct, frozen=True):
@@ -137,6 +146,15 @@ class NodeResource:
         await self._check_known(body.instance_id)
         garbage = await self._filesystem.forget_instance(body.instance_id, body.force)
         return json_response(request, {"status": "forgotten", "garbage": garbage})
+
+    @route(router, "/v1/internal/backup-lease", methods=("POST",), access=Access.INTERNAL)
+    async def backup_lease(self, request: Request) -> Response:
+        """Acquire, renew or release the lease with which a cluster backup pauses garbage collection."""
+        body = decode(await request.body.read(_MAX_BODY_BYTES), _BackupLeaseBody)
+        if not self._metadata.supports(Feature.FORMAT_3):
+            raise ServiceUnavailable("some nodes cannot pause garbage collection; upgrade all nodes first")
+        await (renew_lease if body.held else release_lease)(self._metadata, body.name, body.at)
+        return json_response(request, {"held": body.held})
 
     @route(router, "/v1/internal/replication", access=Access.INTERNAL)
     async def replication(self, request: Request) -> Response:

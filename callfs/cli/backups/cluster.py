@@ -1,0 +1,193 @@
+"""
+``callfs backup --cluster``: one consistent backup of the metadata and of the content on all nodes' disks.
+
+A lease pauses garbage collection from before the metadata export until the content has been fetched. The backup has
+one copy of each replicated file and k shards of each erasure-coded file. Blobs are named by their SHA-256, so
+relocating a file does not make the next backup fetch it again.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing, suppress
+from itertools import islice
+from pathlib import Path
+
+from twisted.internet.defer import Deferred, DeferredList, DeferredLock
+from twisted.internet.task import LoopingCall
+
+from callfs.backends.interfaces import BlobMissing
+from callfs.cli.backups.blob_tree import by_digest, is_intact
+from callfs.cli.backups.generation import CLUSTER
+from callfs.cli.backups.inventory import Inventory, Total, blobs_needed
+from callfs.cli.backups.unfinished import UnfinishedBackup
+from callfs.cli.store_job import CommandFailed
+from callfs.errors import CallFSError, ContentLost
+from callfs.fs.context import StorageContext
+from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease, renew_lease
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import BlobRef, Inode, LocalPlacement, Placement
+from callfs.runtime.deferreds import returns_deferred
+
+SetLease = Callable[[str, bool], Awaitable[None]]
+"""A function that renews (``True``) or releases (``False``) the lease with a name. It raises ``CallFSError``."""
+
+_PAGE_SIZE = 1000
+_CONCURRENT_FILES = 8
+_CHUNK_BYTES = 1 << 20
+
+
+class ClusterBackup(UnfinishedBackup):
+    """
+    The builder of one cluster backup.
+
+    :param context: provides the open store, which may be read-only, and the backends and peers.
+    :param directory: the directory that contains all backups.
+    :param set_lease: writes the lease. By default it is written to the context's store.
+    :ivar inventory: the files in the exported metadata.
+    :ivar saved: the distinct blobs in the backup, all of which were verified.
+    :ivar lost: the paths of the files whose content is not in the backup.
+    :ivar damaged: the paths and locations of the copies and shards that are marked as damaged or proved to be.
+    :ivar unreachable: the locations that did not respond.
+    :ivar replaced: the number of damaged blobs in the previous backup.
+    """
+
+    def __init__(self, context: StorageContext, directory: Path, set_lease: SetLease | None = None) -> None:
+        super().__init__(directory, None, CLUSTER)
+        self.inventory = Inventory(self.unfinished, CLUSTER)
+        self.saved = Total("blob")
+        self.lost: list[str] = []
+        self.damaged: list[tuple[str, Placement]] = []
+        self.unreachable: set[Placement] = set()
+        self.replaced = 0
+        self._context = context
+        self._set_lease = set_lease or self._write_lease
+        self._digest_locks: defaultdict[int, DeferredLock] = defaultdict(DeferredLock)
+
+    async def create(self) -> Path:
+        """
+        Create the backup and return its path. It is complete unless :attr:`lost` has entries.
+
+        :raises callfs.backends.localfs.backup_hold.BackupInProgress: another process uses the directory.
+        :raises CommandFailed: the directory is unusable, or the store does not have the lease.
+        :raises callfs.errors.CallFSError: the lease cannot be acquired, or the store is unavailable.
+        :raises OSError: the backup cannot be written.
+        """
+        context = self._context
+        with closing(self):
+            # This can take hours, during which the nodes must be able to free space.
+            await context.jobs.run(self._reuse_previous)
+            async with self._lease():
+                at = context.now()
+                await self.export(context.metadata, at)
+                files = self.inventory.on_disks()
+                while page := await context.jobs.run(lambda: list(islice(files, _PAGE_SIZE))):
+                    await self._add_files(page)
+            path: Path = await context.jobs.run(self._publish, context.metadata.store_id, at)
+            return path
+
+    def _reuse_previous(self) -> None:
+        """Collect the intact blobs of an interrupted backup and of the previous one."""
+        self._begin()
+        for digest in list(self._prefetched.digests()):
+            if not is_intact(self._prefetched.path(digest.id), digest):
+                self._prefetched.path(digest.id).unlink()
+        for previous in self._earlier[:1]:
+            for digest in previous.digests():
+                if not self._prefetched.path(digest.id).exists():
+                    self.replaced += not self._prefetched.add_verified(digest, [previous.path(digest.id)])
+
+    @asynccontextmanager
+    async def _lease(self) -> AsyncIterator[None]:
+        name = self._context.token_bytes(16).hex()
+
+        @returns_deferred
+        async def attempt(is_held: bool) -> None:
+            # A lease that expires can only make content unavailable, and those files are reported.
+            with suppress(CallFSError):
+                await self._set_lease(name, is_held)
+
+        await self._set_lease(name, True)
+        renewal = LoopingCall(attempt, True)
+        renewal.clock = self._context.clock
+        renewal_ended = renewal.start(RENEW_SECONDS, now=False)
+        try:
+            # An older view of the metadata could reference blobs that were deleted before the lease began.
+            if await BACKUP_LEASES.read(self._context.metadata, name) is None:
+                raise CommandFailed(
+                    "the metadata that this command reads is outdated, or is not the daemon's; use the daemon's "
+                    "configuration and environment, and try again. Nothing was backed up"
+                )
+            yield
+        finally:
+            renewal.stop()
+            await renewal_ended
+            await attempt(False)
+
+    async def _write_lease(self, name: str, is_held: bool) -> None:
+        await (renew_lease if is_held else release_lease)(self._context.metadata, name, self._context.now())
+
+    async def _add_files(self, files: list[Inode]) -> None:
+        pending = iter(files)
+
+        async def work() -> None:
+            for inode in pending:
+                if not await self._add_file(inode):
+                    self.lost.append(inode.path)
+
+        workers = [Deferred.fromCoroutine(work()) for _ in range(_CONCURRENT_FILES)]
+        for succeeded, outcome in await DeferredList(workers, consumeErrors=True):
+            if not succeeded:
+                outcome.raiseException()
+
+    async def _add_file(self, inode: Inode) -> bool:
+        """Add enough blobs to restore a file, and return whether that was possible."""
+        assert inode.blob is not None
+        missing, marked = blobs_needed(inode.blob), damaged_ids(inode)
+        candidates = sorted(inode.blob.stored_blobs(), key=lambda blob: (blob.id in marked, self._cost(blob)))
+        self.damaged += [(inode.path, blob.placement) for blob in candidates if blob.id in marked]
+        for source in (self._take_prefetched, self._fetch, self._take_earlier):
+            for blob in list(candidates):
+                # Files with the same content share a blob, which only one of them may add.
+                async with self._digest_locks[blob.sha256[0]]:
+                    is_present = self._blobs.has(blob.sha256.hex(), blob.size)
+                    if not is_present and (is_present := await source(inode.path, blob)):
+                        self.saved.add(blob.size)
+                if is_present:
+                    candidates.remove(blob)
+                    if not (missing := missing - 1):
+                        return True
+        return False
+
+    def _cost(self, blob: BlobRef) -> tuple[bool, bool, bool]:
+        """Rank a source: this node's disk, other nodes, S3, and last the locations that have failed."""
+        is_remote = self._context.own_backend(blob.placement) is None
+        return blob.placement in self.unreachable, not isinstance(blob.placement, LocalPlacement), is_remote
+
+    async def _take_prefetched(self, _path: str, blob: BlobRef) -> bool:
+        is_taken: bool = await self._context.jobs.run(self._blobs.move_from, self._prefetched, by_digest(blob).id)
+        return is_taken
+
+    async def _take_earlier(self, _path: str, blob: BlobRef) -> bool:
+        sources = [tree.path(blob.sha256.hex()) for tree in self._earlier[1:]]
+        return await self._context.jobs.run(self._blobs.add_verified, by_digest(blob), sources) is not None
+
+    async def _fetch(self, path: str, blob: BlobRef) -> bool:
+        """Download a blob, and add it if it is intact."""
+        jobs = self._context.jobs
+        try:
+            with self._blobs.creating(blob.sha256.hex()) as file:
+                with closing(await (await self._context.backend_at(blob.placement)).open(blob.id)) as reader:
+                    while file.tell() < reader.size and (chunk := await reader.read(file.tell(), _CHUNK_BYTES)):
+                        await jobs.run(file.write, chunk)
+                await jobs.run(file.close)
+                if await jobs.run(self._blobs.adopt, by_digest(blob), Path(file.name)):
+                    return True
+        except (BlobMissing, ContentLost):
+            pass
+        except CallFSError:
+            self.unreachable.add(blob.placement)
+            return False
+        self.damaged.append((path, blob.placement))
+        return False

@@ -1,0 +1,131 @@
+"""The data directory that a backup is restored to."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Iterable
+from pathlib import Path
+
+from callfs.backends.localfs.identity import Identity, format_identity
+from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.backups.blob_tree import BlobTree, is_intact
+from callfs.cli.backups.cluster_content import ClusterContent
+from callfs.cli.backups.durability import sync_tree
+from callfs.cli.backups.generation import (
+    BLOBS,
+)
+from callfs.cli.backups.inventory import FileBlob, Total
+from callfs.cli.store_job import CommandFailed
+from callfs.model import BlobRef, Inode
+from callfs.runtime.durable_files import replace_durably, sync_directory
+
+NOTHING_RESTORED = (
+    "nothing was restored: the metadata store already has its metadata, and none of the content that it references "
+    "had to be taken from this backup. To recover deleted or overwritten files, restore the backup on a separate "
+    "node with an empty store, and copy them from there. To replace damaged content, use --deep"
+)
+UNRELATED_METADATA = (
+    "the metadata store contains unrelated metadata; configure an empty store for this node. Nothing was changed"
+)
+PAGE_SIZE = 1000
+_MARKER = "restoring"
+"""The file that marks an unfinished restore. It holds the identity of the data directory that was backed up."""
+
+
+class RestoreTarget:
+    """
+    The data directory that a backup is restored to. Its methods block.
+
+    :param path: the path of the data directory.
+    :param identity: the identity that the directory had at backup time and will have again.
+    :ivar is_new: whether the directory had no identity, because it was empty or its restore was interrupted.
+    :ivar restored: the blobs that were restored.
+    :ivar lost: the blobs that are needed, but are missing or damaged in the backup.
+    """
+
+    def __init__(self, path: Path, identity: Identity) -> None:
+        self.root = DataDirectory(path, secrets.token_bytes)
+        self.is_new = False
+        self.restored = Total("blob")
+        self.lost: list[FileBlob] = []
+        self._path = Path(os.path.realpath(path))
+        self._marker = self._path / _MARKER
+        self._identity = identity
+        self._blobs = BlobTree(self._path / BLOBS)
+        self._is_resumed = False
+        self._descriptor: int | None = None
+
+    def begin(self) -> None:
+        """
+        Lock the directory and mark the restore as unfinished.
+
+        :raises CommandFailed: the directory contains unrelated files.
+        :raises callfs.errors.StartupError: the directory is in use or unusable.
+        """
+        self.root.lock()
+        found = self.root.identity()
+        self.is_new = found is None
+        self._is_resumed = self._marker.exists() and self._marker.read_bytes() == format_identity(self._identity)
+        if found != self._identity and (found is not None or (self.root.has_blobs() and not self._is_resumed)):
+            raise CommandFailed(
+                f"{self._path} already contains other files; move them away or set backend.localfs_root_path to "
+                "an empty directory. Nothing was changed"
+            )
+        replace_durably(self._marker, format_identity(self._identity))
+        self._descriptor = os.open(self._marker, os.O_RDONLY | os.O_CLOEXEC)
+
+    def abandon(self) -> None:
+        """Leave the directory as it was found. No blobs have been restored yet."""
+        if not self._is_resumed:
+            self._marker.unlink(missing_ok=True)
+
+    def restore_blobs(self, entries: Iterable[FileBlob], source: BlobTree, deep: bool) -> None:
+        """
+        Restore the blobs that are missing. A blob that is damaged in the backup is never restored.
+
+        :param deep: whether to also read existing blobs and replace damaged ones.
+        """
+        for entry in entries:
+            blob = entry.blob
+            if self._has(blob, deep):
+                continue
+            if self._blobs.add_verified(blob, [source.path(blob.id)]):
+                self.restored.add(blob.size)
+            else:
+                self.lost.append(entry)
+
+    def restore_from_cluster(
+        self, entries: Iterable[tuple[Inode, BlobRef]], source: ClusterContent, deep: bool
+    ) -> list[tuple[Inode, BlobRef]]:
+        """Like :meth:`restore_blobs`, but return the blobs that the backup cannot provide."""
+        failed = []
+        for inode, blob in entries:
+            if self._has(blob, deep):
+                continue
+            if source.restore(inode, blob, self._blobs):
+                self.restored.add(blob.size)
+            else:
+                failed.append((inode, blob))
+        return failed
+
+    def _has(self, blob: BlobRef, deep: bool) -> bool:
+        # After a power failure, a blob from an interrupted restore can have the right size but no content.
+        must_read = deep or self._is_resumed
+        return is_intact(self._blobs.path(blob.id), blob) if must_read else self._blobs.has(blob.id, blob.size)
+
+    def finish(self) -> None:
+        """Make the data durable, then write the directory's identity. A daemon does not use it until then."""
+        assert self._descriptor is not None
+        if self._blobs.directory.exists() and (self.restored.count or self._is_resumed):
+            sync_tree(self._blobs.directory, self._descriptor)
+            sync_directory(str(self._path))
+        replace_durably(self._path / "identity.json", format_identity(self._identity))
+        self._marker.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Unlock the directory."""
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+        self.root.unlock()

@@ -1,0 +1,304 @@
+"""
+Merges the blobs of all disks into a file tree.
+
+Each blob, or each set of shards that decodes correctly, is first a *version* of the file at the path in its label.
+Versions of a path with the same content are then merged into one file with several copies. The newest file gets the
+path. The others go to ``/recovered``, since one may have been renamed before the next was written.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import sqlite3
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import groupby
+from operator import itemgetter
+
+import msgspec
+
+from callfs.cli.fsck.reassembly import is_plausible, reassemble
+from callfs.cli.fsck.survey import FoundBlob, NodeDisk
+from callfs.errors import InvalidPath
+from callfs.fs.placement.rules import with_copies
+from callfs.ids import blob_created_at, is_blob_id
+from callfs.metadata.export.format import GarbageRecord, InodeRecord
+from callfs.model import (
+    DIRECTORY_MODE,
+    FILE_MODE,
+    ROOT_INODE,
+    ROOT_INODE_ID,
+    ROOT_USER,
+    BlobRef,
+    Inode,
+    InodeType,
+    LocalPlacement,
+    Shard,
+)
+from callfs.paths import ancestors, canonical, name, parent
+
+RECOVERED = "/recovered"
+"""The directory for content whose path is unknown."""
+
+_GARBAGE_DELAY_MICROSECONDS = 7 * 24 * 3600 * 1_000_000
+_USER = re.compile(r"[A-Za-z0-9._@-]{1,64}")
+_TABLES = """
+CREATE TABLE shards (coding_id TEXT, node TEXT, found BLOB);
+CREATE TABLE unlabeled (sha256 BLOB, node TEXT, found BLOB);
+CREATE INDEX unlabeled_by_digest ON unlabeled (sha256);
+CREATE TABLE versions (path TEXT, version BLOB);
+CREATE TABLE files (path TEXT PRIMARY KEY, version BLOB);
+CREATE TABLE directories (path TEXT PRIMARY KEY, owner TEXT) WITHOUT ROWID;
+CREATE TABLE garbage (blob BLOB);
+"""
+
+
+class _Version(msgspec.Struct, frozen=True, array_like=True):
+    """
+    Content that once had a path.
+
+    :param digest_prefix: the part of the SHA-256 that the label records.
+    :param checksums: the chunk checksums of erasure-coded content.
+    """
+
+    blob: BlobRef
+    owner: str
+    written_at: int
+    mtime: int
+    is_intact: bool = True
+    digest_prefix: bytes = b""
+    checksums: bytes = b""
+
+
+_encode = msgspec.msgpack.encode
+_decode_version = msgspec.msgpack.Decoder(_Version).decode
+_decode_found = msgspec.msgpack.Decoder(FoundBlob).decode
+
+
+class RecoveredTree:
+    """
+    The file tree reconstructed from the labels of all blobs. Its methods block.
+
+    :ivar unknown: the number of files whose original path is unknown or cannot be used.
+    :ivar warnings: the messages about unreadable blobs.
+    :ivar problems: one message for each file that has no intact content.
+    """
+
+    def __init__(self, disks: Sequence[NodeDisk]) -> None:
+        self.unknown = 0
+        self.warnings: list[str] = []
+        self.problems: list[str] = []
+        self._disks = {disk.instance.id: disk for disk in disks}
+        self._lock = threading.Lock()
+        # An empty name gives a temporary SQLite database, held in memory while small and deleted on exit.
+        self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
+        self._database.executescript(_TABLES)
+
+    def scan(self) -> int:
+        """Read all blobs and return the number of files."""
+        execute = self._database.execute
+        execute("BEGIN")
+        with ThreadPoolExecutor(len(self._disks)) as threads:
+            list(threads.map(self._survey, self._disks))
+        for _, rows in groupby(execute("SELECT * FROM shards ORDER BY coding_id"), itemgetter(0)):
+            self._add_coded([(node, _decode_found(found)) for _, node, found in rows])
+        for node, found in execute("SELECT node, found FROM unlabeled"):
+            self._add_unnamed(node, _decode_found(found))
+        for path, rows in groupby(execute("SELECT * FROM versions ORDER BY path"), itemgetter(0)):
+            *older, newest = sorted(self._merge([_decode_version(row[1]) for row in rows]), key=_age)
+            self._add_file(path, newest)
+            for version in older:
+                self._add_file(None, version)
+        # A path that is a directory for other files cannot also be a file.
+        conflicts = execute("SELECT * FROM files WHERE path IN (SELECT path FROM directories)").fetchall()
+        for path, version in conflicts:
+            execute("UPDATE files SET path = ? WHERE path = ?", (self._fallback(_decode_version(version)), path))
+        execute("COMMIT")
+        count: int = execute("SELECT count(*) FROM files").fetchone()[0]
+        return count
+
+    def _survey(self, node: str) -> None:
+        after = ""
+        while page := self._disks[node].survey(after):
+            with self._lock:
+                for found in page:
+                    self._add_blob(node, found)
+            after = page[-1].id
+
+    def _add_blob(self, node: str, found: FoundBlob) -> None:
+        if found.error:
+            self.warnings.append(
+                f"Cannot read the blob {found.id} on {node} ({found.error}); it counts as damaged."
+            )
+        if found.shard is not None and is_plausible(found.shard):
+            self._insert("shards", found.shard.coding_id, node, _encode(found))
+        elif (label := found.label) is None:
+            self._insert("unlabeled", found.sha256, node, _encode(found))
+        else:
+            # Keep the label's digest, so that damaged content is never served as intact.
+            sha256 = (label.sha256 + found.sha256[len(label.sha256) :])[: len(found.sha256)]
+            version = _Version(
+                BlobRef(found.id, found.size, sha256, LocalPlacement(node)),
+                label.user,
+                label.written_at or blob_created_at(found.id),
+                label.written_at or found.modified_at,
+                is_intact=sha256 == found.sha256,
+                digest_prefix=label.sha256,
+            )
+            self._add_version(label.path, version)
+
+    def _add_coded(self, found: list[tuple[str, FoundBlob]]) -> None:
+        """Add the version that the shards of one encoding form. If they form none, add each as a file."""
+        found.sort(key=lambda each: each[1].id)
+        labeled = [(node, blob, blob.shard) for node, blob in found if blob.shard is not None]
+        label = labeled[-1][2]
+        intact = {own.index: (node, blob) for node, blob, own in labeled if blob.sha256 == own.shard_sha256}
+        result = reassemble(label, {index: (self._disks[node], blob.id) for index, (node, blob) in intact.items()})
+        if result is None:
+            needed = label.layout.data_shards
+            reason = f"only {len(intact)} of {needed} shards" if len(intact) < needed else "wrong checksum"
+            self.problems.append(f"not reassembled ({reason}): {label.path}")
+            for node, blob in found:
+                self._add_unnamed(node, blob)
+            return
+        shards = []
+        for index, sha256 in enumerate(result.shard_digests):
+            is_found = index in intact and intact[index][1].sha256 == sha256
+            if (match := intact[index] if is_found else self._take_unlabeled(sha256)) is not None:
+                shards.append(Shard(index, match[1].id, match[1].size, sha256, LocalPlacement(match[0])))
+        used = {shard.id for shard in shards}
+        self._discard(_reference(node, blob) for node, blob in found if blob.id not in used)
+        content = BlobRef(label.coding_id, label.size, label.sha256, label.layout, shards=tuple(shards))
+        at = label.written_at
+        self._add_version(label.path, _Version(content, label.user, at, at, checksums=result.checksums))
+
+    def _take_unlabeled(self, sha256: bytes) -> tuple[str, FoundBlob] | None:
+        """Find a shard whose node never received its label."""
+        query = "SELECT rowid, node, found FROM unlabeled WHERE sha256 = ?"
+        if (row := self._database.execute(query, (sha256,)).fetchone()) is None:
+            return None
+        self._database.execute("DELETE FROM unlabeled WHERE rowid = ?", row[:1])
+        return row[1], _decode_found(row[2])
+
+    def _merge(self, versions: list[_Version]) -> Iterator[_Version]:
+        """Yield one version for each distinct content of a path, and discard the blobs that it does not need."""
+        intact = {version.blob.sha256 for version in versions if version.is_intact}
+
+        def content(version: _Version) -> bytes:
+            if version.is_intact:
+                return version.blob.sha256
+            return next((each for each in intact if each.startswith(version.digest_prefix)), version.blob.sha256)
+
+        for _, group in groupby(sorted(versions, key=content), content):
+            same = sorted(group, key=lambda version: (version.is_intact, version.blob.id))
+            best = same[-1]
+            if best.blob.shards:
+                blob = best.blob
+            else:
+                usable = [each.blob for each in same if each.is_intact == best.is_intact and not each.blob.shards]
+                by_node = {each.placement: each for each in usable if each.size == best.blob.size}
+                blob = with_copies(list(by_node.values()))
+            self._discard(
+                stored for each in same for stored in each.blob.stored_blobs() if stored.id not in blob.ids()
+            )
+            newest = max(same, key=_age)
+            owner = next((each.owner for each in reversed(same) if each.owner), "")
+            yield msgspec.structs.replace(
+                best, blob=blob, owner=owner, written_at=newest.written_at, mtime=newest.mtime
+            )
+
+    def _add_version(self, path: str, version: _Version) -> None:
+        if _is_usable(path):
+            self._insert("versions", path, _encode(version))
+        else:
+            self._add_file(None, version)
+
+    def _add_unnamed(self, node: str, found: FoundBlob) -> None:
+        self._add_file(None, _Version(_reference(node, found), "", 0, found.modified_at, not found.error))
+
+    def _add_file(self, path: str | None, version: _Version) -> None:
+        if path is None:
+            path = self._fallback(version)
+        else:
+            self._add_directories(path, _owner(version))
+        if not version.is_intact:
+            self.problems.append(f"damaged: {path}")
+        self._insert("files", path, _encode(version))
+
+    def _fallback(self, version: _Version) -> str:
+        """Return the path for content whose original path cannot be used."""
+        self.unknown += 1
+        path = f"{RECOVERED}/{version.blob.id}"
+        self._add_directories(path, ROOT_USER)
+        return path
+
+    def _add_directories(self, path: str, owner: str) -> None:
+        directories = [(directory, owner) for directory in ancestors(path) if directory != "/"]
+        self._database.executemany("INSERT OR IGNORE INTO directories VALUES (?, ?)", directories)
+
+    def _discard(self, blobs: Iterable[BlobRef]) -> None:
+        for blob in blobs:
+            self._insert("garbage", _encode(blob))
+
+    def _insert(self, table: str, *values: object) -> None:
+        self._database.execute(f"INSERT INTO {table} VALUES ({', '.join('?' * len(values))})", values)  # noqa: S608
+
+    def records(self, now: int) -> Iterator[InodeRecord | GarbageRecord]:
+        """Yield the records of the tree, with parents before their children, and then those of surplus blobs."""
+        yield InodeRecord(inode=ROOT_INODE)
+        query = (
+            "SELECT path, owner, NULL FROM directories UNION ALL SELECT path, NULL, version FROM files ORDER BY 1"
+        )
+        for path, owner, data in self._database.execute(query):
+            version = None if data is None else _decode_version(data)
+            at = now if version is None else version.mtime
+            inode = Inode(
+                id=_inode_id(path),
+                path=path,
+                parent_id=_inode_id(parent(path)),
+                type=InodeType.DIRECTORY if version is None else InodeType.FILE,
+                mode=DIRECTORY_MODE if version is None else FILE_MODE,
+                owner=owner if version is None else _owner(version),
+                mtime=at,
+                ctime=at,
+                created_at=at,
+                content_id=None if version is None else _hash_id(version.blob.id),
+                blob=None if version is None else version.blob,
+            )
+            yield InodeRecord(inode=inode, content=b"" if version is None else version.checksums)
+        for (data,) in self._database.execute("SELECT blob FROM garbage"):
+            blob = msgspec.msgpack.decode(data, type=BlobRef)
+            yield GarbageRecord(blob=blob, not_before_at=now + _GARBAGE_DELAY_MICROSECONDS)
+
+
+def _age(version: _Version) -> tuple[int, str]:
+    return version.written_at, version.blob.id
+
+
+def _owner(version: _Version) -> str:
+    return version.owner if _USER.fullmatch(version.owner) else ROOT_USER
+
+
+def _reference(node: str, found: FoundBlob) -> BlobRef:
+    return BlobRef(found.id, found.size, found.sha256, LocalPlacement(node))
+
+
+def _is_usable(path: str) -> bool:
+    """Return whether a file can have a path. Blob IDs in :data:`RECOVERED` are reserved."""
+    try:
+        if path in ("/", RECOVERED) or canonical(path) != path:
+            return False
+    except InvalidPath:
+        return False
+    return not (parent(path) == RECOVERED and is_blob_id(name(path)))
+
+
+def _inode_id(path: str) -> str:
+    return ROOT_INODE_ID if path == "/" else _hash_id(path)
+
+
+def _hash_id(text: str) -> str:
+    """Return 32 deterministic hex digits, so that no table of directory IDs has to be kept in memory."""
+    return hashlib.sha256(text.encode()).hexdigest()[:32]

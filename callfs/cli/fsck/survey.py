@@ -1,0 +1,120 @@
+"""A stopped node's disk, as the source from which lost metadata is rebuilt."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Protocol
+
+import msgspec
+
+from callfs.backends.labels import ShardLabel
+from callfs.backends.localfs.labels import Label, read_label
+from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.backups.blob_tree import BlobTree
+from callfs.cli.store_job import CommandFailed
+from callfs.config.schema import Config
+from callfs.model import Instance
+
+_PAGE_SIZE = 1000
+_PAGE_SECONDS = 5.0
+
+
+class FoundBlob(msgspec.Struct, frozen=True):
+    """
+    A blob as it is on a disk.
+
+    :param sha256: the digest of its current content, or zeros if it is unreadable.
+    :param error: the reason why it is unreadable.
+    """
+
+    id: str
+    size: int
+    modified_at: int
+    sha256: bytes
+    label: Label | None = None
+    shard: ShardLabel | None = None
+    error: str = ""
+
+
+class NodeDisk(Protocol):
+    """The disk of this node or another one. Its methods block, and raise ``OSError`` or ``CommandFailed``."""
+
+    instance: Instance
+
+    def survey(self, after: str) -> list[FoundBlob]:
+        """Return the blobs that follow the one with this ID, or an empty list after the last page."""
+
+    def read(self, blob_id: str, offset: int, length: int) -> bytes:
+        """Return a part of a blob."""
+
+    def adopt(self, store_id: str) -> None:
+        """Durably assign the data directory to a store."""
+
+    def finish(self) -> None:
+        """Report that the rebuild is complete."""
+
+
+class LocalDisk:
+    """The :class:`NodeDisk` of this node."""
+
+    def __init__(self, root: DataDirectory, instance: Instance) -> None:
+        self.instance = instance
+        self.is_finished = False
+        self._root = root
+        self._blobs = BlobTree(root.path / "blobs")
+
+    def survey(self, after: str) -> list[FoundBlob]:
+        page, deadline = [], time.monotonic() + _PAGE_SECONDS
+        for blob_id in self._blobs.ids(after):
+            page.append(self._examine(blob_id))
+            if len(page) == _PAGE_SIZE or time.monotonic() > deadline:
+                break
+        return page
+
+    def _examine(self, blob_id: str) -> FoundBlob:
+        path = self._blobs.path(blob_id)
+        status, label, error = os.lstat(path), read_label(str(path)), ""
+        try:
+            with open(path, "rb") as file:
+                sha256 = hashlib.file_digest(file, "sha256").digest()
+        except OSError as failure:
+            sha256, error = bytes(32), str(failure.strerror)
+        labels = (None, label) if isinstance(label, ShardLabel) else (label, None)
+        return FoundBlob(blob_id, status.st_size, status.st_mtime_ns // 1000, sha256, *labels, error)
+
+    def read(self, blob_id: str, offset: int, length: int) -> bytes:
+        with open(self._blobs.path(blob_id), "rb") as file:
+            file.seek(offset)
+            return file.read(length)
+
+    def adopt(self, store_id: str) -> None:
+        self._root.adopt(store_id, self.instance.root_id)
+
+    def finish(self) -> None:
+        self.is_finished = True
+
+
+@contextmanager
+def locked_disk(config: Config, now: int) -> Iterator[LocalDisk]:
+    """
+    Lock this node's data directory for the duration of a block.
+
+    :raises CommandFailed: there is no initialized data directory.
+    :raises callfs.errors.StartupError: the directory is in use or unusable.
+    """
+    path = config.backend.localfs_root_path
+    root = None if path is None else DataDirectory(path, secrets.token_bytes)
+    identity = None if root is None else root.identity()
+    if root is None or identity is None:
+        raise CommandFailed("there is no data directory with files; check backend.localfs_root_path")
+    root.lock()
+    try:
+        instance_id = config.instance_discovery.instance_id
+        yield LocalDisk(root, Instance(instance_id, identity.root_id, config.advertise_url, now))
+    finally:
+        root.unlock()

@@ -1,0 +1,200 @@
+"""Cluster backups of nodes that run in this process, and the blobs that they restore."""
+
+import hashlib
+import os
+import secrets
+
+from callfs.backends.labels import ShardLabel
+from callfs.backends.localfs.labels import read_label
+from callfs.cli.backups.blob_tree import BlobTree
+from callfs.cli.backups.cluster import ClusterBackup
+from callfs.cli.backups.cluster_content import ClusterContent
+from callfs.cli.backups.verify import verify_backups
+from callfs.cli.store_job import CommandFailed
+from callfs.fs.context import StorageContext
+from callfs.fs.erasure.upload import StripeEncoder
+from callfs.fs.maintenance.backup_lease import BACKUP_LEASES, LEASE_SECONDS, renew_lease
+from callfs.fs.maintenance.fsck import ConsistencyCheck, Finding
+from callfs.fs.maintenance.fsck_repair import Removed, Repair
+from callfs.fs.maintenance.garbage import GarbageQueue
+from callfs.fs.placement.rules import with_copies
+from callfs.ids import new_blob_id
+from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Shard
+from callfs.runtime.deferreds import returns_deferred
+from tests.support.commands import Commands
+from tests.support.engine import ADMIN, HOUR_SECONDS, NODE, started
+from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
+
+CODED = os.urandom(20_001)
+
+
+class ClusterCase(NodesCase):
+    async def setUp(self):
+        await super().setUp()
+        self.make = Commands()
+        self.backups = self.folder / "backups"
+        self.replicated = await self.put_copies("/replicated", b"replicated", SECOND, THIRD)
+        self.coded = await self.put_shards("/coded", CODED)
+
+    async def store_on(self, node, data):
+        blob_id = new_blob_id(self.now(), secrets.token_bytes)
+        stored = await self.disks[node].inner.store(blob_id, data)
+        return BlobRef(blob_id, stored.size, stored.sha256, LocalPlacement(node))
+
+    async def put_copies(self, path, data, *nodes):
+        blob = with_copies([await self.store_on(node, data) for node in nodes])
+        await self.store.apply(self.make.create(path, blob=blob))
+        return blob
+
+    async def put_shards(self, path, data):
+        layout, shards = ErasurePlacement(2, 1, 4096), []
+        encoder = StripeEncoder(layout, ())
+        for index, shard in encoder.encode_stripes([data]).items():
+            stored = await self.store_on(NODES[index], bytes(shard))
+            shards.append(Shard(index, stored.id, stored.size, stored.sha256, stored.placement))
+        coded = encoder.result(tuple(shards))
+        coding_id = new_blob_id(self.now(), secrets.token_bytes)
+        blob = BlobRef(coding_id, coded.size, coded.sha256, layout, shards=coded.shards)
+        await self.store.apply(self.make.create(path, blob=blob, content=coded.checksums))
+        return blob
+
+
+class BackupTests(ClusterCase):
+    async def back_up(self, set_lease=None):
+        context = StorageContext(**self.parts_of(NODE), metrics=self.metrics)
+        backup = ClusterBackup(context, self.backups, set_lease)
+        self.generation = await backup.create()
+        return backup
+
+    def saved(self, blob):
+        return self.generation / "blobs" / blob.sha256.hex()[-2:] / blob.sha256.hex()
+
+    def unrestorable(self):
+        """Restore all nodes, and return the paths of the files that lack a blob."""
+        content, failed = ClusterContent(self.generation), set()
+        self.restored = BlobTree(self.folder / secrets.token_hex(4))
+        for node in NODES:
+            for inode, blob in content.files_on(node):
+                if content.restore(inode, blob, self.restored):
+                    assert hashlib.sha256(self.restored.path(blob.id).read_bytes()).digest() == blob.sha256
+                else:
+                    failed.add(inode.path)
+        return failed
+
+    def collector(self, node):
+        parts = {"backend": self.disks[node], "metadata": self.store, "now": self.now, "clock": self.clock}
+        return GarbageQueue(name="localfs", instance_id=node, metrics=self.metrics, stopping=lambda: False, **parts)
+
+    async def test_any_node_may_be_down(self):
+        for node in (SECOND, THIRD):
+            self.network.down, self.backups = {node}, self.folder / node
+            backup = await self.back_up()
+            assert (backup.lost, backup.saved.count) == ([], 3)
+            assert verify_backups(self.backups, self.now())
+            assert self.unrestorable() == set()
+            assert len(list(self.restored.ids())) == 5
+
+    async def test_restored_blobs_have_labels(self):
+        await self.back_up()
+        self.unrestorable()
+        assert read_label(str(self.restored.path(self.replicated.id))).path == "/replicated"
+        label = read_label(str(self.restored.path(self.coded.shards[2].id)))
+        assert isinstance(label, ShardLabel)
+        assert (label.path, label.index, label.sha256) == ("/coded", 2, self.coded.sha256)
+
+    async def test_damaged_sources_are_skipped_and_reported(self):
+        await self.damage(self.disks[SECOND], self.replicated.id, b"REPLICATED")
+        await self.disks[NODE].inner.delete(self.coded.shards[0].id)
+        backup = await self.back_up()
+        assert set(backup.damaged) == {("/replicated", self.on(SECOND)), ("/coded", self.on(NODE))}
+        assert backup.lost == []
+        assert self.unrestorable() == set()
+
+    async def test_missing_files_are_listed(self):
+        await self.put_copies("/own", b"own", NODE)
+        self.network.down = {SECOND, THIRD}
+        assert sorted((await self.back_up()).lost) == ["/coded", "/replicated"]
+        assert not verify_backups(self.backups, self.now())
+        assert self.unrestorable() == {"/coded", "/replicated"}
+
+    async def test_content_is_stored_once(self):
+        await self.put_copies("/same", b"replicated", NODE, SECOND)
+        assert (await self.back_up()).saved.count == 3
+        first = self.saved(self.replicated)
+        self.network.down = {SECOND, THIRD}
+        assert (await self.back_up()).lost == []
+        assert self.saved(self.replicated) != first
+        assert self.saved(self.replicated).samefile(first)
+
+    async def test_damage_in_a_backup(self):
+        await self.back_up()
+        for blob in (self.replicated, self.coded.shards[0]):
+            self.saved(blob).write_bytes(bytes(blob.size))
+        assert not verify_backups(self.generation, self.now())
+        assert self.unrestorable() == {"/coded", "/replicated"}
+        assert (await self.back_up()).replaced == 2
+        assert verify_backups(self.generation, self.now())
+
+    async def test_an_interrupted_backup_is_verified_before_it_is_reused(self):
+        await self.back_up()
+        self.saved(self.replicated).write_bytes(b"torn write")
+        self.generation.rename(self.backups / "unfinished")
+        await self.back_up()
+        assert self.unrestorable() == set()
+
+    async def test_files_that_are_deleted_meanwhile_are_saved(self):
+        self.disks[SECOND].steps.hold("open")
+        arrival = self.disks[SECOND].steps.arrival("open")
+        running = started(self.back_up())
+        await arrival
+        await self.filesystem.remove(ADMIN, "/replicated")
+        collectors = [self.collector(node) for node in (SECOND, THIRD)]
+        await self.advance(2 * HOUR_SECONDS)
+        for collector in collectors:
+            await collector.drain()
+        self.disks[SECOND].steps.release("open")
+        assert (await running).lost == []
+        await collectors[0].drain()
+        assert self.replicated.id not in await self.ids_at(self.disks[SECOND])
+
+    async def test_the_lease_of_a_killed_backup_expires(self):
+        await self.filesystem.remove(ADMIN, "/replicated")
+        await self.advance(2 * HOUR_SECONDS)
+        collector = self.collector(SECOND)
+        for _ in range(3):
+            await renew_lease(self.store, "killed", self.now())
+            await collector.drain()
+            await self.advance(LEASE_SECONDS - 1)
+            await collector.drain()
+        assert self.replicated.id in await self.ids_at(self.disks[SECOND])
+        await self.advance(1)
+        await collector.drain()
+        assert await BACKUP_LEASES.read_page(self.store) == []
+        await collector.drain()
+        assert self.replicated.id not in await self.ids_at(self.disks[SECOND])
+
+    async def test_a_view_without_the_lease_is_refused(self):
+        @returns_deferred
+        async def elsewhere(_name, _is_held):
+            pass
+
+        await self.refused(CommandFailed, self.back_up(elsewhere))
+
+
+class FsckTests(ClusterCase):
+    async def findings(self, node):
+        backends = {"localfs": self.disks[node]}
+        check = ConsistencyCheck(metadata=self.store, backends=backends, instance_id=node, now=self.now)
+        return {each.path: each async for each in check.check_files() if isinstance(each, Finding)}
+
+    async def test_a_file_with_another_copy_is_not_lost(self):
+        await self.put_copies("/single", b"single", SECOND)
+        for blob_id in await self.ids_at(self.disks[SECOND]):
+            await self.disks[SECOND].inner.delete(blob_id)
+        found = await self.findings(SECOND)
+        assert {path for path, each in found.items() if each.is_replaceable} == {"/coded", "/replicated"}
+        repair = Repair(metadata=self.store, backends={}, now=self.now, metrics=self.metrics)
+        removed = {path: await repair.remove_file(each) for path, each in found.items()}
+        assert removed == {"/coded": Removed.SHARD, "/replicated": Removed.COPY, "/single": Removed.FILE}
+        assert await self.read_at(NODE, "/replicated") == b"replicated"
+        assert await self.read_at(NODE, "/coded") == CODED

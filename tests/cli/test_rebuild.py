@@ -1,0 +1,144 @@
+"""Merging the labeled blobs of several disks into one tree."""
+
+import hashlib
+import os
+import secrets
+
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+
+from callfs.backends.labels import ShardLabel
+from callfs.backends.localfs.labels import write_label, write_shard_label
+from callfs.backends.localfs.root import DataDirectory
+from callfs.cli.backups.blob_tree import BlobTree
+from callfs.cli.fsck import reassembly, survey
+from callfs.cli.fsck.command import fsck
+from callfs.cli.fsck.recovered_tree import RecoveredTree
+from callfs.fs.erasure.upload import StripeEncoder
+from callfs.ids import new_blob_id
+from callfs.metadata.export.format import GarbageRecord, InodeRecord
+from callfs.model import ErasurePlacement, Instance
+from callfs.runtime.written_file import WrittenFile
+
+LAYOUT = ErasurePlacement(2, 2, 4096)
+CONTENT = os.urandom(50_001)
+
+
+class Disks:
+    """The data directories of the nodes 0 to 3."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.now = 10**15
+
+    def new_id(self):
+        self.now += 10**6
+        return new_blob_id(self.now, secrets.token_bytes)
+
+    def write(self, node, data):
+        path = BlobTree(self.folder / str(node) / "blobs").path(self.new_id())
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+        return path
+
+    def copy(self, node, path, data, written_at=0):
+        blob = self.write(node, data)
+        with blob.open() as file:
+            write_label(file.fileno(), WrittenFile(path, "alice", written_at), hashlib.sha256(data).digest(), True)
+        return blob
+
+    def shards(self, path, data, **wrong):
+        encoder, coding_id, blobs = StripeEncoder(LAYOUT, ()), self.new_id(), []
+        for index, shard in encoder.encode_stripes([data]).items():
+            digests = hashlib.sha256(data).digest(), hashlib.sha256(shard).digest()
+            label = ShardLabel(path, "bob", coding_id, LAYOUT, len(data), digests[0], self.now, index, digests[1])
+            blobs.append(self.write(index, shard))
+            write_shard_label(str(blobs[-1]), replace(label, **wrong))
+        self.checksums = encoder.result(()).checksums
+        return blobs
+
+    def rebuild(self):
+        roots = [DataDirectory(self.folder / str(node), secrets.token_bytes) for node in range(4)]
+        self.tree = RecoveredTree([survey.LocalDisk(root, Instance(root.path.name, "", "", 0)) for root in roots])
+        self.tree.scan()
+        records = list(self.tree.records(0))
+        self.garbage = {each.blob.id for each in records if isinstance(each, GarbageRecord)}
+        return {each.inode.path: each for each in records if isinstance(each, InodeRecord) and each.inode.blob}
+
+
+@pytest.fixture
+def disks(tmp_path, monkeypatch):
+    monkeypatch.setattr(survey, "_PAGE_SIZE", 1)
+    monkeypatch.setattr(reassembly, "MAX_READ_BYTES", 16384)
+    return Disks(tmp_path)
+
+
+def ids(record):
+    return {blob.id for blob in record.inode.blob.stored_blobs()}
+
+
+@pytest.mark.parametrize("path", ["/a", "/a/path/that/leaves/room/only/for/a/short/digest"])
+def test_replicas_are_one_file(disks, path):
+    surplus, damaged, *intact = (disks.copy(node, path, b"content") for node in (0, 1, 0, 2))
+    damaged.write_bytes(b"CONTENT")
+    ((found, record),) = disks.rebuild().items()
+    assert (found, ids(record)) == (path, {each.name for each in intact})
+    assert disks.garbage == {surplus.name, damaged.name}
+    assert disks.tree.problems == []
+
+
+def test_a_relocated_old_version_does_not_win(disks):
+    first_written = disks.now
+    new = disks.copy(0, "/a", b"new")
+    old = disks.copy(1, "/a", b"old", first_written)
+    files = disks.rebuild()
+    assert {path: ids(each) for path, each in files.items()} == {
+        "/a": {new.name},
+        f"/recovered/{old.name}": {old.name},
+    }
+
+
+@pytest.mark.parametrize("content", [CONTENT, b""], ids=["large", "empty"])
+def test_shards_are_reassembled(disks, content):
+    disks.copy(0, "/a", content)
+    lost, damaged, *intact = disks.shards("/a", content)
+    lost.unlink()
+    damaged.write_bytes(b"damaged")
+    (record,) = disks.rebuild().values()
+    assert (record.inode.path, record.inode.owner, record.inode.size) == ("/a", "bob", len(content))
+    assert (record.content, ids(record)) == (disks.checksums, {each.name for each in intact})
+    assert len(disks.garbage) == 2
+
+
+def test_an_unlabeled_shard_is_recognized(disks):
+    shards = disks.shards("/a", CONTENT)
+    os.removexattr(shards[0], "user.callfs.shard")
+    (record,) = disks.rebuild().values()
+    assert ids(record) == {each.name for each in shards}
+
+
+def test_too_few_shards(disks):
+    last, *others = disks.shards("/a", CONTENT)
+    for each in others:
+        each.unlink()
+    assert list(disks.rebuild()) == [f"/recovered/{last.name}"]
+    assert disks.tree.problems == ["not reassembled (only 1 of 2 shards): /a"]
+
+
+def test_shards_that_decode_to_other_content(disks):
+    disks.shards("/a", CONTENT, sha256=bytes(32))
+    assert "/a" not in disks.rebuild()
+    assert (disks.tree.problems, disks.garbage) == (["not reassembled (wrong checksum): /a"], set())
+
+
+def test_an_invalid_label_counts_as_none(disks):
+    disks.shards("/a", CONTENT, layout=ErasurePlacement(0, 0, 0))
+    assert len(disks.rebuild()) == disks.tree.unknown == 4
+
+
+@pytest.mark.parametrize("options", ["--node x", "--serve-disk --rebuild-metadata", "--rebuild-metadata --repair"])
+def test_conflicting_options(options):
+    result = CliRunner().invoke(fsck, options.split())
+    assert result.exit_code == 2
+    assert "--rebuild-metadata" in result.output
