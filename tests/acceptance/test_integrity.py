@@ -14,6 +14,7 @@ from tests.acceptance.conftest import StartDaemon
 from tests.support.daemon import Daemon, callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.http import Answer, Client, file_target
+from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
 CHUNK = 256 * 1024
@@ -59,9 +60,18 @@ def test_damage_at_the_start_sets_the_status(alice: Client, damage: Damage, size
 
 
 def test_later_damage_aborts_the_response(alice: Client, damage: Damage) -> None:
-    path, _ = damage(SIZE, SIZE - 1)
+    """Once the copy is marked, full downloads are refused, but intact ranges still work."""
+    path, content = damage(SIZE, SIZE - 1)
     with pytest.raises((EOFError, ConnectionResetError)):
         alice.get(path)
+
+    def is_refused() -> bool:
+        with suppress(EOFError, ConnectionResetError):
+            return alice.get(path).refused(503, "CONTENT_LOST")
+        return False
+
+    eventually(is_refused)
+    assert alice.get(path, headers={"Range": "bytes=0-99"}).body == content[:100]
 
 
 def test_ranges(alice: Client, damage: Damage) -> None:

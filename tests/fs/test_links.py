@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, gatherResults
 
+from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import (
     BadRequest,
     FileNotFound,
@@ -140,13 +141,15 @@ class TestRedeem(LinkCase):
 
     async def test_one_winner(self) -> None:
         """Of fifty at once exactly one gets the file; the others hold nothing open."""
+        content = bytes(CHUNK_BYTES + 1)  # a smaller file is closed as soon as it is opened
+        await self.put("/f", content)
         token = await self.issue()
         results = await gatherResults([started(outcome(self.filesystem.redeem_link(token))) for _ in range(50)])
         winners = [result for result in results if isinstance(result, OpenFile)]
         assert len(winners) == 1
         assert {type(result) for result in results} == {OpenFile, LinkUsed}
         assert len(self.backend.readers) == 1
-        assert await read_all(winners[0]) == b"content"
+        assert await read_all(winners[0]) == content
 
     async def test_looking_costs_nothing(self) -> None:
         """Looking a link up doesn't use it."""

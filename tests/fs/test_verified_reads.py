@@ -15,6 +15,7 @@ from callfs.fs.content import verified
 from callfs.fs.content.read import AllCopiesMissing, open_blob
 from callfs.fs.content.verified import verify_blob
 from callfs.fs.context import StorageContext
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, S3Placement
 from callfs.runtime.threads import SynchronousRunner
 from tests.backends.support import make_local, new_folder
@@ -120,6 +121,18 @@ class TestMarks(CopiesCase):
         await self.refused(ContentLost, self.download(self.blob.ids()))
         assert self.received == b""
         assert await (await self.open(self.blob.ids())).read(0, 10) == DATA[:10]
+
+
+class TestReports(NodesCase):
+    async def test_readers_mark_what_they_find(self) -> None:
+        for path, replacement in (("/flipped", b"contenT"), ("/truncated", b"con"), ("/missing", None)):
+            blob = (await self.put_at(NODE, path)).blob
+            await self.backend.inner.delete(blob.id)
+            if replacement is not None:
+                await self.backend.inner.store(blob.id, replacement)
+            await self.refused(ContentLost, self.read_at(NODE, path))
+            await self.filesystem.wait_for_background_tasks()
+            assert damaged_ids(await self.store.get(path)) == {blob.id}
 
 
 class TestHedging(CopiesCase):

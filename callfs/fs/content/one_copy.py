@@ -14,6 +14,7 @@ from callfs.fs.content.inline import open_inline_content
 from callfs.fs.content.verified import CopyReader, local_checksums, matches_digest, read_whole, stored_checksums
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.content import open_coded
+from callfs.fs.redundancy.marks import report_damaged
 from callfs.model import BlobRef, ErasurePlacement, InlinePlacement, LocalPlacement
 from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_deferred, with_timeout
 
@@ -54,7 +55,7 @@ async def _open(context: StorageContext, path: str, copy: BlobRef) -> IBlobReade
                 return await _open_chunked(context, path, copy, backend)
             reader = await backend.open(copy.id)
         except BlobMissing:
-            mark_damaged(context, copy)
+            report_damaged(context, [copy.id])
             raise
     _check_size(context, path, copy, reader)
     whole = await read_whole(reader)
@@ -107,7 +108,7 @@ def _check_size(context: StorageContext, path: str, copy: BlobRef, reader: IBlob
         found=reader.size,
         expected=copy.size,
     )
-    mark_damaged(context, copy)
+    report_damaged(context, [copy.id])
     raise BlobDamaged
 
 
@@ -120,8 +121,4 @@ def report_corrupt(context: StorageContext, path: str, copy: BlobRef) -> None:
         path=path,
         blob_id=copy.id,
     )
-    mark_damaged(context, copy)
-
-
-def mark_damaged(context: StorageContext, copy: BlobRef) -> None:
-    """Mark a copy."""
+    report_damaged(context, [copy.id])

@@ -16,6 +16,7 @@ from callfs.fs.context import FileContext, StorageContext
 from callfs.fs.placement.rules import backend_type, read_sources
 from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import StoredFile
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, LocalPlacement, Principal, S3Placement
 from callfs.permissions import may_read
 from callfs.runtime.deferreds import is_settled, returns_deferred, with_timeout
@@ -151,7 +152,7 @@ async def open_with_retry(context: FileContext, find: Callable[[], Awaitable[Sto
         if found.content is not None and _is_intact(context, found.content, blob):
             return OpenFile(inode, ContentReader(found.content))
         try:
-            return OpenFile(inode, await open_blob(context, inode.path, blob))
+            return OpenFile(inode, await open_blob(context, inode.path, blob, damaged_ids(inode)))
         except Unreadable as unreadable:
             failure = unreadable
         found = await find()

@@ -7,12 +7,13 @@ from functools import partial
 from callfs.backends.interfaces import BlobMissing, IBlobReader
 from callfs.backends.sidecars import Checksums
 from callfs.errors import PeerUnavailable
-from callfs.fs.content.one_copy import mark_damaged, report_corrupt
+from callfs.fs.content.one_copy import report_corrupt
 from callfs.fs.content.read import require_blob
 from callfs.fs.content.verified import CopyReader
 from callfs.fs.context import StorageContext
 from callfs.fs.erasure.shard_storage import BackendShardStorage
 from callfs.fs.erasure.stripes import ChunkChecksums
+from callfs.fs.redundancy.marks import report_damaged
 from callfs.model import BlobRef, ErasurePlacement, Inode, Shard
 
 
@@ -30,11 +31,11 @@ async def open_shard(context: StorageContext, inode: Inode, shard: Shard) -> IBl
     try:
         reader = await BackendShardStorage(context).open(shard, 0)
     except BlobMissing:
-        mark_damaged(context, stored)
+        report_damaged(context, [shard.id])
         raise PeerUnavailable("the shard is missing until it is repaired; use another shard") from None
     if reader.size != shard.size:
         reader.close()
-        mark_damaged(context, stored)
+        report_damaged(context, [shard.id])
         raise PeerUnavailable("the shard is damaged until it is repaired; use another shard")
     own = ChunkChecksums(packed, blob.placement.total_shards).of_shard(shard.index)
     checksums = Checksums(shard.size, own, blob.placement.chunk_size)

@@ -19,6 +19,7 @@ from callfs.fs.placement.rules import backend_type, copy_at
 from callfs.fs.types import Coding, ExpectedDigest, OpenFile, Upload
 from callfs.ids import new_blob_id
 from callfs.metadata.commands import Written
+from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import FILE_MODE, BlobRef, Inode, Preconditions, Principal
 from callfs.paths import is_within
 from callfs.permissions import OTHERS_MAY_READ
@@ -65,6 +66,8 @@ async def _copy_natively(
     """Copy natively if source and destination share a backend that supports it. Otherwise return ``None``."""
     inode = await stat(context, principal, source)
     blob = require_blob(inode)
+    if damaged_ids(inode):
+        return None  # the backend would copy the damage
     mode = await _mode_of_copy(context, inode, path)
     upload = _make_upload(inode, b"", mode, preconditions, backend, coding)
     if replace:

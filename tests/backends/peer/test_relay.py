@@ -8,6 +8,7 @@ import re
 import secrets
 import socket
 import time
+from types import SimpleNamespace
 from typing import Any, cast
 
 from twisted.internet import reactor
@@ -272,7 +273,7 @@ class Copies:
         self.second = MemoryBackend(now=wall_clock, name="s3")
         self.metrics = Counts()
         self._storage = StorageContext(
-            metadata=cast(Any, None),
+            metadata=cast(Any, SimpleNamespace(get_by_blob=lambda blob_id: succeed(None))),
             backends={"s3": self.second},
             peers=peers,
             settings=EngineSettings(instance_id=HERE, file_op_timeout_seconds=5.0),
